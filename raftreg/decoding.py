@@ -33,6 +33,12 @@ def file_text(data: bytes) -> str:
 
 
 class _Strict(Generic[_T]):
+    """Base class of the decoders.
+
+    Args:
+        decode: Method of a msgspec decoder.
+    """
+
     __slots__ = ("_decode",)
 
     def __init__(self, decode: Any) -> None:

@@ -1,4 +1,4 @@
-"""Durations in Go's text format, which Consul's API uses.
+"""Durations and times in the text formats of Go, which Consul's API uses.
 
 They follow `time.ParseDuration` and `Duration.String` (https://pkg.go.dev/time).
 """
@@ -6,6 +6,7 @@ They follow `time.ParseDuration` and `Duration.String` (https://pkg.go.dev/time)
 from __future__ import annotations
 
 import re
+from datetime import UTC, datetime
 
 from raftreg.errors import InvalidRequest
 
@@ -23,6 +24,12 @@ _UNIT_S = {
 }
 _PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
 _TEXT_CHARS_MAX = 64
+
+
+def timestamp(time_ms: int) -> str:
+    """Format milliseconds since the Unix epoch: `2026-01-02T03:04:05.678Z` (RFC 3339)."""
+    moment = datetime.fromtimestamp(time_ms / 1000, UTC)
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def parse_duration(value: object) -> float:
@@ -43,7 +50,11 @@ def parse_duration(value: object) -> float:
 
 
 def _parse_text(text: str) -> float:
-    """Convert a duration text to seconds: the sum of its parts, as in Go."""
+    """Convert a duration text to seconds: the sum of its parts, as in Go.
+
+    Raises:
+        InvalidRequest: The text is invalid.
+    """
     body, sign = text, 1.0
     if body[:1] in {"+", "-"}:
         sign = -1.0 if body[0] == "-" else 1.0

@@ -100,11 +100,22 @@ class Rejected(RaftregError):
 
 
 class NoLeader(RaftregError):
-    """No leader is known. The request was not proposed, so a retry is safe."""
+    """No leader is known. The request was not proposed, so a retry is safe.
+
+    Args:
+        message: The reason, with or without `TEXT` before it; empty if it is unknown.
+    """
 
     code = "no_leader"
     http_status = 500
     exit_code = 6
+    #: Consul's text, by which clients recognize this error. Every message begins with it.
+    TEXT: ClassVar[str] = "No cluster leader"
+
+    def __init__(self, message: str = "") -> None:
+        if not message.startswith(self.TEXT):
+            message = f"{self.TEXT}: {message}" if message else self.TEXT
+        super().__init__(message)
 
 
 class NotProposed(RaftregError):

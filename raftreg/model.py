@@ -19,6 +19,9 @@ KV_TTL_MS_MAX = 366 * 86_400 * 1_000
 TXN_OPERATIONS_MAX = 64  #: accepted by servers of every version
 SERF_HEALTH = "serfHealth"
 SERVER_SERVICE = "consul"  #: service under which the servers register
+#: Each key below has the name of a bridge to Consul, and as its value the time (seconds since 1970)
+#: at which both registries were last equal.
+BRIDGE_TIMES = "raftreg/bridge/.equal/"
 NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
 

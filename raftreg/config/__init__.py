@@ -3,6 +3,7 @@
 All public names can be imported from here.
 """
 
+from raftreg.config.acl import AccessSettings, token_in
 from raftreg.config.addresses import (
     is_loopback,
     is_wildcard,
@@ -10,6 +11,7 @@ from raftreg.config.addresses import (
     reachable,
     split_host_port,
 )
+from raftreg.config.chaos import ChaosHostSettings
 from raftreg.config.dns import DnsSettings
 from raftreg.config.fields import (
     Count,
@@ -31,6 +33,7 @@ from raftreg.config.processes import (
     HTTP_PORT_DEFAULT,
     RAFT_PORT_DEFAULT,
     AgentSettings,
+    ConsulSettings,
     DevSettings,
     ExternalCheckSettings,
     LogFormat,
@@ -44,7 +47,10 @@ __all__ = [
     "ENV_PREFIX",
     "HTTP_PORT_DEFAULT",
     "RAFT_PORT_DEFAULT",
+    "AccessSettings",
     "AgentSettings",
+    "ChaosHostSettings",
+    "ConsulSettings",
     "Count",
     "DevSettings",
     "DnsSettings",
@@ -70,4 +76,5 @@ __all__ = [
     "reachable",
     "split_flag",
     "split_host_port",
+    "token_in",
 ]

@@ -75,6 +75,7 @@ def expanded(text: str) -> str:
 
 
 def _evaluated(template: re.Match[str]) -> str:
+    """Return the address that a template stands for. Raises errors as `expanded`."""
     known = re.fullmatch(r'GetPrivateIP|GetInterfaceIP\s+"([^"]+)"', template[1])
     if known is None:
         raise ConfigurationError(f"{template[0]} is not supported: write the address")
@@ -104,6 +105,9 @@ def _addresses(family: int, interface: str | None = None) -> list[str]:
 
 def only_address(bind: str) -> str:
     """Return the only address of this host that other hosts can use.
+
+    Args:
+        bind: Listen address. It selects between IPv4 and IPv6.
 
     Raises:
         ConfigurationError: There is none, or several: guessing could choose the wrong one.

@@ -11,6 +11,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from raftreg.config.addresses import expanded, split_host_port
+from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError
 
 
@@ -23,6 +24,11 @@ DEFINITIONS: Final = frozenset({"service", "services", "check", "checks", "confi
 #: Settings with the same meaning and another name.
 _NAMES: Final[Mapping[str, str]] = MappingProxyType(
     {
+        "acl.tokens.master": "acl.tokens.initial_management",
+        "acl_agent_token": "acl.tokens.agent",
+        "acl_default_policy": "acl.default_policy",
+        "acl_master_token": "acl.tokens.initial_management",
+        "acl_token": "acl.tokens.default",
         "alt_domain": "dns.alt_domain",
         "dns_config.a_record_limit": "dns.a_record_limit",
         "dns_config.allow_stale": "dns.allow_stale",
@@ -45,21 +51,28 @@ _NAMES: Final[Mapping[str, str]] = MappingProxyType(
         "limits.http_max_conns_per_client": "http.connections_per_client_max",
         "node_name": "node",
         "ports.dns": "dns_port",
+        "ports.http": "http_port",
+        "ports.https": "https_port",
         "ports.server": "raft_port",
         "reconnect_timeout": "reap_after_s",
         "session_ttl_min": "session_ttl_min_s",
-        "tls.defaults.ca_file": "ca_file",
-        "tls.defaults.cert_file": "cert_file",
-        "tls.defaults.key_file": "key_file",
+        "tls.defaults.verify_incoming": "tls.verify_client",
+        "tls.https.ca_file": "tls.ca_file",
+        "tls.https.cert_file": "tls.cert_file",
+        "tls.https.key_file": "tls.key_file",
+        "tls.https.verify_incoming": "tls.verify_client",
         "unix_sockets.mode": "http.unix_socket_mode",
+        "verify_incoming": "tls.verify_client",
+        "verify_incoming_https": "tls.verify_client",
     }
 )
+_OUTGOING: Final = "agents call servers by HTTPS with `outgoing = true` in the table [tls]"
 _DEFINITION: Final = "definitions are read from the directory `config_dir`"
 #: Settings without a counterpart, with their replacement.
 _INSTEAD: Final[Mapping[str, str]] = MappingProxyType(
     {
-        "acl": "there is no access control: every client of the API has full access",
         "addresses": "HTTP and DNS listen on `client`",
+        "ca_path": "`ca_file` takes one file with all CA certificates",
         "check": _DEFINITION,
         "checks": _DEFINITION,
         "config_entries": "`raftreg config write` and `config_entries_dir` take this file",
@@ -68,24 +81,26 @@ _INSTEAD: Final[Mapping[str, str]] = MappingProxyType(
         "service": _DEFINITION,
         "services": _DEFINITION,
         "server": "`raftreg server` starts a server, `raftreg agent` an agent",
+        "verify_outgoing": _OUTGOING,
+        "verify_server_hostname": _OUTGOING,
         "watches": "`raftreg watch` runs programs on changes",
     }
 )
 #: Further settings of Consul, without effect. Any other name is an error.
 _OTHERS: Final = _words(
     """
-    acl_agent_master_token acl_agent_token acl_datacenter acl_default_policy acl_down_policy
-    acl_enable_key_list_policy acl_enforce_version_8 acl_master_token acl_replication_token
-    acl_token acl_ttl advertise_addr advertise_addr_ipv4 advertise_addr_ipv6 advertise_addr_wan
+    acl_agent_master_token acl_datacenter acl_down_policy acl_enable_key_list_policy
+    acl_enforce_version_8 acl_replication_token acl_ttl advertise_addr advertise_addr_ipv4
+    advertise_addr_ipv6 advertise_addr_wan
     advertise_addr_wan_ipv4 advertise_addr_wan_ipv6 advertise_reconnect_timeout audit auto_config
-    auto_encrypt auto_reload_config autopilot bind_addr bootstrap bootstrap_expect ca_file ca_path
-    cache cert_file check_update_interval client_addr cloud connect default_intention_policy
+    auto_encrypt auto_reload_config autopilot bind_addr bootstrap bootstrap_expect
+    cache check_update_interval client_addr cloud connect default_intention_policy
     default_query_time disable_anonymous_signature disable_coordinates disable_host_node_id
     disable_http_unprintable_char_filter disable_keyring_file disable_remote_exec
     disable_update_check discard_check_output discovery_max_stale enable_acl_replication
     enable_agent_tls_for_checks enable_central_service_config enable_debug enable_syslog
     encrypt_verify_incoming encrypt_verify_outgoing experiments gossip_lan gossip_wan http_config
-    key_file leave_on_terminate license_path locality log_file log_json log_rotate_bytes
+    leave_on_terminate license_path locality log_file log_json log_rotate_bytes
     log_rotate_duration log_rotate_max_files max_query_time node_id non_voting_server partition
     peering performance pid_file primary_datacenter primary_gateways primary_gateways_interval
     protocol raft_boltdb raft_logstore raft_protocol raft_snapshot_interval
@@ -95,13 +110,23 @@ _OTHERS: Final = _words(
     serf_lan serf_wan server_name server_rejoin_age_max skip_leave_on_interrupt start_join
     start_join_wan syslog_facility tagged_addresses telemetry tls_cipher_suites tls_min_version
     tls_prefer_server_cipher_suites translate_wan_addrs ui ui_config ui_content_path ui_dir
-    use_streaming_backend verify_incoming verify_incoming_https verify_incoming_rpc
-    verify_outgoing verify_server_hostname xds
+    use_streaming_backend verify_incoming_rpc xds
+    """
+)
+#: Settings without effect in the block `acl`, which raftreg has too. Any other name is an error.
+_ACL: Final = _words(
+    """
+    down_policy enable_key_list_policy enable_token_persistence enable_token_replication
+    msp_disable_bootstrap policy_ttl role_ttl token_ttl tokens.agent_master tokens.agent_recovery
+    tokens.config_file_service_registration tokens.managed_service_provider tokens.replication
     """
 )
 _LEVELS: Final = MappingProxyType({"trace": "debug", "warn": "warning", "err": "error"})
+#: Settings that apply to all listeners of Consul, or to those without one of their own.
+_DEFAULTS: Final = _words("ca_file cert_file key_file verify_incoming")
+_OWN_TLS: Final = TlsSettings.__struct_fields__
 #: Blocks with some supported settings.
-_PARTLY: Final = frozenset({"dns_config", "limits", "ports", "tls", "unix_sockets"})
+_PARTLY: Final = frozenset({"acl", "dns_config", "limits", "ports", "tls", "unix_sockets"})
 
 
 def translated(name: str, value: Any) -> dict[str, Any]:
@@ -117,6 +142,8 @@ def translated(name: str, value: Any) -> dict[str, Any]:
     Raises:
         ConfigurationError: The value is not supported.
     """
+    if name.startswith("tls.") and name.count(".") == 1:
+        raise ConfigurationError(f"unknown setting; [tls] has {', '.join(_OWN_TLS)}")
     rule = _RULES.get(name)
     if rule is not None:
         return rule(value)
@@ -128,20 +155,35 @@ def has_rule(name: str) -> bool:
     return name in _NAMES or name in _RULES
 
 
+def is_default(name: str) -> bool:
+    """Return whether a more specific setting of the same file overrides this one."""
+    return name.removeprefix("tls.defaults.") in _DEFAULTS
+
+
+def is_known(name: str) -> bool:
+    """Return whether a name is a setting of Consul, or is in one of its blocks."""
+    block, _, field = name.partition(".")
+    return field in _ACL if block == "acl" else block in TOP
+
+
 def warnings(unused: Iterable[str]) -> list[str]:
     """Describe settings without effect, with the replacement where there is one."""
     texts: dict[str, None] = {}
     rest = set()
     for name in unused:
-        top = "acl" if name.startswith("acl_") else name.partition(".")[0]
+        top = name.partition(".")[0]
+        if top == "tls":  # its fields are named as the former settings at the top
+            top = name.rpartition(".")[2]
         if top in _INSTEAD:
             texts[f"{top}: {_INSTEAD[top]}"] = None
         else:
-            rest.add(name if top in _PARTLY else top)
+            rest.add(name if name.partition(".")[0] in _PARTLY else top)
     return [*texts, *([f"settings without effect: {', '.join(sorted(rest))}"] if rest else [])]
 
 
 def _address(ours: str) -> Callable[[Any], dict[str, Any]]:
+    """Return the rule for a setting of Consul that is one address; `ours` is its name here."""
+
     def rule(value: Any) -> dict[str, Any]:
         found = expanded(str(value)).split()
         if len(found) > 1:
@@ -179,9 +221,9 @@ def _log_json(value: Any) -> dict[str, Any]:
     return {"log_format": "json" if value else "text"}
 
 
-def _http_port(value: Any) -> dict[str, Any]:
-    """Return the port of the HTTP API. The API can't be turned off here."""
-    return {} if value == -1 else {"http_port": value}
+def _certificates(field: str) -> Callable[[Any], dict[str, Any]]:
+    """Return the rule for a file that Consul uses between servers and for HTTPS."""
+    return lambda value: {field: value, f"tls.{field}": value}
 
 
 def _http_address(value: Any) -> dict[str, Any]:
@@ -194,6 +236,7 @@ def _texts(value: Any) -> list[str]:
     return [str(each) for each in (value if isinstance(value, list) else [value])]
 
 
+_CERTIFICATES: Final = ("ca_file", "cert_file", "key_file")
 _RULES: Final[Mapping[str, Callable[[Any], dict[str, Any]]]] = MappingProxyType(
     {
         "addresses.http": _http_address,
@@ -205,10 +248,11 @@ _RULES: Final[Mapping[str, Callable[[Any], dict[str, Any]]]] = MappingProxyType(
         "client_addr": _address("client"),
         "log_json": _log_json,
         "log_level": _log_level,
-        "ports.http": _http_port,
         "recursors": _recursors,
         "retry_join": _join,
         "start_join": _join,
+        **{name: _certificates(name) for name in _CERTIFICATES},
+        **{f"tls.defaults.{name}": _certificates(name) for name in _CERTIFICATES},
     }
 )
 #: Names at the top of a file: settings and blocks.

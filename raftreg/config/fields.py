@@ -37,12 +37,16 @@ class Flag(msgspec.Struct, frozen=True, kw_only=True):
         help: Text for `--help`, without the default.
         metavar: Placeholder for the value; "": that of its type.
         name: Name of the flag; "": that of the field (`--http-port` for `http_port`).
+        alias: Second name of the flag; "" for none.
+        hidden: `--help` does not show the flag.
         default: Description of the default; "": the default itself, unless it is empty.
     """
 
     help: str
     metavar: str = ""
     name: str = ""
+    alias: str = ""
+    hidden: bool = False
     default: str = ""
 
 

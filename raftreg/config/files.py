@@ -100,6 +100,7 @@ def decoded(data: bytes, place: str, *, toml: bool = False) -> Any:
 
 
 def _toml(text: str) -> dict[str, Any]:
+    """Decode TOML. Raises `ValueError` with the line."""
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

@@ -28,6 +28,8 @@ _TOKEN: Final = re.compile(
     |(?P<sign>[{}\[\]=,:])""",
     re.VERBOSE | re.DOTALL | re.MULTILINE,
 )
+#: Kinds of tokens without a line end in them.
+_ONE_LINE: Final = frozenset({"word", "sign", "number"})
 _WORDS: Final = {"true": True, "false": False, "null": None}
 
 
@@ -57,7 +59,21 @@ def loads_json(text: str) -> Any:
     return _Reader(_tokens(text)).document()
 
 
+def line_of(text: str, name: str) -> int:
+    """Return the line of the first word or string `name` in a file in HCL; 0 if there is none.
+
+    Raises:
+        ValueError: The text has characters that HCL does not know.
+    """
+    return next((t.line for t in _tokens(text) if t.value == name), 0)
+
+
 def _tokens(text: str) -> list[_Token]:
+    """Split a text into tokens, without spaces and comments. The last token has the kind `end`.
+
+    Raises:
+        ValueError: The text has no token at some point; the message names the line.
+    """
     found: list[_Token] = []
     at, line = 0, 1
     while at < len(text):
@@ -68,16 +84,19 @@ def _tokens(text: str) -> list[_Token]:
         kind = match.lastgroup or ""
         if kind != "space":
             found.append(_token(match, kind, line))
-        line += match[0].count("\n")
+        line += 0 if kind in _ONE_LINE else match[0].count("\n")
         at = match.end()
     return [*found, _Token("end", None, line)]
 
 
 def _token(match: re.Match[str], kind: str, line: int) -> _Token:
+    """Convert a match to a token with its decoded value."""
     text = match[0]
     if kind == "lines":
         return _Token("value", dedent(match["lines"]) if match["dent"] else match["lines"], line)
     if kind == "text":
+        if "\\" not in text:
+            return _Token("text", text[1:-1], line)
         try:
             return _Token("text", json.loads(text, strict=False), line)
         except ValueError:
@@ -89,6 +108,7 @@ def _token(match: re.Match[str], kind: str, line: int) -> _Token:
 
 
 def _fail(line: int, why: str) -> NoReturn:
+    """Raise `ValueError` for a line."""
     raise ValueError(f"line {line}: {why}")
 
 
@@ -110,15 +130,19 @@ class _Reader:
             _fail(rest.line, f"expected the end of the file, not {_shown(rest)}")
         return found
 
-    def fields(self, closes: str, depth: int) -> dict[str, Any]:
-        """Parse the fields of an object up to the token that closes it.
+    def fields(self, end_kind: str, depth: int) -> dict[str, Any]:
+        """Parse the fields of an object.
 
         A repeated block or list becomes one list of all items. Of other repeated fields, the last
         one counts.
+
+        Args:
+            end_kind: Kind of the token after the last field: `}`, or `end` for a file.
+            depth: Number of objects and lists around this one.
         """
         found: dict[str, Any] = {}
         repeated: dict[str, list[Any]] = {}
-        while (name := self._next(",")).kind != closes:
+        while (name := self._next(",")).kind != end_kind:
             if name.kind not in {"word", "text"}:
                 _fail(name.line, f"expected the name of a field, not {_shown(name)}")
             value = self._field(name, depth)
@@ -150,6 +174,10 @@ class _Reader:
         return value
 
     def _value(self, token: _Token, depth: int) -> Any:
+        """Parse the value that begins with a token.
+
+        Raises `ValueError` beyond `DEPTH_MAX` levels.
+        """
         if depth >= DEPTH_MAX:
             _fail(token.line, f"more than {DEPTH_MAX} levels")
         if token.kind == "{":
@@ -163,14 +191,15 @@ class _Reader:
         _fail(token.line, f"expected a value, not {_shown(token)}; strings need quotes")
 
     def _items(self, depth: int) -> list[Any]:
+        """Parse the items of a list up to its closing bracket."""
         found = []
         while (token := self._next(",")).kind != "]":
             found.append(self._value(token, depth))
         return found
 
-    def _next(self, passed_over: str = "") -> _Token:
-        """Return the next token that is no end of a line."""
-        while self._tokens[self._at].kind in {"line", passed_over}:
+    def _next(self, skipped: str = "") -> _Token:
+        """Return the next token, without line ends and without tokens of the kind `skipped`."""
+        while self._tokens[self._at].kind in {"line", skipped}:
             self._at += 1
         token = self._tokens[self._at]
         self._at += token.kind != "end"

@@ -31,6 +31,7 @@ from raftreg.config.processes import (
     ProcessSettings,
     ServerSettings,
 )
+from raftreg.config.tls import check_listeners
 from raftreg.config.values import converted
 from raftreg.errors import ConfigurationError
 
@@ -116,7 +117,9 @@ class _Files:
             raise ConfigurationError(f"{path} must hold settings, not a list")
         values: Values = {}
         unused = []
-        for name, value in self._leaves(table):
+        for name, value in sorted(
+            self._leaves(table), key=lambda leaf: not consul.is_default(leaf[0])
+        ):
             if name in consul.DEFINITIONS and self._takes_consul:
                 unused += [] if may_define else [name]
             elif found := self._settings(name, value, path):
@@ -128,11 +131,15 @@ class _Files:
         return values
 
     def _settings(self, name: str, value: Any, path: Path) -> Values:
-        """Convert one setting of a file; {} when it has no effect."""
+        """Convert one setting of a file; {} when it has no effect.
+
+        Raises:
+            ConfigurationError: The name is unknown, or the value can't be used.
+        """
         # `server` is set by the process itself, for the agent inside a server.
         if name in self.known and name != "server" and not self._is_consuls(name):
             return {name: converted(value, self.known[name], f"{name} in {path}")}
-        if not self._takes_consul or name.partition(".")[0] not in consul.TOP:
+        if not self._takes_consul or not (consul.has_rule(name) or consul.is_known(name)):
             self._refuse(name, path)
         try:
             found = consul.translated(name, value)
@@ -190,6 +197,7 @@ def _types(kind: type, above: str = "") -> Iterator[tuple[str, Any]]:
 
 
 def _from_environment(known: Mapping[str, Any], env: Mapping[str, str]) -> Values:
+    """Return the settings that the environment has, converted to their types."""
     named = {name: env_name(name) for name in known}
     return {
         name: converted(env[variable], known[name], variable, is_text=True)
@@ -199,6 +207,7 @@ def _from_environment(known: Mapping[str, Any], env: Mapping[str, str]) -> Value
 
 
 def _from_flags(known: Mapping[str, Any], flags: Mapping[str, object]) -> Values:
+    """Return the settings that were given as flags, converted to their types."""
     return {
         name: converted(value, known[name], f"--{name.replace('_', '-')}")
         for name, value in flags.items()
@@ -218,14 +227,21 @@ def _built(kind: type[_S], values: Values, above: str = "") -> _S:
 
 
 def _checked(settings: _T) -> _T:
-    """Check the rules that concern several settings or the form of an address."""
+    """Check the rules that concern several settings or the form of an address.
+
+    Returns:
+        The settings, with the address for other hosts if `bind` means all interfaces.
+
+    Raises:
+        ConfigurationError: A rule is broken.
+    """
     for field in ("bind", "advertise", "client"):
         if _has_port(getattr(settings, field)):
             raise ConfigurationError(f"{field} takes an address without a port")
     if is_wildcard(settings.bind) and not settings.advertise:
         settings = msgspec.structs.replace(settings, advertise=only_address(settings.bind))
-    if settings.http_port == 0:
-        raise ConfigurationError("http_port must not be 0: clients have to know the port")
+    http = settings.http
+    check_listeners(settings.http_port, settings.https_port, http.unix_socket, settings.tls)
     if settings.lease_ttl_s <= settings.renew_s:
         raise ConfigurationError(
             f"lease_ttl_s ({settings.lease_ttl_s:g}) must be longer than renew_s "
@@ -243,6 +259,7 @@ def _has_port(address: str) -> bool:
 
 
 def _check_server(settings: ServerSettings) -> None:
+    """Check the settings of a server. Raises `ConfigurationError`."""
     _require_data_dir(settings)
     shortest, longest = settings.election_timeout_s
     if longest < shortest:
@@ -259,12 +276,14 @@ def _check_server(settings: ServerSettings) -> None:
 
 
 def _check_agent(settings: AgentSettings) -> None:
+    """Check the settings of an agent. Raises `ConfigurationError`."""
     _require_data_dir(settings)
     for address in settings.join:
         split_host_port(address, HTTP_PORT_DEFAULT)
 
 
 def _require_data_dir(settings: ProcessSettings) -> None:
+    """Require a data directory that is not Consul's. Raises `ConfigurationError`."""
     if not settings.data_dir:
         raise ConfigurationError(
             "a data directory is required: set --data-dir DIR, RAFTREG_DATA_DIR or `data_dir`"

@@ -8,12 +8,16 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from raftreg.config.acl import AccessSettings
 from raftreg.config.addresses import is_wildcard, join_host_port, reachable
+from raftreg.config.chaos import ChaosDevSettings, ChaosHostSettings
 from raftreg.config.dns import DnsSettings
 from raftreg.config.fields import Count, Flag, Label, NodeMeta, OptionalPort, Port, Seconds
 from raftreg.config.http import HttpLimits
+from raftreg.config.tls import TlsSettings
 
 HTTP_PORT_DEFAULT = 8500
+HTTPS_PORT_DEFAULT = 8501  #: by custom; there is no HTTPS listener by default
 RAFT_PORT_DEFAULT = 8300
 DNS_PORT_DEFAULT = 8600
 
@@ -48,6 +52,27 @@ class ExternalCheckSettings(msgspec.Struct, frozen=True, kw_only=True):
     probes_per_s_max: Count = 500
 
 
+class ConsulSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Consul's servers, which own keys and locks while hosts move over.
+
+    Attributes:
+        addresses: "host:port" or "https://host:port" of each server.
+        ca_file: PEM file with the CAs of their certificates; "": those of the system.
+        client_cert, client_key: PEM files with the certificate for them and its private key.
+        tls_server_name: Name in their certificates, such as server.dc1.consul; "": the host in the
+            address.
+        watches_max: Limit for the blocking queries that wait at each of them. More are refused
+            (429). Consul accepts 200 connections from one address, and writes need some, too.
+    """
+
+    addresses: tuple[str, ...] = ()
+    ca_file: str = ""
+    client_cert: str = ""
+    client_key: str = ""
+    tls_server_name: str = ""
+    watches_max: Count = 100
+
+
 class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings that all processes share. Fields without a `Flag` are described here.
 
@@ -70,7 +95,12 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     client: Annotated[str, Flag(help="Address that HTTP and DNS listen on.", metavar="ADDR")] = (
         "127.0.0.1"
     )
-    http_port: Annotated[Port, Flag(help="Port of the HTTP API.")] = HTTP_PORT_DEFAULT
+    http_port: Annotated[OptionalPort, Flag(help="Port of the HTTP API; -1: no plain HTTP.")] = (
+        HTTP_PORT_DEFAULT
+    )
+    https_port: Annotated[
+        OptionalPort, Flag(help="Port of the HTTP API with TLS, usually 8501; -1: no HTTPS.")
+    ] = -1
     dns_port: Annotated[OptionalPort, Flag(help="Port of DNS; -1: no DNS.")] = DNS_PORT_DEFAULT
     datacenter: Annotated[Label, Flag(help="Name of the datacenter.")] = "dc1"
     join: tuple[str, ...] = ()
@@ -99,6 +129,9 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     log_level: LogLevel = "info"
     dns: DnsSettings = DnsSettings()
     http: HttpLimits = HttpLimits()
+    tls: TlsSettings = TlsSettings()
+    acl: AccessSettings = AccessSettings()
+    chaos: ChaosHostSettings = ChaosHostSettings()
 
     def __post_init__(self) -> None:
         msgspec.structs.force_setattr(self, "node", self.node or _host_name())
@@ -116,14 +149,24 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def local_http(self) -> str:
-        """Host and port for connections of this host to the process's HTTP listener."""
-        return join_host_port(reachable(self.client), self.http_port)
+        """Address for connections of this host to the process's HTTP listener; see `public_http`.
+
+        Without a port, the address is the URL of the Unix socket.
+        """
+        return self._http_at(reachable(self.client)) or f"unix://{self.http.unix_socket}"
 
     @property
     def public_http(self) -> str:
-        """Host and port for connections of other hosts to the HTTP listener, if it accepts them."""
-        host = self.address if is_wildcard(self.client) else self.client
-        return join_host_port(host, self.http_port)
+        """Address for connections of other hosts to the HTTP listener, if it accepts them.
+
+        Forms: "host:port"; "https://host:port" if there is no plain HTTP; "" without a port.
+        """
+        return self._http_at(self.address if is_wildcard(self.client) else self.client)
+
+    def _http_at(self, host: str) -> str:
+        if self.http_port >= 0:
+            return join_host_port(host, self.http_port)
+        return f"https://{join_host_port(host, self.https_port)}" if self.https_port >= 0 else ""
 
 
 class AgentSettings(ProcessSettings, frozen=True, kw_only=True):
@@ -136,6 +179,13 @@ class AgentSettings(ProcessSettings, frozen=True, kw_only=True):
 
     data_dir: _DataDir = ""
     join: Annotated[tuple[str, ...], Flag(help=_JOIN, metavar="ADDR[:HTTPPORT]")] = ()
+    replace_consul: Annotated[
+        str,
+        Flag(
+            help="Data directory of Consul's agent, whose services and ports are taken over.",
+            metavar="DIR",
+        ),
+    ] = ""
     server: bool = False
     raft_port: Port = 0
 
@@ -181,6 +231,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     raft_trailing_logs: Count = 2_000
     config_entries_dir: _ConfigEntriesDir = ""
     external_checks: ExternalCheckSettings = ExternalCheckSettings()
+    consul: ConsulSettings = ConsulSettings()
 
     def agent(self) -> AgentSettings:
         """Return the settings of the agent inside this server process."""
@@ -192,6 +243,8 @@ class DevSettings(ProcessSettings, frozen=True, kw_only=True):
 
     config_entries_dir: _ConfigEntriesDir = ""
     external_checks: ExternalCheckSettings = ExternalCheckSettings()
+    consul: ConsulSettings = ConsulSettings()
+    chaos: ChaosDevSettings = ChaosDevSettings()
 
     def server(self, data_dir: str) -> ServerSettings:
         """Return the same settings for a server. `data_dir` is for the agent's files."""
@@ -200,15 +253,18 @@ class DevSettings(ProcessSettings, frozen=True, kw_only=True):
             "bootstrap_expect": 1,
             "config_entries_dir": self.config_entries_dir,
             "external_checks": self.external_checks,
+            "consul": self.consul,
         }
         return ServerSettings(**{**_shared(self), **own})
 
 
 def _shared(settings: ProcessSettings) -> dict[str, Any]:
+    """Return the settings that all processes have, by name."""
     return {field: getattr(settings, field) for field in ProcessSettings.__struct_fields__}
 
 
 def _as_agent(settings: ProcessSettings, data_dir: str, raft_port: int) -> AgentSettings:
+    """Return the settings for the agent inside a server, which joins that server."""
     own = {
         "data_dir": data_dir,
         "join": (settings.local_http,),

@@ -40,7 +40,10 @@ def converted(value: object, hint: Any, source: str, *, is_text: bool = False) -
 
 
 def _split(text: str, hint: Any) -> object:
-    """Split the text of an environment variable where the type is a list or a table."""
+    """Split the text of an environment variable where the type is a list or a table.
+
+    An empty text is None where the type allows it.
+    """
     if get_origin(hint) is tuple:
         return [part for part in _SEPARATORS.split(text) if part]
     if get_origin(hint) is dict:
@@ -90,6 +93,7 @@ def _wanted(hint: Any) -> str:
 
 
 def _bounded(kind: Any, limits: msgspec.Meta) -> str:
+    """Describe a type with limits: its own description, or its range."""
     if limits.description:
         return limits.description
     name = _NAMES.get(kind, "") if limits.pattern is None else ""

@@ -20,7 +20,19 @@ from raftreg.core import (
     registration,
     restore,
     sessions,
+    shared_key_writes,
     txn,
+)
+from raftreg.core.access import writes as access_writes
+from raftreg.core.access.commands import (
+    AclBootstrap,
+    AclConfigure,
+    AclPolicyDelete,
+    AclPolicySet,
+    AclRoleDelete,
+    AclRoleSet,
+    AclTokenDelete,
+    AclTokenSet,
 )
 from raftreg.core.changes import ALL, Changes, Topic
 from raftreg.core.commands import (
@@ -33,6 +45,7 @@ from raftreg.core.commands import (
     EventFire,
     IntentionDelete,
     IntentionSet,
+    KeysCopy,
     KVExpire,
     KVOp,
     NodeSync,
@@ -40,10 +53,12 @@ from raftreg.core.commands import (
     QuerySet,
     ReapTombstones,
     Register,
+    RequestClaim,
     RestoreChunk,
     SessionCreate,
     SessionDestroy,
     SetLiveness,
+    SharedKeysSet,
     Txn,
 )
 from raftreg.core.config import entry_writes, intention_writes
@@ -114,7 +129,7 @@ def _delete_dependents(state: State, changes: Changes) -> None:
 
 
 def _reap(state: State, command: ReapTombstones, changes: Changes) -> bool:
-    """Drop tombstones and an abandoned restore. Watchers are not notified."""
+    """Drop tombstones and an abandoned restore. Watchers are not notified; the result is True."""
     del changes
     state.kv.forget_tombstones(command.up_to_index, None)
     if state.staging is not None and state.staging.is_abandoned(state.time_ms):
@@ -155,4 +170,15 @@ _HANDLERS: dict[type[Any], Callable[[State, Any, Changes], Result]] = {
     QuerySet: prepared_queries.write,
     QueryDelete: prepared_queries.delete,
     KVExpire: kv.expire,
+    AclConfigure: access_writes.configure,
+    AclBootstrap: access_writes.bootstrap,
+    AclTokenSet: access_writes.write_token,
+    AclTokenDelete: access_writes.delete_tokens,
+    AclPolicySet: access_writes.write_policy,
+    AclPolicyDelete: access_writes.delete_policy,
+    AclRoleSet: access_writes.write_role,
+    AclRoleDelete: access_writes.delete_role,
+    SharedKeysSet: shared_key_writes.change,
+    KeysCopy: shared_key_writes.copy,
+    RequestClaim: shared_key_writes.claim,
 }

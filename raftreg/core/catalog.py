@@ -226,6 +226,7 @@ class Catalog(CatalogRows):
         return tuple(changes.topics)
 
     def _apply_deletion(self, delta: CatalogDelta, changes: Changes) -> None:
+        """Delete a row with all rows that belong to it. A missing row is no error."""
         match delta.kind:
             case "node":
                 self.delete_node(delta.node, delta.index, changes)
@@ -268,7 +269,7 @@ class Catalog(CatalogRows):
     def _write_service(
         self, node: str, service_id: str, row: ServiceInstance | None, index: int, changes: Changes
     ) -> None:
-        """Do the same for an instance."""
+        """Write an instance, or delete it (None), with the same records as `_write_node`."""
         old = self.service(node, service_id)
         list_changed = self._set_service(node, service_id, row)
         topics = changes.topics
@@ -292,7 +293,7 @@ class Catalog(CatalogRows):
     def _write_check(
         self, node: str, check_id: str, row: Check | None, index: int, changes: Changes
     ) -> None:
-        """Do the same for a check."""
+        """Write a check, or delete it (None), with the same records as `_write_node`."""
         old = self.check(node, check_id)
         self._set_check(node, check_id, row)
         topics = changes.topics

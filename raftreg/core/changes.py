@@ -21,10 +21,13 @@ A topic is a pair (kind, name):
 ("config", kind)      configuration entries of a kind
 ("config-entry", x)   one configuration entry; x is its kind and name with a slash between
 ("events", "")        a user event was fired
+("connect-ca", "")    the certificate authority of the mesh
 ("query", id)         a prepared query was written or deleted
 ("queries", "")       any prepared query
 ("coordinate", node)  the network coordinate of a node was written or deleted
 ("coordinates", "")   any network coordinate
+("acl", "")           any row of access control
+("acl-row", x)        one row; x is its kind (token, policy, role, settings), a slash, and its id
 ("all", "")           everything: the state was restored
 ====================  ===========================================================================
 
@@ -44,6 +47,7 @@ from raftreg.core.delta import CatalogDelta
 Topic = tuple[str, str]
 
 ALL: Topic = ("all", "")
+ACL: Topic = ("acl", "")
 
 
 def fold(name: str) -> str:

@@ -13,9 +13,20 @@ from typing import Any, get_args
 
 import msgspec
 
+from raftreg.core.access.commands import (
+    AclBootstrap,
+    AclConfigure,
+    AclPolicyDelete,
+    AclPolicySet,
+    AclRoleDelete,
+    AclRoleSet,
+    AclTokenDelete,
+    AclTokenSet,
+)
 from raftreg.core.config.entry_history import UNSIGNED, Stamp
 from raftreg.core.connect_ca import AuthoritySet
 from raftreg.core.events import Event
+from raftreg.core.shared_keys import KeyCopies, SharedKeys
 from raftreg.decoding import MsgpackDecoder
 from raftreg.model import (
     Check,
@@ -84,7 +95,11 @@ class KVOp(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="k
 
 
 class NodeOp(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="node"):
-    """Operation of a transaction on a node."""
+    """Operation of a transaction on a node. `get` finds it by id, if the id is given.
+
+    Attributes:
+        index: Expected ModifyIndex for `cas` and `delete-cas`. 0 means "create only" for `cas`.
+    """
 
     verb: CatalogVerb
     node: Node
@@ -92,7 +107,7 @@ class NodeOp(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
 
 
 class ServiceOp(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="service"):
-    """Operation of a transaction on a service instance."""
+    """Operation of a transaction on a service instance. `index` is as in `NodeOp`."""
 
     verb: CatalogVerb
     service: ServiceInstance
@@ -100,7 +115,7 @@ class ServiceOp(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, t
 
 
 class CheckOp(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="check"):
-    """Operation of a transaction on a check."""
+    """Operation of a transaction on a check. `index` is as in `NodeOp`."""
 
     verb: CatalogVerb
     check: Check
@@ -274,7 +289,7 @@ class QuerySet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, ta
     Attributes:
         query: The row; its id is chosen before the command is proposed.
         update: The query must exist; if False, it must not.
-        keep_name: Keep the name of the existing query.
+        keep_name: Keep the name of the existing query, because the request has no `Name`.
     """
 
     query: PreparedQuery
@@ -332,6 +347,8 @@ class RestoreChunk(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
         restore_id: Names one restore. A part with another id drops all parts collected so far.
         sequence: 0, 1, 2, … without a gap.
         sha256: Hex digest of all parts together; only read with the last part.
+        keep_acl: Keep the present settings, tokens, policies and roles; only read with the last
+            part.
     """
 
     restore_id: str
@@ -339,6 +356,47 @@ class RestoreChunk(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     data: bytes
     last: bool = False
     sha256: str = ""
+    keep_acl: bool = False
+
+
+class SharedKeysSet(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="shared-keys-set"
+):
+    """Changes the owners of keys that are shared with Consul. False if `cas` does not match.
+
+    Attributes:
+        shared: The new owners; None to end the sharing.
+        cas: ModifyIndex of the present entry; 0: there is none.
+        index_min: The registry index rises above this one. With Consul's index, no ModifyIndex of
+            a key in Consul can equal a later one here, and blocking queries miss no change.
+    """
+
+    shared: SharedKeys | None
+    cas: int
+    index_min: int = 0
+
+
+class KeysCopy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="keys-copy"):
+    """Copies keys that belong to Consul, to prepare a change of their owner.
+
+    `cas` and `index_min` are as in `SharedKeysSet`.
+    """
+
+    copies: KeyCopies
+    cas: int
+    index_min: int = 0
+
+
+class RequestClaim(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="request-claim"
+):
+    """Gives a request to the server that is about to forward it to Consul.
+
+    The result is the claim. A repeated request gets the claim of the first attempt, which may have
+    taken effect.
+    """
+
+    claim: str
 
 
 Command = (
@@ -363,6 +421,17 @@ Command = (
     | RestoreChunk
     | EventFire
     | KVExpire
+    | AclConfigure
+    | AclBootstrap
+    | AclTokenSet
+    | AclTokenDelete
+    | AclPolicySet
+    | AclPolicyDelete
+    | AclRoleSet
+    | AclRoleDelete
+    | SharedKeysSet
+    | KeysCopy
+    | RequestClaim
 )
 
 

@@ -7,15 +7,41 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from raftreg.core.access.commands import (
+    AclBootstrap,
+    AclConfigure,
+    AclPolicyDelete,
+    AclPolicySet,
+    AclRoleDelete,
+    AclRoleSet,
+    AclTokenDelete,
+    AclTokenSet,
+)
+from raftreg.core.commands import KeysCopy, RequestClaim, RestoreChunk, SharedKeysSet
 from raftreg.core.connect_ca import AuthoritySet
 from raftreg.core.levels import FIRST
 
 _T = TypeVar("_T")
 
 #: New commands, each with the first level at which every server can decode it.
-COMMANDS: Final[Mapping[type[msgspec.Struct], int]] = {}
+COMMANDS: Final[Mapping[type[msgspec.Struct], int]] = {
+    AclBootstrap: 1,
+    AclConfigure: 1,
+    AclPolicyDelete: 1,
+    AclPolicySet: 1,
+    AclRoleDelete: 1,
+    AclRoleSet: 1,
+    AclTokenDelete: 1,
+    AclTokenSet: 1,
+    KeysCopy: 1,
+    RequestClaim: 1,
+    SharedKeysSet: 1,
+}
 #: New fields of commands and of replicated rows, by type and name, each with its level.
-FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {AuthoritySet: {"passive": 1}}
+FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
+    AuthoritySet: {"passive": 1},
+    RestoreChunk: {"keep_acl": 1},
+}
 
 
 def level_of(command: msgspec.Struct) -> int:
@@ -47,6 +73,7 @@ def at_level(value: _T, level: int) -> _T:
 
 
 def _default(field: msgspec.structs.FieldInfo) -> Any:
+    """Return the default of a field of a struct."""
     if field.default_factory is not msgspec.NODEFAULT:
         return field.default_factory()
     return field.default

@@ -127,7 +127,7 @@ class AuthoritySet(
 def change(
     authority: Authority, command: AuthoritySet, changes: Changes, *, index: int, time_ms: int
 ) -> tuple[Authority, bool | Refused]:
-    """Return the authority after a command, and the command's result.
+    """Return the authority after a command, and the command's result. Publishes a change.
 
     The result is False if another root has become active in the meantime.
     """

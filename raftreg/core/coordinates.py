@@ -13,7 +13,10 @@ from raftreg.model import NodeCoordinate
 
 
 def update(state: State, command: CoordinateUpdate, changes: Changes) -> bool:
-    """Write coordinates. Invalid ones and those of unknown nodes are ignored."""
+    """Write coordinates.
+
+    Invalid ones and those of unknown nodes are ignored; the result is True.
+    """
     for row in command.rows:
         known = row.node in state.catalog.nodes
         if known and state.coordinates.put(row, state.index):

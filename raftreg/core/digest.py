@@ -35,6 +35,7 @@ def node_digest(node: Node, services: Iterable[ServiceInstance], checks: Iterabl
 
 
 def _canonical(fields: object) -> bytes:
+    """Encode fields as msgpack, with sorted keys if possible."""
     try:
         return _encoder.encode(fields)
     except TypeError:
@@ -48,6 +49,7 @@ def _node_fields(row: Node) -> object:
 
 
 def _service_fields(row: ServiceInstance) -> object:
+    """Return the fields of an instance that its agent decides."""
     return (
         row.id,
         row.name,
@@ -65,6 +67,7 @@ def _service_fields(row: ServiceInstance) -> object:
 
 
 def _check_fields(row: Check) -> object:
+    """Return the fields of a check that its agent decides."""
     return (
         row.check_id,
         row.name,

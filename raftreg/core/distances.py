@@ -35,6 +35,8 @@ class CoordinateRow(msgspec.Struct, frozen=True, kw_only=True):
 class Coordinates:
     """Coordinates by node and segment.
 
+    `raftreg.core.coordinates` writes to it.
+
     Attributes:
         rows: Rows of each node by segment, in order of their first update.
         changed: Index of the last write or deletion.
@@ -102,6 +104,10 @@ class Coordinates:
 
 
 def _distance_s(source: Mapping[str, CoordinateRow], target: Mapping[str, CoordinateRow]) -> float:
+    """Return the round-trip time between hosts with these rows (by segment); infinite if unknown.
+
+    A host in a single segment decides which segment is used. If both are, the target decides.
+    """
     segment = ""
     for rows in (source, target):
         if len(rows) == 1:
@@ -135,9 +141,10 @@ def source_node(catalog: Catalog, near: str, *, agent: str, address: str) -> str
 
     Args:
         catalog: Maps addresses to nodes.
-        near: Value of the parameter: a node name, `_agent` or `_ip`.
+        near: Value of the parameter: `_agent`, `_ip` or a node name. The name of an unknown node is
+            returned as it is.
         agent: Node of the agent that received the request.
-        address: IP address of the client.
+        address: IP address of the client; "" if unknown.
     """
     if near == NEAR_AGENT:
         return agent

@@ -80,6 +80,7 @@ def fire(ring: EventRing, event: Event, changes: Changes) -> bool | Refused:
 
 
 def _refusal(event: Event) -> Refused | None:
+    """Return the reason why an event is invalid; None if it is valid."""
     if not event.id or not event.name:
         return Refused("invalid_request", "User event missing name", 400)
     if len(event.name.encode()) > EVENT_NAME_BYTES_MAX:

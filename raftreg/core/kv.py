@@ -24,6 +24,7 @@ from raftreg.core.changes import Changes
 from raftreg.core.commands import KVExpire, KVOp, KVVerb
 from raftreg.core.kvstore import EXPIRED_TOGETHER_MAX
 from raftreg.core.results import Refused, quoted
+from raftreg.core.shared_keys import KeyCopies, shared_keys
 from raftreg.core.state import State
 from raftreg.model import KV_TTL_MS_MAX, KV_TTL_MS_MIN, KVEntry
 
@@ -32,7 +33,13 @@ WriteResult = bool | Refused
 
 
 def write(state: State, op: KVOp, changes: Changes) -> WriteResult:
-    """Run a write operation. Read operations are refused: they are only allowed in transactions."""
+    """Run a write operation. Read operations are refused: they are only allowed in transactions.
+
+    Refused if the key belongs to Consul.
+    """
+    refused = owner_refusal(state, op)
+    if refused is not None:
+        return refused
     verb = _WRITES.get(op.verb)
     if verb is None:
         message = f"KV verb {quoted(op.verb.value)} works inside a transaction only"
@@ -43,6 +50,26 @@ def write(state: State, op: KVOp, changes: Changes) -> WriteResult:
         message = f"a TTL must be between {KV_TTL_MS_MIN} and {KV_TTL_MS_MAX} ms"
         return Refused("invalid_request", message, 400)
     return verb(state, op, changes)
+
+
+def owner_refusal(state: State, op: KVOp) -> Refused | None:
+    """Refuse an operation on a key that belongs to Consul, and a write while its owner changes."""
+    shared = shared_keys(state)
+    if shared is None:
+        return None
+    if op.verb not in _WRITES and shared.is_own(op.key):
+        return None
+    is_tree, locks = op.verb is KVVerb.DELETE_TREE, op.verb in _LOCK_VERBS
+    return shared.write_refusal(op.key, is_tree=is_tree, locks=locks)
+
+
+def copy(state: State, copies: KeyCopies, changes: Changes) -> None:
+    """Write and delete copies of Consul's keys."""
+    for row in copies.written:
+        op = KVOp(verb=KVVerb.SET, key=row.key, value=row.value, flags=row.flags)
+        _store(state, op, changes, state.kv.rows.get(row.key), None, row.lock_index)
+    for key in copies.deleted:
+        _delete(state, KVOp(verb=KVVerb.DELETE, key=key), changes)
 
 
 def expire(state: State, command: KVExpire, changes: Changes) -> bool:
@@ -68,7 +95,10 @@ def _store(
     session: str | None,
     lock_index: int,
 ) -> bool:
-    """Write the value, flags and TTL of an operation with the given lock holder and LockIndex."""
+    """Write the value, flags and TTL of an operation with the given lock holder and LockIndex.
+
+    The result is True. An entry without a change only gets a new deadline.
+    """
     index = state.index
     keeps_unchanged = state.level >= levels.UNCHANGED_KEYS
     if keeps_unchanged and old is not None and _is_same(old, op, session, lock_index):
@@ -91,6 +121,7 @@ def _store(
 
 
 def _is_same(old: KVEntry, op: KVOp, session: str | None, lock_index: int) -> bool:
+    """Return True if an operation would store what the entry already contains."""
     return (
         old.value == op.value
         and old.flags == op.flags
@@ -150,6 +181,7 @@ def _unlock(state: State, op: KVOp, changes: Changes) -> WriteResult:
 
 
 def _check_session(state: State, op: KVOp) -> Refused | None:
+    """Refuse an operation without a session, or with one that does not exist; None if it exists."""
     if not op.session:
         return Refused("missing_session", "missing session")
     if op.session not in state.sessions:
@@ -194,11 +226,13 @@ def _delete_cas(state: State, op: KVOp, changes: Changes) -> WriteResult:
 
 
 def _delete_tree(state: State, op: KVOp, changes: Changes) -> WriteResult:
+    """Delete all keys with a prefix. It is no error if there are none."""
     if state.kv.delete_tree(op.key, state.index, changes.undo):
         changes.topics["kv-tree", op.key] = None
     return True
 
 
+_LOCK_VERBS = frozenset({KVVerb.LOCK, KVVerb.UNLOCK})
 _WRITES: dict[KVVerb, Callable[[State, KVOp, Changes], WriteResult]] = {
     KVVerb.SET: _set,
     KVVerb.CAS: _cas,

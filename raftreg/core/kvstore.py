@@ -43,6 +43,8 @@ def upper_bound(prefix: str) -> str | None:
 class KVStore:
     """The KV table.
 
+    `raftreg.core.kv` and `raftreg.core.sessions` write to it.
+
     Attributes:
         rows: Entries by key, in order of creation.
         tombstones: Index of the deletion of missing keys.
@@ -93,10 +95,16 @@ class KVStore:
 
     def tombstones_under(self, prefix: str) -> Iterable[int]:
         """Return the indexes of the tombstones of keys that start with a prefix."""
+        return map(self.tombstones.__getitem__, self.deleted_under(prefix))
+
+    def deleted_under(self, prefix: str) -> Iterable[str]:
+        """Return the keys with a tombstone that start with a prefix, in order."""
         if not self.tombstones:
             return ()
-        keys = self._tombstone_keys.irange(prefix, upper_bound(prefix), inclusive=(True, False))
-        return map(self.tombstones.__getitem__, keys)
+        keys: Iterable[str] = self._tombstone_keys.irange(
+            prefix, upper_bound(prefix), inclusive=(True, False)
+        )
+        return keys
 
     def next_deadline_ms(self) -> int | None:
         """Return the earliest deadline in cluster time; None if no key has a TTL."""
@@ -208,6 +216,7 @@ class KVStore:
             self._hold(key, before, after)
 
     def _hold(self, key: str, before: str | None, after: str | None) -> None:
+        """Record which session holds the lock of a key, before and after; None for no session."""
         if before is not None:
             keys = self.held[before]
             keys.discard(key)
@@ -217,6 +226,7 @@ class KVStore:
             self.held.setdefault(after, set()).add(key)
 
     def _set_deadline(self, key: str, at_ms: int | None) -> None:
+        """Set the deadline of a key; None removes it."""
         before = self.deadlines.get(key)
         if before == at_ms:
             return
@@ -228,6 +238,7 @@ class KVStore:
             self.deadlines[key] = at_ms
 
     def _set_tombstone(self, key: str, index: int | None) -> None:
+        """Write the tombstone of a key; None removes it."""
         if key in self.tombstones:
             if index is None:
                 del self.tombstones[key]
@@ -247,5 +258,6 @@ class KVStore:
         self.floor = max(self.floor, index)
 
     def _revert(self, key: str, entry: KVEntry | None, tombstone: int | None) -> None:
+        """Undo a write: restore the former entry and tombstone of a key; None if there was none."""
         self._place(key, self.rows.get(key), entry)
         self._set_tombstone(key, tombstone)

@@ -38,3 +38,5 @@ ENTRIES_IN_ANY_CASE: Final = 1
 LONG_TRANSACTIONS: Final = 1
 #: An agent can't take the node name of another agent that is alive.
 ONE_AGENT_A_NAME: Final = 1
+#: Keys can be shared with Consul, which then owns some of them.
+SHARED_KEYS: Final = 1

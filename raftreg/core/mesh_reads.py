@@ -122,6 +122,7 @@ def topics_ingress() -> tuple[Topic, ...]:
 
 
 def _gateways_index(state: State) -> int:
+    """Return the index of the last change that may affect the services behind any gateway."""
     table = state.config
     return max(
         table.last_change(INGRESS_GATEWAY),
@@ -161,7 +162,10 @@ def _behind_ingress(state: State, gateway: str) -> list[GatewayService]:
 
 
 def _behind_terminating(state: State, gateway: str) -> list[GatewayService]:
-    """Return the services outside the mesh that a terminating gateway reaches."""
+    """Return the services outside the mesh that a terminating gateway reaches.
+
+    The settings of "*" apply only to services that the entry does not name.
+    """
     table: ConfigTable = state.config
     body: TerminatingGateway | None = table.body(TERMINATING_GATEWAY, gateway)
     if body is None:

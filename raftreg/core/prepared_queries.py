@@ -32,7 +32,11 @@ QUERIES_MAX = 10_000
 
 
 def write(state: State, command: QuerySet, changes: Changes) -> str | Refused:
-    """Create or update a query and return its id."""
+    """Create or update a query and return its id.
+
+    Refused if the query exists (or, for an update, does not), if its name is taken, or if its
+    session does not exist.
+    """
     query, table = command.query, state.queries
     old = table.rows.get(query.id)
     if command.update and old is None:
@@ -71,6 +75,7 @@ def missing_query(query_id: str) -> Refused:
 
 
 def _delete(state: State, query_id: str, changes: Changes) -> None:
+    """Delete an existing query and publish its topics."""
     table = state.queries
     table.remove(query_id)
     table.changed = table.deleted = state.index
@@ -101,6 +106,7 @@ def _refusal(
 
 
 def _name_refusal(table: PreparedQueryTable, query: PreparedQuery) -> Refused | None:
+    """Refuse a name that is the id or the name of another query; None if the name is free."""
     shown = f"name '{quoted(query.name)[1:-1]}'"
     if query.name in table.rows:
         return _invalid(f"{shown} aliases an existing query ID")
@@ -222,6 +228,7 @@ def _fits(row: ServiceInstance, tags: Iterable[str]) -> bool:
 
 
 def _is_healthy(checks: Iterable[Check], service: QueryService) -> bool:
+    """Return True if an instance with these checks may be in the result of a query."""
     for check in checks:
         if check.check_id in service.ignore_check_ids:
             continue

@@ -13,6 +13,8 @@ from raftreg.model import PreparedQuery
 class PreparedQueryTable:
     """Prepared queries.
 
+    `raftreg.core.prepared_queries` checks the writes.
+
     Attributes:
         rows: Queries by id, in order of creation.
         changed: Index of the last write or deletion.
@@ -84,7 +86,10 @@ class PreparedQueryTable:
         return sorted(self._of_session.get(session_id, ()))
 
     def named(self, name: str) -> PreparedQuery | None:
-        """Return the query with this name, else the template with the longest matching prefix."""
+        """Return the query with this name, else the template with the longest matching prefix.
+
+        None if there is neither.
+        """
         folded = name.lower()
         query_id = self._named.get(folded)
         for length in range(len(folded), -1, -1):

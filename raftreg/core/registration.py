@@ -29,7 +29,11 @@ MISSING_SERVICE = Refused("missing_service", "Missing service registration")
 
 
 def register(state: State, command: Register, changes: Changes) -> bool | Refused:
-    """Write a node, its instance and checks."""
+    """Write a node, its instance and checks.
+
+    Refused if a row is invalid or the instance of a check is missing. Sessions end if one of their
+    checks is now critical.
+    """
     name = command.node.name
     service = None if command.service is None else service_on_node(name, command.service)
     checks = [check_on_node(name, check) for check in command.checks]
@@ -48,7 +52,10 @@ def register(state: State, command: Register, changes: Changes) -> bool | Refuse
 
 
 def deregister(state: State, command: Deregister, changes: Changes) -> bool:
-    """Delete the named instance, check or node. A missing one is no error."""
+    """Delete the named instance, check or node, and end the sessions that need it.
+
+    A missing row is no error.
+    """
     catalog = state.catalog
     if command.service_id:
         catalog.delete_service(command.node, command.service_id, state.index, changes)
@@ -61,7 +68,14 @@ def deregister(state: State, command: Deregister, changes: Changes) -> bool:
 
 
 def node_sync(state: State, command: NodeSync, changes: Changes) -> bool | Refused:
-    """Write and delete the rows of a host as its agent reports them."""
+    """Write and delete the rows of a host as its agent reports them.
+
+    The first report of a host creates its `serfHealth` check. Sessions end if their check is
+    deleted or critical, or if the report is from another host with the same name.
+
+    Refused if a row is invalid, the instance of a check is missing, or the node name belongs to an
+    agent that is alive.
+    """
     name = command.node.name
     services = [service_on_node(name, service) for service in command.services]
     checks = [check_on_node(name, check) for check in command.checks]
@@ -187,6 +201,7 @@ def nesting_refusal(*objects: dict[str, Any]) -> Refused | None:
 
 
 def _fits(value: object, levels: int) -> bool:
+    """Return True if a JSON value has at most this many levels."""
     if not isinstance(value, dict | list | tuple):
         return True
     inner = value.values() if isinstance(value, dict) else value
@@ -197,6 +212,7 @@ def _fits(value: object, levels: int) -> bool:
 
 
 def _first(refusals: Iterable[Refused | None]) -> Refused | None:
+    """Return the first refusal; None if there is none."""
     return next((refused for refused in refusals if refused is not None), None)
 
 
@@ -231,6 +247,7 @@ def _checks_refusal(
 def _put_rows(
     state: State, services: list[ServiceInstance], checks: list[Check], changes: Changes
 ) -> None:
+    """Write instances, then checks, which copy fields of their instances."""
     for service in services:
         state.catalog.put_service(service, state.index, changes)
     for check in checks:
@@ -238,6 +255,7 @@ def _put_rows(
 
 
 def _removed_services(state: State, command: NodeSync, kept: set[str]) -> set[str]:
+    """Return the ids of the instances that a report deletes."""
     removed = set(command.remove_services)
     if command.full:
         removed.update(row.id for row in state.catalog.services_of(command.node.name))
@@ -245,6 +263,7 @@ def _removed_services(state: State, command: NodeSync, kept: set[str]) -> set[st
 
 
 def _removed_checks(state: State, command: NodeSync, kept: set[str]) -> list[str]:
+    """Return the ids of the checks that a report deletes, sorted."""
     removed = set(command.remove_checks)
     if command.full:
         removed.update(row.check_id for row in state.catalog.checks_of(command.node.name))

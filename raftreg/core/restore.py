@@ -8,6 +8,7 @@ from raftreg.core.changes import ALL, Changes
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.results import Refused
+from raftreg.core.shared_keys import ENTRY, entry_of, owners_after_restore, shared_keys
 from raftreg.core.snapshot import SnapshotError, restore
 from raftreg.core.staging import Staging
 from raftreg.core.state import State
@@ -47,7 +48,10 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
             f"restore: the snapshot needs feature level {restored.level}, and this cluster works "
             f"at {state.level} until all of its servers run the newer version"
         )
-    state.replace_content(restored)
+    owners = owners_after_restore(shared_keys(state), shared_keys(restored))
+    state.replace_content(restored, keep_acl=last.keep_acl)
+    if owners is not None:
+        state.config[ENTRY] = entry_of(owners, state.index)
     # The id of the restore is unique, and all servers have it.
     entry = identity_entry(last.restore_id)
     state.config[IDENTITY] = msgspec.structs.replace(

@@ -10,7 +10,7 @@ spelling. All other methods expect a name as it is stored.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, KeysView
+from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import TypeVar
 
@@ -21,6 +21,7 @@ from raftreg.model import Check, Node, ServiceInstance, Status
 _K = TypeVar("_K")
 _I = TypeVar("_I")
 _V = TypeVar("_V")
+_Spellings = dict[tuple[str, str], set[str]]
 _NO_KEYS: dict[tuple[str, str], ServiceInstance] = {}
 
 
@@ -28,34 +29,49 @@ class CatalogRows:
     """Nodes, service instances and checks.
 
     Rows are immutable, and tables keep the order of insertion. So a snapshot in table order
-    restores the same tables. Empty inner tables are removed for the same reason.
+    restores the same tables. Empty inner tables are removed for the same reason. `Catalog` adds the
+    rules of writes.
     """
 
     def __init__(self) -> None:
         self.nodes: dict[str, Node] = {}
         self._services: dict[str, dict[str, ServiceInstance]] = {}
         self._checks: dict[str, dict[str, Check]] = {}
+        #: Node names by node id.
         self._name_of_id: dict[str, str] = {}
+        #: Instances by service name, then by (node, id).
         self._instances: dict[str, dict[tuple[str, str], ServiceInstance]] = {}
+        #: Mesh endpoints by the service that they serve (`mesh_service`), then by (node, id).
         self._connected: dict[str, dict[tuple[str, str], ServiceInstance]] = {}
+        #: Number of instances with each tag, by service name.
         self._tag_counts: dict[str, dict[str, int]] = {}
-        # Most instances have one check. It is stored directly; only several checks need a dict.
+        #: Checks by (node, instance id); the id is "" for checks of the node itself. Most instances
+        #: have one check, which is stored directly; only several checks need a dict.
         self._checks_of: dict[tuple[str, str], Check | dict[str, Check]] = {}
         self._by_status: dict[Status, dict[tuple[str, str], Check]] = {s: {} for s in Status}
         #: Node names, node ids and service names with capital letters, by their lower-case form.
         self._spellings: dict[str, set[str]] = {}
+        #: Ids of instances, and of checks, with capital letters, by node and lower-case form.
+        self._service_ids: _Spellings = {}
+        self._check_ids: _Spellings = {}
 
     # -- reads -------------------------------------------------------------------------------
 
     def find_node(self, name_or_id: str) -> Node | None:
-        """Return the node with a name or, if there is none, with an id; letter case is ignored."""
+        """Return the node with a name or, if there is none, with an id; letter case is ignored.
+
+        None if there is neither.
+        """
         found = self.node_named(name_or_id) or self.node_by_id(name_or_id)
         if found is not None:
             return found
         return next(filter(None, map(self.node_by_id, self.spellings(name_or_id))), None)
 
     def node_named(self, name: str) -> Node | None:
-        """Return the node with exactly this name, else one that only differs in letter case."""
+        """Return the node with exactly this name, else one that only differs in letter case.
+
+        None if there is neither.
+        """
         found = self.nodes.get(name)
         if found is not None:
             return found
@@ -67,7 +83,7 @@ class CatalogRows:
         return [folded, *sorted(self._spellings.get(folded, ()))]
 
     def node_by_id(self, node_id: str) -> Node | None:
-        """Return the node with this id."""
+        """Return the node with this id; None if there is none."""
         name = self._name_of_id.get(node_id)
         return None if name is None else self.nodes[name]
 
@@ -86,6 +102,7 @@ class CatalogRows:
     def _in_any_case(
         self, table: dict[str, dict[tuple[str, str], ServiceInstance]], name: str
     ) -> list[ServiceInstance]:
+        """Return the rows of a service in any letter case of its name, by node and id."""
         folded = fold(name)
         rows = table.get(folded, _NO_KEYS)
         for spelling in self._spellings.get(folded, ()):
@@ -100,7 +117,7 @@ class CatalogRows:
         return self._in_any_case(self._connected, name)
 
     def service(self, node: str, service_id: str) -> ServiceInstance | None:
-        """Return the instance with this node and id."""
+        """Return the instance with this node and id; None if there is none."""
         return self._services.get(node, {}).get(service_id)
 
     def services_of(self, node: str) -> list[ServiceInstance]:
@@ -108,12 +125,22 @@ class CatalogRows:
         rows = self._services.get(node)
         return [rows[key] for key in sorted(rows)] if rows else []
 
-    def ids_on(self, node: str) -> tuple[KeysView[str], KeysView[str]]:
-        """Return the ids of the instances and of the checks on a node, unordered."""
-        return self._services.get(node, {}).keys(), self._checks.get(node, {}).keys()
+    def stored_service_id(self, node: str, service_id: str) -> str:
+        """Return the id of an instance on a node that differs in letter case at most.
+
+        `service_id` itself if there is none.
+        """
+        return _stored_id(self._services.get(node, {}), self._service_ids, node, service_id)
+
+    def stored_check_id(self, node: str, check_id: str) -> str:
+        """Return the id of a check on a node that differs in letter case at most.
+
+        `check_id` itself if there is none.
+        """
+        return _stored_id(self._checks.get(node, {}), self._check_ids, node, check_id)
 
     def check(self, node: str, check_id: str) -> Check | None:
-        """Return the check with this node and id."""
+        """Return the check with this node and id; None if there is none."""
         return self._checks.get(node, {}).get(check_id)
 
     def checks_of(self, node: str) -> list[Check]:
@@ -177,6 +204,7 @@ class CatalogRows:
     # -- primitive writes --------------------------------------------------------------------
 
     def _set_node(self, name: str, row: Node | None) -> None:
+        """Write or delete a node, and update the indexes by id and by spelling."""
         old = self.nodes.get(name)
         if old is not None and self._name_of_id.get(old.id) == name:
             del self._name_of_id[old.id]
@@ -215,6 +243,7 @@ class CatalogRows:
             share_instance(row, self.nodes.get(node), old or self._neighbour(row.name))
             node, service_id = row.node, row.id
         _put(self._services, node, service_id, row)
+        _note_id(self._service_ids, node, service_id, exists=row is not None)
         key = (node, service_id)
         if old is not None and (row is None or row.name != old.name):
             _put(self._instances, old.name, key, None)
@@ -252,7 +281,7 @@ class CatalogRows:
         changed = False
         for tag in dict.fromkeys(tags):
             count = counts.get(tag, 0) + by
-            changed |= count == max(by, 0)
+            changed |= count == max(by, 0)  # the first instance with this tag, or none left
             if count:
                 counts[tag] = count
             else:
@@ -262,12 +291,14 @@ class CatalogRows:
         return changed
 
     def _set_check(self, node: str, check_id: str, row: Check | None) -> None:
+        """Write or delete a check, and update the indexes by instance and by status."""
         old = self._checks.get(node, {}).get(check_id)
         if row is not None:
             instance = self.service(node, row.service_id) if row.service_id else None
             share_check(row, instance, old or self._neighbouring_check(row))
             node, check_id = row.node, row.check_id
         _put(self._checks, node, check_id, row)
+        _note_id(self._check_ids, node, check_id, exists=row is not None)
         if old is not None:
             if row is None or row.service_id != old.service_id:
                 self._unlink_check((node, old.service_id), check_id)
@@ -278,6 +309,12 @@ class CatalogRows:
             self._by_status[row.status][node, check_id] = row
 
     def _link_check(self, key: tuple[str, str], row: Check) -> None:
+        """Add or replace a check in the index by instance.
+
+        Args:
+            key: Node and id of the instance; the id is "" for checks of the node itself.
+            row: The check.
+        """
         held = self._checks_of.get(key)
         if isinstance(held, dict):
             held[row.check_id] = row
@@ -287,6 +324,7 @@ class CatalogRows:
             self._checks_of[key] = {held.check_id: held, row.check_id: row}
 
     def _unlink_check(self, key: tuple[str, str], check_id: str) -> None:
+        """Remove a check from the index by instance. `key` is as in `_link_check`."""
         held = self._checks_of[key]
         if not isinstance(held, dict):
             del self._checks_of[key]
@@ -296,12 +334,12 @@ class CatalogRows:
             (self._checks_of[key],) = held.values()
 
     def _neighbour(self, name: str) -> ServiceInstance | None:
-        """Return the instance of a service that was added last."""
+        """Return the instance of a service that was added last; None if there is none."""
         rows = self._instances.get(name)
         return next(reversed(rows.values())) if rows else None
 
     def _neighbouring_check(self, row: Check) -> Check | None:
-        """Return a check that probably has equal values.
+        """Return a check that probably has equal values; None if there is none.
 
         This is a check of one of the last two other instances of the service, else the last check
         with the same status.
@@ -312,12 +350,42 @@ class CatalogRows:
         return next(reversed(self._by_status[row.status].values()), None)
 
 
+def _note_id(spellings: _Spellings, node: str, name: str, *, exists: bool) -> None:
+    """Update the ids with capital letters after one was written or deleted."""
+    folded = fold(name)
+    if folded == name:
+        return
+    names = spellings.setdefault((node, folded), set())
+    if exists:
+        names.add(name)
+        return
+    names.discard(name)
+    if not names:
+        del spellings[node, folded]
+
+
+def _stored_id(rows: Mapping[str, object], spellings: _Spellings, node: str, name: str) -> str:
+    """Return the key of `rows` that equals a name, or else differs in letter case; else `name`."""
+    if name in rows:
+        return name
+    folded = fold(name)
+    return folded if folded in rows else min(spellings.get((node, folded), ()), default=name)
+
+
 def mesh_service(row: ServiceInstance) -> str:
     """Return the service for which an instance accepts mesh connections; "" for none."""
     if row.kind == "connect-proxy":
         name = row.proxy.get("DestinationServiceName")
         return name if isinstance(name, str) else ""
     return row.name if row.connect.get("Native") is True else ""
+
+
+def written_services(row: ServiceInstance) -> tuple[str, ...]:
+    """Return the services whose callers a write of an instance concerns.
+
+    These are its own service, and for a proxy the one behind it.
+    """
+    return tuple(dict.fromkeys((row.name, mesh_service(row) or row.name)))
 
 
 def _put(table: dict[_K, dict[_I, _V]], outer: _K, inner: _I, row: _V | None) -> None:

@@ -10,6 +10,7 @@ from raftreg.core.changes import Changes, fold
 from raftreg.core.commands import SessionCreate, SessionDestroy
 from raftreg.core.delta import CatalogDelta
 from raftreg.core.results import Refused, quoted
+from raftreg.core.shared_keys import MOVED, shared_keys
 from raftreg.core.state import State
 from raftreg.model import Session, SessionBehavior, Status
 
@@ -20,9 +21,15 @@ _LOCK_DELAYS_SWEPT_ABOVE = 1_024
 
 
 def create(state: State, command: SessionCreate, changes: Changes) -> str | Refused:
-    """Create a session and return its id. Its node and checks must exist and be healthy."""
+    """Create a session and return its id.
+
+    Refused if its id is taken, its TTL is out of range, its node or a check is missing, a check is
+    critical, or sessions belong to Consul.
+    """
     session = command.session
-    refused = _shape_refusal(state, session) or _health_refusal(state, session)
+    refused = (
+        _owner_refusal(state) or _shape_refusal(state, session) or _health_refusal(state, session)
+    )
     if refused is not None:
         return refused
     index = state.index
@@ -32,16 +39,20 @@ def create(state: State, command: SessionCreate, changes: Changes) -> str | Refu
     return session.id
 
 
-def destroy(state: State, command: SessionDestroy, changes: Changes) -> bool:
-    """End a session. A missing one is no error."""
+def destroy(state: State, command: SessionDestroy, changes: Changes) -> bool | Refused:
+    """End a session. A missing one is no error, but refused if sessions belong to Consul."""
     session = state.sessions.get(command.id)
     if session is not None:
         end(state, session, changes)
-    return True
+        return True
+    return _owner_refusal(state) or True
 
 
 def end(state: State, session: Session, changes: Changes) -> None:
-    """End a session and release its locks, or delete the locked keys, as its behavior says."""
+    """End a session and release its locks, or delete the locked keys, as its behavior says.
+
+    Each of these keys gets a lock delay.
+    """
     undo = changes.undo
     if undo is not None:
         before = (state.sessions_changed, state.sessions_ended)
@@ -51,6 +62,14 @@ def end(state: State, session: Session, changes: Changes) -> None:
     # Sorted, because the order of tombstones is part of the replicated state.
     for key in sorted(state.kv.held.get(session.id, ())):
         _free_key(state, session, key, changes)
+
+
+def _owner_refusal(state: State) -> Refused | None:
+    """Refuse an operation while sessions belong to Consul; None if they are raftreg's."""
+    shared = shared_keys(state)
+    if shared is None or shared.has_sessions:
+        return None
+    return Refused(MOVED, "sessions belong to Consul: try again")
 
 
 def end_of_node(state: State, node: str, changes: Changes) -> None:
@@ -65,7 +84,8 @@ def end_orphaned(state: State, changes: Changes, since: int = 0) -> None:
     Args:
         state: The state.
         changes: Changes of the catalog.
-        since: Position in `changes.deltas` to start from.
+        since: Position in `changes.deltas` to start from. Operations of a transaction skip the
+            changes of earlier ones.
     """
     for delta in changes.deltas[since:]:
         ids = state.sessions_of.get(delta.node)
@@ -90,6 +110,7 @@ def _is_bound_to(session: Session, check_id: str) -> bool:
 
 
 def _shape_refusal(state: State, session: Session) -> Refused | None:
+    """Refuse a session with a missing or known id, or an invalid duration; None if valid."""
     if not session.id:
         return Refused("invalid_request", "Missing session ID", 400)
     if session.id in state.sessions:
@@ -101,6 +122,7 @@ def _shape_refusal(state: State, session: Session) -> Refused | None:
 
 
 def _health_refusal(state: State, session: Session) -> Refused | None:
+    """Refuse a session with a missing node, or a missing or critical check; None otherwise."""
     if session.node not in state.catalog.nodes:
         return Refused("missing_node", "Missing node registration")
     for check_id in (*session.node_checks, *session.service_checks):
@@ -130,6 +152,7 @@ def _set_session(
 
 
 def _publish(session: Session, changes: Changes) -> None:
+    """Add the topics that watchers of a session wait for."""
     topics = changes.topics
     topics["session", session.id] = None
     topics["session-node", fold(session.node)] = None
@@ -151,6 +174,7 @@ def _free_key(state: State, session: Session, key: str, changes: Changes) -> Non
 
 
 def _start_lock_delay(state: State, key: str, until_ms: int, changes: Changes) -> None:
+    """Prevent new locks of a key until a cluster time."""
     delays = state.lock_delays
     if len(delays) >= _LOCK_DELAYS_SWEPT_ABOVE:
         # A delay that has passed has no effect, so the time of its removal does not matter.
@@ -162,6 +186,7 @@ def _start_lock_delay(state: State, key: str, until_ms: int, changes: Changes) -
 
 
 def _set_lock_delay(delays: dict[str, int], key: str, until_ms: int | None) -> None:
+    """Set the end of a key's lock delay; None removes the delay."""
     if until_ms is None:
         del delays[key]
     else:

@@ -34,7 +34,7 @@ def share_node(row: Node, like: Node | None) -> None:
 
 
 def share_instance(row: ServiceInstance, node: Node | None, like: ServiceInstance | None) -> None:
-    """Do the same for an instance, with its node and another instance of its service."""
+    """Replace values of an instance by equal ones of its node and of an instance of its service."""
     _share(row, like, _INSTANCE)
     _share(row, None, _JSON_OF_INSTANCE)
     if node is not None:
@@ -42,7 +42,7 @@ def share_instance(row: ServiceInstance, node: Node | None, like: ServiceInstanc
 
 
 def share_check(row: Check, instance: ServiceInstance | None, like: Check | None) -> None:
-    """Do the same for a check, with its instance and another check of the service."""
+    """Replace values of a check by equal ones of its instance and of a similar check."""
     _share(row, like, _CHECK)
     _share(row, like if _holds_texts_alone(row.definition) else None, _JSON_OF_CHECK)
     if instance is not None:

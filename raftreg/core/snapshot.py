@@ -23,6 +23,7 @@ from typing import Any
 
 import msgspec
 
+from raftreg.core.access.records import AclPolicy, AclRole, AclSettings, AclToken
 from raftreg.core.config.entry_history import History, Version
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.connect_ca import Authority
@@ -75,6 +76,10 @@ class Table(enum.IntEnum):
     CONFIG_HISTORY = 21
     #: The feature level, if above the first. Versions without feature levels refuse the snapshot.
     LEVEL = 22
+    ACL_SETTINGS = 23
+    ACL_POLICIES = 24
+    ACL_ROLES = 25
+    ACL_TOKENS = 26
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):
@@ -128,6 +133,10 @@ _decoders: dict[Table, MsgpackDecoder[_Rows]] = {
     Table.KV_DEADLINES: MsgpackDecoder(list[tuple[str, int, int]]),
     Table.CONFIG_HISTORY: MsgpackDecoder(list[Version]),
     Table.LEVEL: MsgpackDecoder(list[int]),
+    Table.ACL_SETTINGS: MsgpackDecoder(list[AclSettings]),
+    Table.ACL_POLICIES: MsgpackDecoder(list[AclPolicy]),
+    Table.ACL_ROLES: MsgpackDecoder(list[AclRole]),
+    Table.ACL_TOKENS: MsgpackDecoder(list[AclToken]),
 }
 
 
@@ -174,12 +183,17 @@ def snapshot(state: State) -> Iterator[bytes]:
         (Table.LAST_CHANGES, changed),
         (Table.EVENTS, state.events.all()),
         (Table.CONNECT, [state.connect] if state.connect.cluster_id else []),
+        (Table.ACL_SETTINGS, [state.acl.settings] if state.acl.settings.modify_index else []),
+        (Table.ACL_POLICIES, state.acl.written_policies()),
+        (Table.ACL_ROLES, list(state.acl.roles.values())),
+        (Table.ACL_TOKENS, state.acl.written_tokens()),
         (Table.STAGED, [] if staging is None else list(staging.parts)),
     ]
     return _encode_tables(tables)
 
 
 def _encode_tables(tables: list[tuple[Table, list[Any]]]) -> Iterator[bytes]:
+    """Encode the magic line, all tables, and the trailer with their numbers of rows."""
     yield MAGIC
     for table, rows in tables:
         if table is Table.KV:
@@ -207,16 +221,19 @@ def _frames(table: Table, sized_rows: Iterable[tuple[int, object]]) -> Iterator[
 
 
 def _sized_row(row: object) -> tuple[int, msgspec.Raw]:
+    """Encode a row, and return its size and the encoded row."""
     encoded = _encode(row)
     return len(encoded), msgspec.Raw(encoded)
 
 
 def _sized_kv_row(e: KVEntry) -> tuple[int, _KVRow]:
+    """Return the approximate size of an entry, and its row without the TTL."""
     row = (e.key, e.value, e.flags, e.session, e.lock_index, e.create_index, e.modify_index)
     return len(e.key) + len(e.value), row
 
 
 def _frame(table: Table, rows: list[Any]) -> bytes:
+    """Encode a frame with its header and checksum."""
     payload = _encode(rows)
     return _FRAME.pack(table, len(payload), zlib.crc32(payload)) + payload
 
@@ -279,7 +296,11 @@ def header(chunks: Iterable[bytes]) -> Header:
 
 
 def _read_frames(chunks: Iterable[bytes]) -> Iterator[tuple[Table, bytes]]:
-    """Return the table and payload of each frame, with verified checksums."""
+    """Return the table and payload of each frame, with verified checksums.
+
+    Raises:
+        SnapshotError: The bytes are no snapshot, or a frame is damaged, too large or unknown.
+    """
     reader = _Reader(chunks)
     if reader.take(len(MAGIC)) != MAGIC:
         raise SnapshotError("this is not a raftreg snapshot")
@@ -307,6 +328,7 @@ class _Reader:
         self._at = 0
 
     def at_end(self) -> bool:
+        """Return True if no bytes are left. May fetch the next chunk."""
         while self._at == len(self._chunk):
             chunk = next(self._chunks, None)
             if chunk is None:
@@ -315,6 +337,11 @@ class _Reader:
         return False
 
     def take(self, count: int) -> bytes:
+        """Return the next `count` bytes.
+
+        Raises:
+            SnapshotError: The snapshot ends before.
+        """
         parts: list[bytes] = []
         while count:
             if self.at_end():
@@ -334,7 +361,11 @@ def _decode(table: Table, payload: bytes) -> _Rows:
 
 
 def _check_header(tables: dict[Table, _Rows], counts: dict[Table, int] | None = None) -> Header:
-    """Return the header after comparing the number of rows of each table with the trailer."""
+    """Return the header after comparing the number of rows of each table with the trailer.
+
+    Raises:
+        SnapshotError: Rows are missing, or the format is unknown.
+    """
     if len(tables[Table.HEADER]) != 1 or len(tables[Table.TRAILER]) != 1:
         raise SnapshotError("the snapshot is cut short")
     if counts is None:
@@ -378,12 +409,23 @@ def _build(header: Header, level: int, tables: dict[Table, _Rows]) -> State:
     _build_queries(state, header, tables)
     _build_coordinates(state, header, tables)
     state.events = EventRing(tables[Table.EVENTS])
+    state.acl.load(
+        tables[Table.ACL_SETTINGS][-1] if tables[Table.ACL_SETTINGS] else AclSettings(),
+        tables[Table.ACL_TOKENS],
+        tables[Table.ACL_POLICIES],
+        tables[Table.ACL_ROLES],
+    )
     if header.staging is not None:
         state.staging = Staging(*header.staging, tables[Table.STAGED])
     return state
 
 
 def _level(rows: list[int]) -> int:
+    """Return the feature level of a snapshot; the first level if it has no row.
+
+    Raises:
+        SnapshotError: This version does not know the level.
+    """
     level = rows[-1] if rows else FIRST
     if level > NEWEST:
         raise SnapshotError(
@@ -393,6 +435,7 @@ def _level(rows: list[int]) -> int:
 
 
 def _build_history(state: State, rows: list[Version]) -> None:
+    """Load the history. Raises `ValueError` if a current version has no entry."""
     state.config_history = History(rows)
     for row in rows:
         known = row.is_former or (row.kind, row.name) in state.config
@@ -400,6 +443,7 @@ def _build_history(state: State, rows: list[Version]) -> None:
 
 
 def _build_queries(state: State, header: Header, tables: dict[Table, _Rows]) -> None:
+    """Load the prepared queries. Raises `ValueError` if the session of a query is missing."""
     rows: list[PreparedQuery] = tables[Table.QUERIES]
     state.queries.load(rows, changed=header.queries_changed, deleted=header.queries_deleted)
     for row in rows:
@@ -408,6 +452,7 @@ def _build_queries(state: State, header: Header, tables: dict[Table, _Rows]) -> 
 
 
 def _build_coordinates(state: State, header: Header, tables: dict[Table, _Rows]) -> None:
+    """Load the network coordinates. Raises `ValueError` if a node is missing."""
     table, rows = state.coordinates, tables[Table.COORDINATES]
     table.load(rows, changed=header.coordinates_changed, dropped=header.coordinates_dropped)
     for name in table.rows:
@@ -415,6 +460,7 @@ def _build_coordinates(state: State, header: Header, tables: dict[Table, _Rows])
 
 
 def _build_kv(state: State, header: Header, tables: dict[Table, _Rows]) -> None:
+    """Load the KV table. Raises `ValueError` if a deadline has no key or no TTL."""
     ttls_ms = {key: ttl_ms for key, ttl_ms, _ in tables[Table.KV_DEADLINES]}
     deadlines = {key: at_ms for key, _, at_ms in tables[Table.KV_DEADLINES]}
     entries = [_kv_entry(row, ttls_ms.get(row[0], 0)) for row in tables[Table.KV]]
@@ -425,6 +471,7 @@ def _build_kv(state: State, header: Header, tables: dict[Table, _Rows]) -> None:
 
 
 def _kv_entry(row: _KVRow, ttl_ms: int) -> KVEntry:
+    """Return the entry of a row. TTLs are in a table of their own; 0 means none."""
     key, value, flags, session, lock_index, create_index, modify_index = row
     return KVEntry(
         key=key,
@@ -439,5 +486,6 @@ def _kv_entry(row: _KVRow, ttl_ms: int) -> KVEntry:
 
 
 def _require(holds: bool, what: str) -> None:
+    """Raise `ValueError` with this text unless the condition holds."""
     if not holds:
         raise ValueError(what)

@@ -12,7 +12,7 @@ ABANDONED_AFTER_MS = 10 * 60 * 1000
 
 
 class Staging:
-    """The parts of a restore received so far.
+    """The parts of a restore received so far. `raftreg.core.restore` adds them to the state.
 
     Args:
         restore_id: Names the restore.

@@ -6,6 +6,7 @@ back.
 
 from __future__ import annotations
 
+from raftreg.core.access.table import AclTable
 from raftreg.core.catalog import Catalog
 from raftreg.core.config.entry_history import History
 from raftreg.core.config.entry_table import ConfigTable
@@ -43,11 +44,13 @@ class State:
             fired here nor repeat old ones from the snapshot.
         queries: Prepared queries.
         coordinates: Network coordinates of nodes.
+        acl: Settings, tokens, policies and roles of access control.
         staging: Parts of a snapshot that is being restored through the log; None if there is none.
     """
 
     __slots__ = (
         "_level",
+        "acl",
         "catalog",
         "config",
         "config_deleted",
@@ -85,6 +88,7 @@ class State:
         self.events = EventRing()
         self.queries = PreparedQueryTable()
         self.coordinates = Coordinates()
+        self.acl = AclTable()
         self.staging: Staging | None = None
 
     @property
@@ -102,11 +106,17 @@ class State:
         self._level = level
         self.config.folds = level >= ENTRIES_IN_ANY_CASE
 
-    def replace_content(self, other: State) -> None:
+    def replace_content(self, other: State, *, keep_acl: bool = False) -> None:
         """Take over all tables of another state, which must not be used afterwards.
 
         Index and cluster time stay above those of both states. Lock delays and TTLs of keys keep
-        their remaining time.
+        their remaining time. Access control is never relaxed: the stricter mode stays, and so do
+        all tokens if the other state has no management token yet. While access control is off here,
+        it stays off: agents and programs have no tokens.
+
+        Args:
+            other: The other state.
+            keep_acl: Keep the own settings, tokens, policies and roles.
         """
         self.index = max(self.index, other.index + 1)
         left = {key: until - other.time_ms for key, until in other.lock_delays.items()}
@@ -125,4 +135,7 @@ class State:
         self.connect = other.connect
         self.queries = other.queries
         self.coordinates = other.coordinates
+        if not keep_acl and other.acl.settings.bootstrap_index:
+            other.acl.adopt_mode(self.acl.settings)
+            self.acl = other.acl
         self.catalog.index = self.catalog.index_floor = self.index

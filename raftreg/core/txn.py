@@ -20,7 +20,7 @@ from raftreg.model import TXN_OPERATIONS_MAX, Check, KVEntry, Node, ServiceInsta
 #: Limit of all rows in the response to a transaction.
 ANSWER_BYTES_MAX = 8 * 1024 * 1024
 _ROW_BYTES = 128
-_OPERATIONS_MAX = 128
+OPERATIONS_MAX = 128
 
 Operation = KVOp | NodeOp | ServiceOp | CheckOp
 #: Rows for the response, or an error text.
@@ -31,15 +31,17 @@ def operations_max(state: State) -> int:
     """Return the limit of operations in a transaction at the present feature level."""
     if state.level < levels.LONG_TRANSACTIONS:
         return TXN_OPERATIONS_MAX
-    return _OPERATIONS_MAX
+    return OPERATIONS_MAX
 
 
 def run(state: State, command: Txn, changes: Changes) -> TxnResult | Refused:
-    """Run a transaction. `changes` must be reversible."""
-    count, count_max = len(command.operations), operations_max(state)
-    if count > count_max:
-        message = f"Transaction contains too many operations ({count} > {count_max})"
-        return Refused("too_large", message, 413)
+    """Run a transaction. `changes` must be reversible: a failed operation reverts all of them.
+
+    Refused if there are too many operations, or one is on a key that belongs to Consul.
+    """
+    refused = _refusal(state, command)
+    if refused is not None:
+        return refused
     items: list[TxnItem] = []
     errors: list[tuple[int, str]] = []
     left_bytes = ANSWER_BYTES_MAX
@@ -59,13 +61,25 @@ def run(state: State, command: Txn, changes: Changes) -> TxnResult | Refused:
     return TxnResult(ok=True, results=tuple(items))
 
 
+def _refusal(state: State, command: Txn) -> Refused | None:
+    """Return why a transaction can't run as a whole; None if it can."""
+    count, count_max = len(command.operations), operations_max(state)
+    if count > count_max:
+        message = f"Transaction contains too many operations ({count} > {count_max})"
+        return Refused("too_large", message, 413)
+    keys = (operation for operation in command.operations if isinstance(operation, KVOp))
+    return next(filter(None, (kv.owner_refusal(state, operation) for operation in keys)), None)
+
+
 def _size_bytes(item: TxnItem) -> int:
+    """Return the approximate size of a row in the response."""
     if item.kv is None:
         return _ROW_BYTES
     return _ROW_BYTES + len(item.kv.key) + len(item.kv.value)
 
 
 def _run(state: State, operation: Operation, changes: Changes) -> Answer:
+    """Run an operation, and return the rows for the response or an error text."""
     match operation:
         case KVOp():
             read = _KV_READS.get(operation.verb)
@@ -113,15 +127,18 @@ def _without_value(entry: KVEntry) -> TxnItem:
 
 
 def _kv_get(state: State, op: KVOp) -> Answer:
+    """Return the entry of a key. A missing key is an error."""
     entry = state.kv.rows.get(op.key)
     return f"key {quoted(op.key)} doesn't exist" if entry is None else (TxnItem(kv=entry),)
 
 
 def _kv_get_tree(state: State, op: KVOp) -> Answer:
+    """Return the entries with a prefix; it is no error if there are none."""
     return tuple(TxnItem(kv=entry) for entry in state.kv.under(op.key))
 
 
 def _kv_check_session(state: State, op: KVOp) -> Answer:
+    """Check which session holds the lock of a key; "" in the operation: none may hold it."""
     entry = state.kv.rows.get(op.key)
     if entry is None:
         return f"failed to check session, key {quoted(op.key)} doesn't exist"
@@ -133,6 +150,7 @@ def _kv_check_session(state: State, op: KVOp) -> Answer:
 
 
 def _kv_check_index(state: State, op: KVOp) -> Answer:
+    """Check the ModifyIndex of a key. A missing key is an error."""
     entry = state.kv.rows.get(op.key)
     if entry is None:
         return f"failed to check index, key {quoted(op.key)} doesn't exist"
@@ -146,6 +164,7 @@ def _kv_check_index(state: State, op: KVOp) -> Answer:
 
 
 def _kv_check_not_exists(state: State, op: KVOp) -> Answer:
+    """Check that a key does not exist."""
     return () if state.kv.rows.get(op.key) is None else f"key {quoted(op.key)} exists"
 
 
@@ -161,6 +180,10 @@ _KV_READS: dict[KVVerb, Callable[[State, KVOp], Answer]] = {
 
 
 def _node(state: State, op: NodeOp, changes: Changes) -> Answer:
+    """Run an operation on a node. Sessions that lose their node or a check end.
+
+    Deleting a missing node is no error.
+    """
     catalog, index = state.catalog, state.index
     name = op.node.name
     old = catalog.nodes.get(name)
@@ -190,6 +213,7 @@ def _node(state: State, op: NodeOp, changes: Changes) -> Answer:
 
 
 def _service(state: State, op: ServiceOp, changes: Changes) -> Answer:
+    """Run an operation on an instance, as `_node` does. Its node must exist."""
     catalog, index = state.catalog, state.index
     row = registration.service_on_node(op.service.node, op.service)
     old = catalog.service(row.node, row.id)
@@ -217,6 +241,10 @@ def _service(state: State, op: ServiceOp, changes: Changes) -> Answer:
 
 
 def _check(state: State, op: CheckOp, changes: Changes) -> Answer:
+    """Run an operation on a check, as `_node` does. Its node and instance must exist.
+
+    Sessions also end if one of their checks is now critical.
+    """
     catalog, index = state.catalog, state.index
     row = registration.check_on_node(op.check.node, op.check)
     old = catalog.check(row.node, row.check_id)

@@ -13,8 +13,10 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final, Protocol
+
+from msgspec.structs import replace
 
 from raftreg.model import Coordinate
 
@@ -69,11 +71,14 @@ def round_trip_s(own: Coordinate, other: Coordinate) -> float:
 
 
 def _raw_distance_s(own: Coordinate, other: Coordinate) -> float:
+    """Return the estimate without the adjustments of both hosts."""
     return math.dist(own.vec, other.vec) + (own.height + other.height)
 
 
 class Position:
     """The coordinate of a host, updated by its measurements.
+
+    Each agent has one and sends its coordinate to the servers.
 
     Args:
         rng: Chooses a random direction if two hosts have the same position.
@@ -108,13 +113,13 @@ class Position:
         moved = self._vivaldi_step(self.coordinate, other, filtered_s)
         self._offsets.append(filtered_s - _raw_distance_s(moved, other))
         adjustment = sum(self._offsets) / (2 * ADJUSTMENT_WINDOW)
-        moved = self._with_gravity(_with(moved, adjustment=adjustment))
+        moved = self._with_gravity(replace(moved, adjustment=adjustment))
         self.coordinate = moved if is_valid(moved) else origin()
         self.updates += 1
         return True
 
     def _filtered_s(self, peer: str, rtt_s: float) -> float:
-        """Return the median of the latest round-trip times to a host."""
+        """Store a round-trip time to a host, and return the median of the latest ones."""
         samples = self._samples.get(peer)
         if samples is None:
             samples = self._samples[peer] = deque(maxlen=LATENCY_SAMPLES)
@@ -134,7 +139,7 @@ class Position:
         weight = own.error / max(own.error + other.error, _ZERO)
         error = CE * weight * wrongness + own.error * (1 - CE * weight)
         force_s = CC * weight * (rtt_s - distance_s)
-        return _with(self._moved(own, other, force_s), error=min(error, ERROR_MAX))
+        return replace(self._moved(own, other, force_s), error=min(error, ERROR_MAX))
 
     def _with_gravity(self, own: Coordinate) -> Coordinate:
         """Apply gravity: a small force towards the origin that prevents a common drift."""
@@ -151,28 +156,13 @@ class Position:
         else:
             direction = self._any_direction()
             height_s = own.height
-        vec = (a + force_s * step for a, step in zip(own.vec, direction, strict=True))
-        return _with(own, vec=vec, height=max(height_s, HEIGHT_MIN_S))
+        vec = tuple(a + force_s * step for a, step in zip(own.vec, direction, strict=True))
+        return replace(own, vec=vec, height=max(height_s, HEIGHT_MIN_S))
 
     def _any_direction(self) -> _Vec:
+        """Return a random vector of length 1."""
         vec = [self._rng.random() - 0.5 for _ in range(DIMENSIONS)]
         length = math.hypot(*vec)
         if length <= _ZERO:
             return (1.0,) + (0.0,) * (DIMENSIONS - 1)
         return [part / length for part in vec]
-
-
-def _with(
-    coordinate: Coordinate,
-    *,
-    vec: Iterable[float] | None = None,
-    error: float | None = None,
-    adjustment: float | None = None,
-    height: float | None = None,
-) -> Coordinate:
-    return Coordinate(
-        vec=coordinate.vec if vec is None else tuple(vec),
-        error=coordinate.error if error is None else error,
-        adjustment=coordinate.adjustment if adjustment is None else adjustment,
-        height=coordinate.height if height is None else height,
-    )

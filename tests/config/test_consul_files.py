@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 from raftreg import config
 from raftreg.config import AgentSettings, DevSettings, ServerSettings
 from raftreg.config.consul import TOP
+from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError
 
 SERVER = """
@@ -53,6 +54,8 @@ recursors = "9.9.9.9"
 addresses { http = "127.0.0.1 unix:///run/registry.sock" }
 """
 
+OUTGOING = "agents call servers by HTTPS with `outgoing = true` in the table [tls]"
+
 
 def load(kind: Any, *files: Path, warnings: list[str] | None = None, **flags: Any) -> Any:
     """Return the settings in a file."""
@@ -80,6 +83,52 @@ def test_an_agent_file_of_consul_configures_a_server(tmp_path: Path) -> None:
         f"{file}: encrypt: servers read their shared key from the file in `encrypt_key_file`",
         f"{file}: settings without effect: performance, ports.grpc, ui_config",
     ]
+
+
+def test_certificates_of_consul_serve_https(tmp_path: Path) -> None:
+    """The more specific setting wins, in any order. What has another name here is named."""
+    file = tmp_path / "consul.hcl"
+    file.write_text(
+        """
+        ports { http = -1  https = 8501 }
+        tls {
+          https { cert_file = "web.pem" key_file = "web.key" }
+          defaults {
+            ca_file = "ca.pem" cert_file = "a.pem" key_file = "a.key"
+            verify_incoming = true verify_outgoing = true tls_min_version = "TLSv1_2"
+          }
+        }
+        """
+    )
+    warnings: list[str] = []
+    found = load(ServerSettings, file, warnings=warnings, data_dir="d")
+    assert (found.http_port, found.https_port) == (-1, 8501)
+    assert (found.ca_file, found.cert_file, found.key_file) == ("ca.pem", "a.pem", "a.key")
+    assert found.tls == TlsSettings(
+        cert_file="web.pem", key_file="web.key", ca_file="ca.pem", verify_client=True
+    )
+    assert found.local_http == "https://127.0.0.1:8501"
+    assert warnings == [
+        f"{file}: verify_outgoing: {OUTGOING}",
+        f"{file}: settings without effect: tls.defaults.tls_min_version",
+    ]
+
+
+def test_former_names_of_certificates_configure_an_agent(tmp_path: Path) -> None:
+    """Consul had them at the top of the file before version 1.12."""
+    file = tmp_path / "consul.hcl"
+    file.write_text(
+        """
+        ca_file = "ca.pem"  cert_file = "a.pem"  key_file = "a.key"
+        verify_incoming_https = true  verify_outgoing = true  ports { https = 8501 }
+        """
+    )
+    warnings: list[str] = []
+    found = load(AgentSettings, file, warnings=warnings, data_dir="d")
+    assert found.tls == TlsSettings(
+        cert_file="a.pem", key_file="a.key", ca_file="ca.pem", verify_client=True
+    )
+    assert warnings == [f"{file}: verify_outgoing: {OUTGOING}"]
 
 
 def test_a_definition_directory_may_hold_settings(tmp_path: Path) -> None:
@@ -124,14 +173,44 @@ def test_definitions_in_the_settings_file_are_named(tmp_path: Path) -> None:
     assert warnings == [f"{file}: service: definitions are read from the directory `config_dir`"]
 
 
-@pytest.mark.parametrize("text", ["acl { enabled = true }", 'acl_default_policy = "deny"'])
-def test_access_rules_that_do_not_hold_are_told(tmp_path: Path, text: str) -> None:
-    """Their authors rely on them."""
+def test_access_control_is_set_as_in_consul(tmp_path: Path) -> None:
+    """Both the block `acl` and the older settings count. No token appears in a representation."""
     file = tmp_path / "consul.hcl"
-    file.write_text(text)
+    file.write_text(
+        """acl { enabled = true default_policy = "allow" down_policy = "deny" tokens {
+        master = "m" agent = "a" default = "d" dns = "n" replication = "r" } }"""
+    )
     warnings: list[str] = []
-    load(DevSettings, file, warnings=warnings)
-    assert ["no access control" in warning for warning in warnings] == [True]
+    found = load(DevSettings, file, warnings=warnings).acl
+    assert (found.enabled, found.default_policy) == (True, "allow")
+    secrets = [found.token(name) for name in ("initial_management", "agent", "default", "dns")]
+    assert secrets == ["m", "a", "d", "n"]
+    assert "'m'" not in repr(found)
+    assert warnings == [f"{file}: settings without effect: acl.down_policy, acl.tokens.replication"]
+
+    file.write_text('acl_default_policy = "allow" acl_master_token = "m" acl_token = "d"')
+    found = load(DevSettings, file).acl
+    assert (found.default_policy, found.tokens.initial_management) == ("allow", "m")
+    assert found.token("default") == "d"
+
+
+def test_a_misspelled_setting_of_access_control_is_an_error(tmp_path: Path) -> None:
+    """Else it would stay off without notice."""
+    file = tmp_path / "a.toml"
+    file.write_text("[acl]\nenabeld = true")
+    with pytest.raises(ConfigurationError, match="did you mean 'enabled'"):
+        load(DevSettings, file)
+
+
+def test_tokens_are_read_from_files(tmp_path: Path) -> None:
+    """White space around a token is ignored."""
+    secret, file = tmp_path / "secret", tmp_path / "a.toml"
+    secret.write_text("abc\n")
+    file.write_text(f'[acl]\nagent_token_file = "{secret}"\ndns_token_file = "/none/x"')
+    found = load(DevSettings, file).acl
+    assert (found.token("agent"), found.token("default")) == ("abc", "")
+    with pytest.raises(ConfigurationError, match="/none/x"):
+        found.token("dns")
 
 
 def test_the_address_of_an_interface(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -166,6 +245,11 @@ def test_the_address_of_an_interface(tmp_path: Path, monkeypatch: pytest.MonkeyP
         ("bind = '127.0.0.1:8300'", "bind takes an address without a port"),
         ("bind = '[::1]:8300'", "bind takes an address without a port"),
         ("client_addr = '10.0.0.1 127.0.0.1'", "client takes one address"),
+        ("https_port = 8501", "https_port needs cert_file and key_file in the table [tls]"),
+        ("http_port = -1", "set one of them, or http.unix_socket"),
+        ("https_port = 8500", "both 8500"),
+        ("[tls]\noutgoing = true\ncert_file = 'a'", "both of cert_file and key_file"),
+        ("[tls]\ncert = 'a'", "[tls] has cert_file, key_file, ca_file"),
     ],
 )
 def test_mistakes_are_told_without_jargon(tmp_path: Path, text: str, told: str) -> None:

@@ -1,4 +1,4 @@
-"""Topics, configuration entries, and what is left of the small rooms."""
+"""Topics of changes, configuration entries, and the small tables."""
 
 from __future__ import annotations
 

@@ -11,6 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.core import reads
+from raftreg.core.access.commands import AclBootstrap, AclPolicySet, AclRoleSet
+from raftreg.core.access.records import AclPolicy, AclRole, AclToken, Grants
 from raftreg.core.commands import (
     ConfigDelete,
     ConfigSet,
@@ -67,6 +69,10 @@ def filled() -> Registry:
     registry.run(QuerySet(query=query))
     registry.run(CoordinateUpdate(rows=(NodeCoordinate(node="n1", coordinate=origin()),)))
     registry.run(AuthoritySet(previous="", cluster_id="c", root=ROOT))
+    token = AclToken(accessor="t", secret_hash=b"h", grants=Grants(policies=("p",)), roles=("r",))
+    registry.run(AclBootstrap(token=token))
+    registry.run(AclPolicySet(policy=AclPolicy(id="p", name="keys")))
+    registry.run(AclRoleSet(role=AclRole(id="r", name="ops")))
     registry.run(RestoreChunk(restore_id="r", sequence=0, data=b"part"))
     return registry
 
@@ -101,6 +107,10 @@ def test_every_table_is_kept_and_counted() -> None:
         "queries": 1,
         "coordinates": 1,
         "connect": 1,
+        "acl_settings": 1,
+        "acl_policies": 1,
+        "acl_roles": 1,
+        "acl_tokens": 1,
     }
     assert sizes["kv"].bytes > 0
     assert header([IMAGE]).index == filled().state.index

@@ -1,4 +1,8 @@
-"""Validation of intentions and JWT providers."""
+"""Validation of intentions and JWT providers.
+
+`raftreg.core.config.entry_rules` calls the `check_…` functions with the name and the body of an
+entry that matches its type. They raise `BadEntry` for the first broken rule.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +32,7 @@ def check_intentions(name: str, body: ServiceIntentions) -> None:
 
 
 def _no_partial_wildcard(field: str, name: str) -> None:
+    """Refuse a name that contains "*" besides other characters."""
     require(
         WILDCARD not in name or name == WILDCARD,
         f"{field}: wildcard character '*' cannot be used with partial values",
@@ -35,6 +40,13 @@ def _no_partial_wildcard(field: str, name: str) -> None:
 
 
 def _source(where: str, destination: str, source: SourceIntention) -> None:
+    """Check a source: it has either an action or permissions.
+
+    Args:
+        where: Path of the source, for error texts.
+        destination: Name of the entry; "*" excludes permissions.
+        source: The source.
+    """
     for field in ("Peer", "SamenessGroup"):
         require(not source.get(field), f"{where}.{field} is not supported: there are no peers")
     action, permissions = source.get("Action", ""), source.get("Permissions", [])
@@ -54,6 +66,7 @@ def _source(where: str, destination: str, source: SourceIntention) -> None:
 
 
 def _permission(where: str, permission: Permission) -> None:
+    """Check a permission: it has an action and at least one condition."""
     require(permission.get("Action"), f"{where}.Action must be set to 'allow' or 'deny'")
     http = permission.get("HTTP", {})
     require(any(http.values()), f"{where}.HTTP is required")

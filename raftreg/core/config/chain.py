@@ -108,7 +108,7 @@ def compile_chain(
 
 
 class _Compiler:
-    """A single compilation."""
+    """Compiles the chain of one service. `compile_chain` makes a new object for each chain."""
 
     def __init__(
         self,
@@ -124,8 +124,10 @@ class _Compiler:
         self._trust_domain = trust_domain
         self._overrides = overrides
         self._not_http = bool(overrides.protocol) and not is_http(overrides.protocol)
+        #: Overrides that differ from the configured values. Their hash is in the chain.
         self._overridden: dict[str, str] = {}
         self._protocol = ""
+        #: The chain has a router or a splitter, so its protocol must be HTTP.
         self._routed = False
         self._nodes: dict[str, ChainNode] = {}
         self._targets: dict[str, ChainTarget] = {}
@@ -133,7 +135,11 @@ class _Compiler:
     # -- chain ---------------------------------------------------------------------------------
 
     def compile(self) -> Chain:
-        """Build the graph, check and simplify it, and return the chain."""
+        """Build the graph, check and simplify it, and return the chain.
+
+        Raises:
+            ChainError: The entries do not form a valid chain.
+        """
         start = self._start()
         refuse_cycles(self._nodes, start)
         flatten(self._nodes)
@@ -201,6 +207,10 @@ class _Compiler:
         return self._record(ChainNode(Type="router", Name=name, Routes=routes))
 
     def _route_target(self, route: Route) -> str:
+        """Return the key of the node that a route leads to.
+
+        A route to a subset bypasses the splitter of the service.
+        """
         destination = route.get("Destination", {})
         service = destination.get("Service") or self._service
         subset = destination.get("ServiceSubset", "")
@@ -210,11 +220,12 @@ class _Compiler:
 
     def _next(self, service: str) -> str:
         """Return the key of a service's splitter, else of its resolver."""
-        return self._splitter(service, ()) or self._resolver(
+        return self._splitter(service, 0) or self._resolver(
             TargetRef(service, "", self._datacenter)
         )
 
     def _record(self, node: ChainNode) -> str:
+        """Add a node and return its key. Raises `ChainError` if there are too many."""
         if len(self._nodes) >= NODES_MAX:
             raise ChainError(
                 f"discovery chain {quoted(self._service)} uses more than {NODES_MAX} nodes"
@@ -226,6 +237,11 @@ class _Compiler:
     # -- protocols -----------------------------------------------------------------------------
 
     def _use_protocol(self, service: str) -> None:
+        """Require that a service has the protocol of the chain, which the first service defines.
+
+        Raises:
+            ChainError: The service has another protocol.
+        """
         protocol = self._entries.protocol(service)
         if not self._protocol:
             self._protocol = protocol
@@ -238,8 +254,20 @@ class _Compiler:
 
     # -- splitters -----------------------------------------------------------------------------
 
-    def _splitter(self, service: str, above: tuple[str, ...]) -> str:
-        """Return the key of a service's splitter; "" if it has none."""
+    def _splitter(self, service: str, depth: int) -> str:
+        """Build the splitter of a service with the nodes behind it.
+
+        Args:
+            service: Name of the service.
+            depth: Number of splitters above this one.
+
+        Returns:
+            The key of the splitter; "" if the service has none, or if an override of the protocol
+                excludes splitters.
+
+        Raises:
+            ChainError: Too many splitters are nested.
+        """
         key = f"splitter:{service}.default.default"
         if key in self._nodes:
             return key
@@ -248,7 +276,7 @@ class _Compiler:
             splitter, self._overridden["protocol"] = None, self._overrides.protocol
         if splitter is None:
             return ""
-        if len(above) >= NESTING_MAX:
+        if depth >= NESTING_MAX:
             raise ChainError(
                 f"discovery chain {quoted(self._service)} nests more than {NESTING_MAX} splitters"
             )
@@ -257,7 +285,7 @@ class _Compiler:
         node = ChainNode(Type="splitter", Name=f"{service}.default.default", Splits=splits)
         self._record(node)  # before its splits, so that a split that leads back here finds it
         for split in splitter.get("Splits", ()):
-            next_node = self._split_target(service, split, (*above, service))
+            next_node = self._split_target(service, split, depth + 1)
             splits.append(
                 ChainSplit(Definition=split, Weight=split.get("Weight", 0.0), NextNode=next_node)
             )
@@ -267,10 +295,15 @@ class _Compiler:
                 node.setdefault("LoadBalancer", balancer)
         return key
 
-    def _split_target(self, service: str, split: Split, above: tuple[str, ...]) -> str:
+    def _split_target(self, service: str, split: Split, depth: int) -> str:
+        """Return the key of the node that a split of a service leads to.
+
+        This is the splitter of another service, if it has one. A subset, or the service itself, has
+        a resolver.
+        """
         wanted, subset = split.get("Service") or service, split.get("ServiceSubset", "")
         if wanted != service and not subset:
-            inner = self._splitter(wanted, above)
+            inner = self._splitter(wanted, depth)
             if inner:
                 return inner
         return self._resolver(TargetRef(wanted, subset, self._datacenter))
@@ -297,7 +330,12 @@ class _Compiler:
         return key
 
     def _redirected(self, ref: TargetRef) -> TargetRef:
-        """Follow redirects and default subsets to the final target."""
+        """Follow redirects and default subsets to the final target.
+
+        Raises:
+            ChainError: They lead back to a target, are too many, or end at a subset that is not
+                defined.
+        """
         seen: dict[str, str] = {}
         while True:
             self._use_protocol(ref.service)
@@ -317,9 +355,11 @@ class _Compiler:
             ref = following
 
     def _resolver_entry(self, service: str) -> ServiceResolver:
+        """Return the resolver entry of a service; an empty one if there is none."""
         return self._entries.resolver(service) or ServiceResolver(Kind="service-resolver")
 
     def _checked(self, ref: TargetRef, entry: ServiceResolver) -> TargetRef:
+        """Return the reference. Raises `ChainError` if its subset is not defined."""
         if ref.subset and ref.subset not in entry.get("Subsets", {}):
             raise ChainError(
                 f"service {quoted(ref.service)} does not have a subset named {quoted(ref.subset)}",
@@ -329,6 +369,7 @@ class _Compiler:
         return ref
 
     def _resolver_node(self, ref: TargetRef, entry: ServiceResolver) -> ChainNode:
+        """Build the node of a resolver. `Default` marks a resolver without settings."""
         target = self._target(ref, entry)
         resolver = ChainResolver(ConnectTimeout=target["ConnectTimeout"], Target=ref.id)
         if not any(entry.get(field) for field in _CUSTOMIZING):
@@ -359,7 +400,12 @@ class _Compiler:
     # -- targets -------------------------------------------------------------------------------
 
     def _target(self, ref: TargetRef, entry: ServiceResolver) -> ChainTarget:
-        """Return the target of a reference. Each target is built once."""
+        """Return the target of a reference. Each target is built once.
+
+        Raises:
+            ChainError: There are too many, or the resolver of a service with an external SNI has
+                redirects, subsets or failover.
+        """
         known = self._targets.get(ref.id)
         if known is not None:
             return known
@@ -398,6 +444,10 @@ class _Compiler:
         return f"{prefix}{ref.service}.default.{ref.datacenter}.internal.{self._trust_domain}"
 
     def _timeout(self, entry: ServiceResolver) -> str:
+        """Return the connection timeout: the override, else the resolver's, else the default.
+
+        An effective override is noted in `_overridden`.
+        """
         own = entry.get("ConnectTimeout") or CONNECT_TIMEOUT
         wanted = self._overrides.connect_timeout
         if wanted and wanted != own:
@@ -431,6 +481,7 @@ _CUSTOMIZING = (
 
 
 def _first(*gateways: MeshGateway) -> str:
+    """Return the first mode that is set; "" if there is none."""
     return next((str(each["Mode"]) for each in gateways if each.get("Mode")), "")
 
 
@@ -462,6 +513,10 @@ def _rewritten(
 
 
 def _failover_refs(ref: TargetRef, failover: Failover) -> list[TargetRef]:
+    """Return the references to try after a target, in order.
+
+    `Datacenters` excludes `Targets`; without both, the failover itself names the reference.
+    """
     datacenters, targets = failover.get("Datacenters", ()), failover.get("Targets", ())
     if datacenters:
         return [_rewritten(ref, failover, datacenter) for datacenter in datacenters]

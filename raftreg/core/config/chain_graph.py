@@ -106,6 +106,7 @@ class Chain(TypedDict):
 
 
 def _successors(node: ChainNode) -> list[str]:
+    """Return the keys of the nodes that follow a node, without duplicates."""
     steps: Sequence[ChainRoute | ChainSplit] = node.get("Routes") or node.get("Splits") or ()
     return list(dict.fromkeys(step["NextNode"] for step in steps))
 
@@ -167,7 +168,10 @@ def flatten(nodes: dict[str, ChainNode]) -> None:
 
 
 def _merged(outer: ChainSplit, inner: ChainSplit) -> ChainSplit:
-    """Combine an outer and an inner split, with the header changes of both."""
+    """Combine an outer and an inner split, with the header changes of both.
+
+    The weight is rounded to 0.01 percent.
+    """
     definition = inner["Definition"].copy()
     given = outer["Definition"]
     request = _headers(given.get("RequestHeaders"), definition.get("RequestHeaders"))
@@ -183,7 +187,10 @@ def _merged(outer: ChainSplit, inner: ChainSplit) -> ChainSplit:
 def _headers(
     first: HeaderModifiers | None, second: HeaderModifiers | None
 ) -> HeaderModifiers | None:
-    """Combine two sets of header changes; the second is applied after the first."""
+    """Combine two sets of header changes; the second is applied after the first.
+
+    None stands for no changes, also as the result.
+    """
     if not first or not second:
         return first or second
     merged = HeaderModifiers()
@@ -200,6 +207,7 @@ _T = TypeVar("_T")
 
 
 def _union(*lists: Iterable[_T]) -> list[_T]:
+    """Return the items of all lists, without duplicates."""
     return list(dict.fromkeys(item for items in lists for item in items))
 
 

@@ -68,6 +68,7 @@ def http_conditions(where: str, match: RouteHTTPMatch | HTTPPermission) -> None:
 
 
 def _header_condition(where: str, header: HeaderMatch) -> None:
+    """Check a condition on a header: a name, and exactly one kind of comparison."""
     require(header.get("Name"), f"{where}missing required Name field")
     kinds = ("Present", "Exact", "Prefix", "Suffix", "Contains", "Regex")
     require(
@@ -77,6 +78,7 @@ def _header_condition(where: str, header: HeaderMatch) -> None:
 
 
 def _methods(where: str, methods: Sequence[str]) -> None:
+    """Check a list of methods: known ones, without duplicates."""
     for method in methods:
         require(method in _METHODS, f"{where}Methods contains an invalid method {quoted(method)}")
         require(

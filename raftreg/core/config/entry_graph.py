@@ -94,6 +94,7 @@ def replace_rows(table: ConfigTable, rows: NewRows) -> BrokenChain | None:
 
 
 def _put_rows(table: ConfigTable, rows: NewRows) -> None:
+    """Write entries; deactivate those whose row is None."""
     for key, row in rows.items():
         if row is None:
             table.deactivate(key)
@@ -170,7 +171,10 @@ def _lookup_name(table: ConfigTable, service: str) -> str:
 
 
 def _chain_error(table: ConfigTable, name: str, listeners: Set[str]) -> ChainError | None:
-    """Return the error of a service's chain, or of its use by gateways and intentions."""
+    """Return the error of a service's chain, or of its use by gateways and intentions.
+
+    None if there is no error.
+    """
     try:
         # Datacenter and trust domain do not affect whether a chain compiles.
         chain = compile_chain(table, name, datacenter="dc", trust_domain="check")

@@ -95,6 +95,7 @@ class History:
 
     When a limit is exceeded, the version that was replaced first is dropped. Current versions are
     always kept. Equal histories return their rows in the same order.
+    `raftreg.core.config.entry_writes` records each write here.
 
     Args:
         rows: Result of `rows`.
@@ -169,7 +170,7 @@ class History:
         return found if entry is None else [self._present.get(key) or _without_stamp(entry), *found]
 
     def rows(self) -> list[Version]:
-        """Return all versions for a snapshot."""
+        """Return all versions for a snapshot: the former ones, then the current ones."""
         return [*self._former.values(), *self._present.values()]
 
     def _keep_replaced(self, old: ConfigEntry) -> None:
@@ -180,7 +181,11 @@ class History:
         self._keep(msgspec.structs.replace(known, body=_encode(body)))
 
     def _keep(self, version: Version) -> None:
-        """Add a former version, and drop the oldest ones beyond the limits."""
+        """Add a former version, and drop the oldest ones beyond the limits.
+
+        Raises:
+            ValueError: The entry already has a version with this revision.
+        """
         key = (version.kind, version.name)
         revisions = self._revisions.setdefault(key, deque())
         if (key, version.revision) in self._former:

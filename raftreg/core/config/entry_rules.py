@@ -91,6 +91,7 @@ def _without_unlimited(kind: str, body: dict[str, Any]) -> dict[str, Any]:
 
 
 def _limited(fields: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields without negative timeouts."""
     return {
         name: value
         for name, value in fields.items()

@@ -56,15 +56,19 @@ class ConfigTable(dict[Key, ConfigEntry]):
         super().__init__()
         self.folds = folds
         self.writes = 0
+        #: Names of the entries of each kind.
         self._names: dict[str, dict[str, None]] = {}
         #: Names as written, by kind and lower-case name.
         self._spellings: dict[Key, dict[str, None]] = {}
+        #: Entries that match the type of their kind.
         self._active: set[Key] = set()
+        #: Active entries that refer to a service, by its lower-case name.
         self._referrers: dict[str, dict[Key, None]] = {}
         for entry in entries:
             self[entry.kind, entry.name] = entry
 
     def __setitem__(self, key: Key, entry: ConfigEntry) -> None:
+        """Write an entry. It is inactive if it does not match the type of its kind."""
         self.writes += 1
         self.deactivate(key)
         super().__setitem__(key, entry)
@@ -156,17 +160,17 @@ class ConfigTable(dict[Key, ConfigEntry]):
         return found or ProxyDefaults(Kind="proxy-defaults")
 
     def router(self, service: str) -> ServiceRouter | None:
-        """Return the router of a service."""
+        """Return the router of a service; None if it has none."""
         found: ServiceRouter | None = self.of_service(SERVICE_ROUTER, service)
         return found
 
     def splitter(self, service: str) -> ServiceSplitter | None:
-        """Return the splitter of a service."""
+        """Return the splitter of a service; None if it has none."""
         found: ServiceSplitter | None = self.of_service(SERVICE_SPLITTER, service)
         return found
 
     def resolver(self, service: str) -> ServiceResolver | None:
-        """Return the resolver of a service."""
+        """Return the resolver of a service; None if it has none."""
         found: ServiceResolver | None = self.of_service(SERVICE_RESOLVER, service)
         return found
 

@@ -148,6 +148,7 @@ def _entry(operation: ConfigSet | ConfigDelete) -> ConfigEntry | None:
 
 
 def _write_one(state: State, planned: Change, stamp: Stamp, changes: Changes) -> bool | Refused:
+    """Apply a single change. A broken chain is a refusal."""
     outcome = _write_all(state, (planned,), stamp, changes)
     return Refused("graph", outcome.text, 400) if isinstance(outcome, BrokenChain) else outcome
 
@@ -155,7 +156,10 @@ def _write_one(state: State, planned: Change, stamp: Stamp, changes: Changes) ->
 def _write_all(
     state: State, planned: Sequence[Change], stamp: Stamp, changes: Changes
 ) -> bool | Refused | BrokenChain:
-    """Apply all changes, unless a chain would break or there would be too many entries."""
+    """Apply all changes, unless a chain would break or there would be too many entries.
+
+    Successful changes are recorded in the history and published.
+    """
     table, index = state.config, state.index
     added = sum(change.old is None for change in planned)
     if added and len(table) + added > ENTRIES_MAX:
@@ -195,4 +199,5 @@ def _named(key: Key) -> str:
 
 
 def _with_position(number: int, refused: Refused) -> Refused:
+    """Put the position of an operation before the text of its refusal."""
     return msgspec.structs.replace(refused, message=f"Operations[{number}]: {refused.message}")

@@ -1,4 +1,8 @@
-"""Validation of gateways, TCP routes and gateway certificates."""
+"""Validation of gateways, TCP routes and gateway certificates.
+
+`raftreg.core.config.entry_rules` calls the `check_…` functions with the name and the body of an
+entry that matches its type. They raise `BadEntry` for the first broken rule.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +32,10 @@ def check_ingress_gateway(name: str, body: IngressGateway) -> None:
 
 
 def _ingress_listener(field: str, port: int, listener: IngressListener) -> None:
+    """Check the protocol and the services of a listener.
+
+    A TCP listener exposes exactly one service, without "*" and host names.
+    """
     where = f"{field}.Services: listener on port {port}: "
     protocol, services = listener.get("Protocol", "tcp"), listener.get("Services", [])
     require(

@@ -16,6 +16,7 @@ from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.intentions import Intention
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
+from raftreg.durations import timestamp
 from raftreg.model import ConfigEntry
 
 NOT_FOUND = Refused("not_found", "Intention not found", 404)
@@ -23,28 +24,17 @@ SOURCES_MAX = 4096
 
 
 def write(state: State, command: IntentionSet, changes: Changes) -> bool | Refused:
-    """Create or replace an intention."""
+    """Create or replace an intention.
+
+    An update by id may also change its source. A write by id is refused if the id is unknown (for
+    an update) or in use (otherwise), or if the pair of services has another intention.
+    """
     table = state.config
     known = intentions.by_id(table, command.id) if command.id else None
     existing = intentions.exact(table, command.source, command.destination)
     refused = _conflict(command, known, existing)
     if refused is not None:
         return refused
-    now = intentions.timestamp(command.written_ms)
-    source: dict[str, Any] = {"Name": command.source}
-    if command.action:
-        source["Action"] = command.action
-    if command.permissions:
-        source["Permissions"] = list(command.permissions)
-    if command.description:
-        source["Description"] = command.description
-    if command.id:
-        source |= {
-            "LegacyID": command.id,
-            "LegacyMeta": command.meta,
-            "LegacyCreateTime": now if known is None else known.created,
-            "LegacyUpdateTime": now,
-        }
     replaced = command.source if known is None else known.source
     entry = _entry(state, command.destination)
     sources = [each for each in entry.body.get("Sources", ()) if each.get("Name") != replaced]
@@ -52,11 +42,14 @@ def write(state: State, command: IntentionSet, changes: Changes) -> bool | Refus
         return Refused("too_many", f"a service may have at most {SOURCES_MAX} intentions", 413)
     # Commands of earlier versions have no stamp.
     stamp = command.stamp if command.stamp.written_ms else Stamp(written_ms=command.written_ms)
-    return _put(state, entry, [*sources, source], stamp, changes)
+    return _put(state, entry, [*sources, _source(command, known)], stamp, changes)
 
 
 def delete(state: State, command: IntentionDelete, changes: Changes) -> bool | Refused:
-    """Delete an intention. Its entry is deleted with the last intention of the destination."""
+    """Delete an intention; False if there is none.
+
+    The entry is deleted with the last intention of its destination.
+    """
     if command.id:
         found = intentions.by_id(state.config, command.id)
     else:
@@ -86,6 +79,26 @@ def _conflict(
         text = f"duplicate intention found: {existing.source} => {existing.destination}"
         return Refused("duplicate", text, 400)
     return None
+
+
+def _source(command: IntentionSet, known: Intention | None) -> dict[str, Any]:
+    """Return an intention as a source of its entry. An update by id keeps the creation time."""
+    source: dict[str, Any] = {"Name": command.source}
+    if command.action:
+        source["Action"] = command.action
+    if command.permissions:
+        source["Permissions"] = list(command.permissions)
+    if command.description:
+        source["Description"] = command.description
+    if command.id:
+        now = timestamp(command.written_ms)
+        source |= {
+            "LegacyID": command.id,
+            "LegacyMeta": command.meta,
+            "LegacyCreateTime": now if known is None else known.created,
+            "LegacyUpdateTime": now,
+        }
+    return source
 
 
 def _entry(state: State, destination: str) -> ConfigEntry:

@@ -17,7 +17,6 @@ exact          `*`      8
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -68,7 +67,8 @@ def normalised(entry: ConfigEntry, *, keeps_ids: bool = False) -> ConfigEntry:
 
     Args:
         entry: The entry. If its sources are malformed, it is returned unchanged.
-        keeps_ids: Keep the fields of intentions that were written by id.
+        keeps_ids: Keep the `Legacy…` fields (id, times). Only the API by id and a restored version
+            set them; they are dropped from entries of clients.
     """
     body = dict(entry.body)
     given = body.get("Sources")
@@ -157,6 +157,7 @@ def deciding(table: ConfigTable, source: str, destination: str) -> Intention | N
 
 
 def _covers(intention: Intention, source: str) -> bool:
+    """Return True if an intention applies to calls from this service."""
     return intention.source == WILDCARD or fold(intention.source) == fold(source)
 
 
@@ -171,17 +172,15 @@ def is_allowed(intention: Intention | None, *, default: bool = True) -> bool:
     return intention.action == "allow"
 
 
-def timestamp(time_ms: int) -> str:
-    """Format milliseconds since the Unix epoch as in Consul's intentions."""
-    moment = datetime.fromtimestamp(time_ms / 1000, UTC)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
 def _sorted(found: Iterable[Intention]) -> list[Intention]:
     return sorted(found, key=lambda each: (-each.precedence, each.destination, each.source))
 
 
 def _intention(entry: ConfigEntry, body: ServiceIntentions, source: SourceIntention) -> Intention:
+    """Return the intention that a source of an entry stands for.
+
+    An intention that was written by id has metadata of its own; others have those of the entry.
+    """
     own_id = source.get("LegacyID", "")
     meta: Any = source.get("LegacyMeta") if own_id else body.get("Meta")
     return Intention(

@@ -1,7 +1,8 @@
 """Rules for a `Raftreg` block that its type can't express. Pure.
 
 These are the ranges of durations, and fields that depend on each other. `raftreg.mesh` can carry
-out every block that passes.
+out every block that passes. The functions that return an iterator yield an error text for each
+broken rule; it begins with the path of the field (`where`).
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Annotated, Any, Final, get_args, get_origin, get_type_hints, is_typeddict
 
+from raftreg.core.config.entries.chaos import ScheduleSettings
 from raftreg.core.config.entries.mesh_settings import (
     AdaptiveSettings,
     BackoffSettings,
@@ -19,7 +21,7 @@ from raftreg.core.config.entries.mesh_settings import (
     LastGoodSettings,
     OutlierSettings,
 )
-from raftreg.core.config.entries.resilience import Resilience
+from raftreg.core.config.entries.resilience import Resilience, ServiceResilience
 from raftreg.core.config.entries.settings import LEAST_S, MOST_S, Settings, json_name
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest
@@ -40,6 +42,7 @@ _ORDERED: Final[Sequence[tuple[tuple[str, ...], Settings]]] = (
     (("Retry", "Backoff"), BackoffSettings()),
     (("Bulkhead",), BulkheadSettings()),
     (("Bulkhead", "Adaptive"), AdaptiveSettings()),
+    (("Chaos", "Schedule"), ScheduleSettings()),
 )
 
 
@@ -68,7 +71,8 @@ def until_unix_s(text: str) -> float:
 
 
 def _errors(block: Mapping[str, Any]) -> Iterator[str]:
-    yield from _durations(Resilience, block, BLOCK)
+    """Iterate over the errors of a block."""
+    yield from _durations(ServiceResilience, block, BLOCK)
     yield from _ordered(block)
     for group in ("Breaker", "InstanceBreaker"):
         yield from _breaker(_group(block, (group,)), f"{BLOCK}.{group}")
@@ -109,6 +113,7 @@ def _durations(shape: Any, value: Any, where: str) -> Iterator[str]:
 
 
 def _duration(value: str, span: Mapping[str, float], where: str) -> Iterator[str]:
+    """Check that a duration is valid and within its range."""
     try:
         seconds = parse_duration(value)
     except InvalidRequest as error:
@@ -131,6 +136,10 @@ def _group(block: Mapping[str, Any], path: Sequence[str]) -> Mapping[str, Any]:
 
 
 def _ordered(block: Mapping[str, Any]) -> Iterator[str]:
+    """Check pairs of fields of which the first must not exceed the second.
+
+    A missing field counts with its default. Missing groups are not checked.
+    """
     for path, defaults in _ORDERED:
         group = _group(block, path)
         if not group:
@@ -152,10 +161,12 @@ def _default(defaults: Settings, field: str) -> Any:
 
 
 def _number(value: Any) -> float:
+    """Return a value as a number; durations in seconds."""
     return parse_duration(value) if isinstance(value, str) else value
 
 
 def _breaker(group: Mapping[str, Any], where: str) -> Iterator[str]:
+    """Check the fields of a circuit breaker that depend on each other."""
     defaults = BreakerSettings()
     if group.get("SlowRateMax") and parse_duration(group.get("SlowCall", "0s")) == 0:
         yield f"{where}.SlowCall must be set where SlowRateMax is"
@@ -166,6 +177,7 @@ def _breaker(group: Mapping[str, Any], where: str) -> Iterator[str]:
 
 
 def _rate_limit(group: Mapping[str, Any], where: str) -> Iterator[str]:
+    """Check that a rate limit has its rates, and the header that identifies callers."""
     if "PerSecond" not in group.get("Rate", {}):
         yield f"{where}.Rate.PerSecond is required"
     for name, rate in group.get("Rates", {}).items():
@@ -176,6 +188,7 @@ def _rate_limit(group: Mapping[str, Any], where: str) -> Iterator[str]:
 
 
 def _fallback(steps: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    """Check the steps of a fallback: the kind of each, and its required fields."""
     defaults = LastGoodSettings()
     if sum("LastGood" in step for step in steps) > 1:
         yield f"{BLOCK}.Fallback.Steps: LastGood can be there once only"
@@ -186,7 +199,7 @@ def _fallback(steps: Sequence[Mapping[str, Any]]) -> Iterator[str]:
             yield f"{where}.Service.Service is required"
         for name, value in step.get("Answer", {}).get("Headers", {}).items():
             if any(char in value for char in "\r\n\0"):
-                yield f"{where}.Answer.Headers[{name!r}] holds what no header line may"
+                yield f"{where}.Answer.Headers[{name!r}] contains CR, LF or NUL"
         kept = step.get("LastGood", {})
         body_bytes = kept.get("BodyBytesMax", defaults.body_bytes_max)
         if body_bytes > kept.get("TotalBytesMax", defaults.total_bytes_max):
@@ -194,6 +207,7 @@ def _fallback(steps: Sequence[Mapping[str, Any]]) -> Iterator[str]:
 
 
 def _fault(fault: Mapping[str, Any], where: str) -> Iterator[str]:
+    """Check an injected fault: its kind, its end and its required fields."""
     yield from _one_of(fault, FAULT_KINDS, where)
     try:
         until_unix_s(fault.get("Until", ""))
@@ -207,5 +221,6 @@ def _fault(fault: Mapping[str, Any], where: str) -> Iterator[str]:
 
 
 def _one_of(item: Mapping[str, Any], kinds: Sequence[str], where: str) -> Iterator[str]:
+    """Check that exactly one of these fields is present."""
     if sum(kind in item for kind in kinds) != 1:
         yield f"{where}: exactly one of {', '.join(kinds)} is required"

@@ -1,4 +1,8 @@
-"""Validation of service and proxy defaults, routers, splitters and resolvers."""
+"""Validation of service and proxy defaults, routers, splitters and resolvers.
+
+`raftreg.core.config.entry_rules` calls the `check_…` functions with the name and the body of an
+entry that matches its type. They raise `BadEntry` for the first broken rule.
+"""
 
 from __future__ import annotations
 
@@ -59,6 +63,7 @@ def check_proxy_defaults(name: str, body: ProxyDefaults) -> None:
 
 
 def _resilience(block: Resilience | None) -> None:
+    """Check the `Raftreg` block; None if the entry has none."""
     refusal = resilience_refusal(block) if block is not None else None
     require(refusal is None, refusal or "")
 
@@ -97,6 +102,7 @@ def check_router(name: str, body: ServiceRouter) -> None:
 
 
 def _query_condition(where: str, param: QueryMatch) -> None:
+    """Check a condition on a query parameter: a name, and exactly one kind of comparison."""
     require(param.get("Name"), f"{where}missing required Name field")
     require(
         sum(bool(param.get(kind)) for kind in ("Present", "Exact", "Regex")) == 1,
@@ -105,6 +111,13 @@ def _query_condition(where: str, param: QueryMatch) -> None:
 
 
 def _destination(where: str, route: Route, match: RouteHTTPMatch) -> None:
+    """Check the destination of a route: rewriting, retries, timeouts and headers.
+
+    Args:
+        where: Path of the route, for error texts.
+        route: The route.
+        match: Its conditions on requests. `PrefixRewrite` needs one on the path.
+    """
     destination = route.get("Destination", {})
     rewritable = match.get("PathExact") or match.get("PathPrefix")
     require(
@@ -184,6 +197,13 @@ def check_resolver(name: str, body: ServiceResolver) -> None:
 
 
 def _redirect(name: str, redirect: Redirect, subsets: Mapping[str, Any]) -> None:
+    """Check the redirect of a resolver.
+
+    Args:
+        name: The resolver's service.
+        redirect: The redirect.
+        subsets: Subsets that the resolver defines.
+    """
     require(any(redirect.values()), "Redirect is empty")
     _refuse_elsewhere("Redirect.", redirect)
     service, subset = redirect.get("Service", ""), redirect.get("ServiceSubset", "")
@@ -203,6 +223,7 @@ def _subset_exists(
 
 
 def _failover(name: str, subset: str, failover: Failover, subsets: Mapping[str, Any]) -> None:
+    """Check the failover of a subset. Arguments are as in `_redirect`; "*" is for all subsets."""
     where = f"Bad Failover[{quoted(subset)}]: "
     require(subset == WILDCARD or subset in subsets, f"{where}not a valid subset")
     targets, datacenters = failover.get("Targets", ()), failover.get("Datacenters", ())
@@ -230,6 +251,7 @@ def _refuse_elsewhere(where: str, place: Redirect | Failover | FailoverTarget) -
 
 
 def _load_balancer(balancer: LoadBalancer) -> None:
+    """Check that the settings of a load balancer belong to its policy."""
     policy = balancer.get("Policy", "")
     for field, owner in (("RingHashConfig", "ring_hash"), ("LeastRequestConfig", "least_request")):
         require(
@@ -248,6 +270,7 @@ def _load_balancer(balancer: LoadBalancer) -> None:
 
 
 def _hash_policy(where: str, policy: HashPolicy) -> None:
+    """Check what a hash policy hashes: the client's address, or a field with its name."""
     field, value = policy.get("Field", ""), policy.get("FieldValue", "")
     if policy.get("SourceIP"):
         require(
@@ -267,4 +290,5 @@ def _hash_policy(where: str, policy: HashPolicy) -> None:
 
 
 def _not_negative(field: str, duration: str) -> None:
+    """Refuse a negative duration."""
     require(not duration.startswith("-"), f"Bad {field} '{duration}', must be >= 0")

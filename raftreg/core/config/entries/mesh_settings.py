@@ -125,7 +125,7 @@ class BreakerSettings(Settings, frozen=True, kw_only=True):
         trials_max: Trial calls at one time while it is half-open.
         trial_successes_min: Successful trials that close it. One failed trial opens it again.
         trial_patience_s: Time after which trials count as failed, if all are taken and none has
-            ended.
+            ended. If such a trial succeeds later, the next ones get twice its duration.
     """
 
     ORDERED = (("open_s", "open_s_max"),)

@@ -13,6 +13,7 @@ from typing import Annotated, Literal, TypedDict
 
 from msgspec import Meta as Limits
 
+from raftreg.core.config.entries.chaos import ChaosSettings, ObjectiveSettings, ScheduleSettings
 from raftreg.core.config.entries.common import Method, Name, Percent
 from raftreg.core.config.entries.mesh_settings import (
     Abort,
@@ -65,6 +66,9 @@ BudgetBlock = json_type(BudgetSettings, "BudgetBlock")
 LearnBlock = json_type(LearnSettings, "LearnBlock", switch=True)
 FallbackService = json_type(OtherService, "FallbackService")
 FallbackLastGood = json_type(LastGoodSettings, "FallbackLastGood")
+ObjectiveBlock = json_type(ObjectiveSettings, "ObjectiveBlock")
+ScheduleBlock = json_type(ScheduleSettings, "ScheduleBlock")
+ChaosBlock = json_type(ChaosSettings, "ChaosBlock", Schedule=ScheduleBlock)
 FaultAbort = json_type(Abort, "FaultAbort")
 FaultDelay = json_type(Delay, "FaultDelay")
 FaultBandwidth = json_type(Bandwidth, "FaultBandwidth")
@@ -153,3 +157,10 @@ class Resilience(TypedDict, total=False):
     Fallback: FallbackBlock
     Faults: Annotated[list[FaultBlock], Limits(max_length=64)]
     Sticky: Annotated[list[StickyBlock], Limits(max_length=16)]
+
+
+class ServiceResilience(Resilience, total=False):
+    """Settings of calls to a service, with those that proxy-defaults don't have."""
+
+    Objective: ObjectiveBlock
+    Chaos: ChaosBlock

@@ -26,9 +26,10 @@ from raftreg.core.config.entries.common import (
     TransparentProxy,
     UpstreamLimits,
 )
-from raftreg.core.config.entries.resilience import Resilience
+from raftreg.core.config.entries.resilience import Resilience, ServiceResilience
 
 OwnSettings = Annotated[Resilience, Limits(extra={EXACT: True})]
+OwnServiceSettings = Annotated[ServiceResilience, Limits(extra={EXACT: True})]
 
 # -- defaults --------------------------------------------------------------------------------------
 
@@ -98,7 +99,7 @@ class ServiceDefaults(Entry, total=False):
     BalanceInboundConnections: Literal["", "exact_balance"]
     RateLimits: RateLimits
     EnvoyExtensions: list[EnvoyExtension]
-    Raftreg: OwnSettings
+    Raftreg: OwnServiceSettings
 
 
 class AccessLogs(TypedDict, total=False):
@@ -205,6 +206,12 @@ class ServiceRouter(Entry, total=False):
 # -- splitter --------------------------------------------------------------------------------------
 
 
+class OwnSplit(TypedDict, total=False):
+    """An extension of Consul: the version that a rollout compares by this split."""
+
+    Leg: Literal["old", "new"]
+
+
 class Split(TypedDict, total=False):
     """A share of the traffic, in percent with two decimals."""
 
@@ -215,6 +222,7 @@ class Split(TypedDict, total=False):
     Partition: str
     RequestHeaders: HeaderModifiers
     ResponseHeaders: HeaderModifiers
+    Raftreg: OwnSplit
 
 
 class ServiceSplitter(Entry, total=False):

@@ -167,6 +167,7 @@ def json_type(settings: type[Settings], name: str, *, switch: bool = False, **gr
 
 
 def _json_type(hint: Any) -> Any:
+    """Return the JSON type of a field. Durations are text, enums are their values."""
     hint = _required(hint)
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is Annotated:

@@ -1,0 +1,81 @@
+"""Settings of access control."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+
+from raftreg.errors import ConfigurationError
+
+TOKEN_BYTES_MAX: Final = 4096
+
+
+class AclTokens(msgspec.Struct, frozen=True, kw_only=True):
+    """Tokens in the settings themselves, as Consul's agent files have them.
+
+    Attributes:
+        initial_management, agent, default, dns: See the settings of the same name with `_file`.
+    """
+
+    initial_management: str = ""
+    agent: str = ""
+    default: str = ""
+    dns: str = ""
+
+    def __repr__(self) -> str:
+        """Return no token: settings may be logged."""
+        return "AclTokens(…)"
+
+
+class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Settings of access control, the table `[acl]`.
+
+    Attributes:
+        enabled: Servers: turn access control on. It begins in audit mode, which refuses nothing.
+        enforce: Servers: begin by refusing requests without permission.
+        default_policy: Servers: what is allowed without a rule, when access control is turned on.
+        initial_management_token_file: Servers: file with a management token to create.
+        agent_token_file: File with the token of this process for its own requests.
+        default_token_file: File with the token for requests without one.
+        dns_token_file: File with the token for DNS queries; "" means the default token.
+        open: Accept a listener that is open to everyone, without a warning.
+        tokens: Tokens instead of files.
+    """
+
+    enabled: bool = False
+    enforce: bool = False
+    default_policy: Literal["allow", "deny"] = "deny"
+    initial_management_token_file: str = ""
+    agent_token_file: str = ""
+    default_token_file: str = ""
+    dns_token_file: str = ""
+    open: bool = False
+    tokens: AclTokens = AclTokens()
+
+    def token(self, name: Literal["initial_management", "agent", "default", "dns"]) -> str:
+        """Return a token of this process, from the settings or its file; "" for none.
+
+        Raises:
+            ConfigurationError: The file can't be read.
+        """
+        secret: str = getattr(self.tokens, name)
+        file: str = getattr(self, f"{name}_token_file")
+        return secret or (token_in(Path(file)) if file else "")
+
+
+def token_in(file: Path) -> str:
+    """Return the token in a file, without white space around it; "" if the file is empty.
+
+    Raises:
+        ConfigurationError: The file can't be read, or is too large.
+    """
+    try:
+        with file.open("rb") as opened:
+            data = opened.read(TOKEN_BYTES_MAX + 1)
+    except OSError as problem:
+        raise ConfigurationError(f"can't read the token file {file}: {problem.strerror}") from None
+    if len(data) > TOKEN_BYTES_MAX:
+        raise ConfigurationError(f"{file} is too large for a token")
+    return data.decode("ascii", "replace").strip()

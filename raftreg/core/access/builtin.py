@@ -1,0 +1,125 @@
+"""Rules that come with the product: fixed policies, identities and templates, as in Consul."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import msgspec
+
+from raftreg.core.access.records import (
+    MANAGEMENT_ID,
+    READ_ONLY_ID,
+    AclPolicy,
+    Grants,
+    TemplatedPolicy,
+)
+from raftreg.core.access.rights import UNNAMED, Level, Resource, Rule
+from raftreg.core.access.rules_text import rules_text
+
+MANAGEMENT_NAME: Final = "global-management"
+READ_ONLY_NAME: Final = "builtin/global-read-only"
+#: Stands for the name in a template.
+_NAME: Final = "${name}"
+
+
+def _everything(level: Level) -> str:
+    return rules_text(Rule(each, "", each not in UNNAMED, level) for each in Resource)
+
+
+#: Policies that always exist and can't be changed, by id.
+FIXED_POLICIES: Final[Mapping[str, AclPolicy]] = {
+    policy.id: policy
+    for policy in (
+        AclPolicy(
+            id=MANAGEMENT_ID,
+            name=MANAGEMENT_NAME,
+            description="Builtin policy that allows everything",
+            rules=_everything(Level.WRITE),
+        ),
+        AclPolicy(
+            id=READ_ONLY_ID,
+            name=READ_ONLY_NAME,
+            description="Builtin policy that allows to read everything",
+            rules=_everything(Level.READ),
+        ),
+    )
+}
+
+_DISCOVERY: Final = (
+    Rule(Resource.SERVICE, "", True, Level.READ),
+    Rule(Resource.INTENTION, "", True, Level.READ),
+    Rule(Resource.NODE, "", True, Level.READ),
+)
+
+
+def _service(name: str) -> tuple[Rule, ...]:
+    own = (name, f"{name}-sidecar-proxy")
+    return (
+        *(Rule(Resource.SERVICE, each, False, Level.WRITE) for each in own),
+        *(Rule(Resource.INTENTION, each, False, Level.READ) for each in own),
+        *_DISCOVERY,
+    )
+
+
+def _node(name: str) -> tuple[Rule, ...]:
+    return (
+        Rule(Resource.NODE, name, False, Level.WRITE),
+        Rule(Resource.SERVICE, "", True, Level.READ),
+        Rule(Resource.INTENTION, "", True, Level.READ),
+    )
+
+
+#: Rules of each template. `_NAME` stands for the variable.
+TEMPLATES: Final[Mapping[str, tuple[Rule, ...]]] = {
+    "builtin/service": _service(_NAME),
+    "builtin/node": _node(_NAME),
+    "builtin/dns": (*_DISCOVERY, Rule(Resource.QUERY, "", True, Level.READ)),
+    "builtin/nomad-server": (
+        Rule(Resource.ACL, "", False, Level.WRITE),
+        Rule(Resource.AGENT, "", True, Level.READ),
+        Rule(Resource.NODE, "", True, Level.READ),
+        Rule(Resource.SERVICE, "", True, Level.WRITE),
+        Rule(Resource.INTENTION, "", True, Level.READ),
+    ),
+    "builtin/nomad-client": (
+        Rule(Resource.AGENT, "", True, Level.READ),
+        Rule(Resource.KEY, "", True, Level.READ),
+        Rule(Resource.NODE, "", True, Level.READ),
+        Rule(Resource.SERVICE, "", True, Level.WRITE),
+        Rule(Resource.INTENTION, "", True, Level.READ),
+    ),
+    "builtin/api-gateway": (
+        Rule(Resource.MESH, "", False, Level.READ),
+        Rule(Resource.SERVICE, _NAME, False, Level.WRITE),
+        Rule(Resource.INTENTION, _NAME, False, Level.READ),
+        *_DISCOVERY,
+    ),
+}
+
+
+def expanded(grants: Grants, datacenter: str) -> Iterator[Rule]:
+    """Return the rules of identities and templated policies, without those of linked policies.
+
+    Those that are for other datacenters are left out, and so are unknown templates.
+    """
+    for service in grants.service_identities:
+        if _is_valid(service.datacenters, datacenter):
+            yield from _service(service.name)
+    for node in grants.node_identities:
+        if node.datacenter == datacenter:
+            yield from _node(node.name)
+    for templated in grants.templated_policies:
+        if _is_valid(templated.datacenters, datacenter):
+            yield from rules_of_template(templated)
+
+
+def rules_of_template(templated: TemplatedPolicy) -> Iterator[Rule]:
+    """Return the rules of a templated policy; none for an unknown template."""
+    for rule in TEMPLATES.get(templated.template, ()):
+        name = rule.name.replace(_NAME, templated.variable)
+        yield msgspec.structs.replace(rule, name=name)
+
+
+def _is_valid(datacenters: tuple[str, ...], datacenter: str) -> bool:
+    return not datacenters or datacenter in datacenters

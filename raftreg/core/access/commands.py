@@ -1,0 +1,97 @@
+"""Commands that change the tables of access control.
+
+A command that creates a row is refused if there is one with the same id, and an update if there is
+none. So neither undoes a deletion that was made meanwhile.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from raftreg.core.access.records import AclPolicy, AclRole, AclToken, Mode
+
+
+class AclConfigure(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="acl-configure"
+):
+    """Changes the settings of the cluster. The result is False if the condition does not hold.
+
+    Attributes:
+        mode: The new mode.
+        expected_mode: Condition: the present mode.
+        allow_by_default: New default policy; None keeps the present one.
+    """
+
+    mode: Mode
+    expected_mode: Mode
+    allow_by_default: bool | None = None
+
+
+class AclBootstrap(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="acl-bootstrap"
+):
+    """Creates the first management token. The result is its accessor.
+
+    Attributes:
+        token: The token.
+        reset_index: Index of the last bootstrap, which permits one more; 0 permits only the first.
+        initial_token: New value of the setting with this name; b"" keeps the present one.
+    """
+
+    token: AclToken
+    reset_index: int = 0
+    initial_token: bytes = b""
+
+
+class AclTokenSet(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="acl-token-set"
+):
+    """Writes a token. The result is its accessor.
+
+    Attributes:
+        token: The row. Its own indexes are ignored.
+        update: Replace an existing token, which keeps its secret, times and `local`.
+    """
+
+    token: AclToken
+    update: bool = False
+
+
+class AclTokenDelete(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="acl-token-delete"
+):
+    """Deletes tokens. The result is False if none of them exists."""
+
+    accessors: tuple[str, ...]
+
+
+class AclPolicySet(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="acl-policy-set"
+):
+    """Writes a policy. The result is its id. With `update` the policy must exist."""
+
+    policy: AclPolicy
+    update: bool = False
+
+
+class AclPolicyDelete(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="acl-policy-delete"
+):
+    """Deletes a policy. The result is False if it does not exist."""
+
+    id: str
+
+
+class AclRoleSet(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="acl-role-set"):
+    """Writes a role. The result is its id. With `update` the role must exist."""
+
+    role: AclRole
+    update: bool = False
+
+
+class AclRoleDelete(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="acl-role-delete"
+):
+    """Deletes a role. The result is False if it does not exist."""
+
+    id: str

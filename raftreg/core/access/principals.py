@@ -1,0 +1,208 @@
+"""Principals: tokens with the rights that follow from their policies, roles and identities."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterator
+from typing import Final
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from raftreg.core.access.builtin import expanded
+from raftreg.core.access.records import (
+    ANONYMOUS_ID,
+    ANONYMOUS_SECRET,
+    AclPolicy,
+    AclRole,
+    AclSettings,
+    AclToken,
+    Grants,
+    hash_secret,
+    row_topic,
+)
+from raftreg.core.access.rights import NOTHING_RULES, Level, Rights, Rule
+from raftreg.core.access.rules import parse_rules
+from raftreg.core.access.table import AclTable
+from raftreg.core.changes import Topic
+from raftreg.errors import InvalidRequest
+
+_ANONYMOUS_HASH: Final = hash_secret(ANONYMOUS_SECRET)
+_Rows = tuple[AclSettings | AclToken | AclRole | AclPolicy | None, ...]
+
+
+class Principal(msgspec.Struct, frozen=True, eq=False):
+    """A token with its rights.
+
+    Attributes:
+        rights: Equal rights of different tokens are the same object.
+        expires_ms: See `AclToken`.
+        changed_index: Registry index of the last change of a row that the rights follow from. For
+            a link to a deleted row it is `AclTable.removed_index`.
+        topics: Topics of these rows.
+    """
+
+    accessor: str
+    description: str
+    rights: Rights
+    expires_ms: int = 0
+    changed_index: int = 0
+    topics: tuple[Topic, ...] = ()
+
+    @property
+    def is_anonymous(self) -> bool:
+        """True for the anonymous token."""
+        return self.accessor == ANONYMOUS_ID
+
+
+class _Known(msgspec.Struct):
+    """A principal with the rows from which it was made.
+
+    Attributes:
+        rows: The settings, the token, and its roles and policies; None for deleted ones.
+        generation: Last generation of the tables in which they were the present rows.
+    """
+
+    principal: Principal
+    rows: _Rows
+    generation: int
+
+
+class Principals:
+    """Finds the principal of a secret.
+
+    A principal is kept as long as the rows stay that it was made from, and so are the rules of a
+    policy. So a change of other rows costs little.
+
+    Args:
+        table: Returns the current tables. A restore may replace the object.
+        datacenter: The own datacenter. Grants for others have no effect.
+    """
+
+    def __init__(self, table: Callable[[], AclTable], datacenter: str) -> None:
+        self._find_table = table
+        self._datacenter = datacenter
+        self._known: dict[str, _Known] = {}
+        #: Text and rules of policies by id.
+        self._rules: dict[str, tuple[str, frozenset[Rule]]] = {}
+        self._rights: WeakValueDictionary[tuple[frozenset[Rule], Level], Rights] = (
+            WeakValueDictionary()
+        )
+
+    def find(self, secret: str, now_ms: int) -> Principal | None:
+        """Return the principal of a secret; None if no token has it, or if the token has expired.
+
+        Args:
+            secret: The secret; "" means the anonymous token.
+            now_ms: Milliseconds since the Unix epoch.
+        """
+        return self.with_hash(hash_secret(secret) if secret else _ANONYMOUS_HASH, now_ms)
+
+    def with_hash(self, secret_hash: bytes, now_ms: int) -> Principal | None:
+        """Return the principal of a secret by its hash; None as for `find`."""
+        table = self._find_table()
+        return self._principal(table, table.token_with(secret_hash), now_ms)
+
+    def of_accessor(self, accessor: str, now_ms: int) -> Principal | None:
+        """Return the principal of a token by its public id; None as for `find`."""
+        table = self._find_table()
+        return self._principal(table, table.tokens.get(accessor), now_ms)
+
+    def _principal(self, table: AclTable, token: AclToken | None, now_ms: int) -> Principal | None:
+        if token is None or 0 < token.expires_ms <= now_ms:
+            return None
+        known = self._known.get(token.accessor)
+        if known is not None and known.generation == table.generation:
+            return known.principal
+        rows = _rows_of(table, token)
+        if known is None or not _are_same(known.rows, rows):
+            self._forget_deleted(table)
+            known = _Known(self._made(table, token, rows), rows, table.generation)
+            self._known[token.accessor] = known
+        known.generation = table.generation
+        return known.principal
+
+    def _forget_deleted(self, table: AclTable) -> None:
+        """Limit what is kept about deleted tokens and policies."""
+        if len(self._known) > 2 * len(table.tokens):
+            self._known.clear()
+        if len(self._rules) > 2 * len(table.policies):
+            self._rules.clear()
+
+    def _made(self, table: AclTable, token: AclToken, rows: _Rows) -> Principal:
+        links = (
+            ("token", token.accessor),
+            *(("role", id_) for id_ in token.roles),
+            *(("policy", id_) for id_ in _policy_ids(table, token)),
+        )
+        return Principal(
+            accessor=token.accessor,
+            description=token.description,
+            rights=self._rights_of(table, token),
+            expires_ms=token.expires_ms,
+            changed_index=max(
+                table.removed_index if row is None else row.modify_index for row in rows
+            ),
+            topics=tuple(row_topic(kind, row_id) for kind, row_id in links),
+        )
+
+    def _rights_of(self, table: AclTable, token: AclToken) -> Rights:
+        parts = [rules for each in _grants_of(table, token) for rules in self._granted(table, each)]
+        # The set of a single policy keeps its hash, so a change of a long policy that thousands of
+        # tokens link to costs little.
+        rules = parts[0] if len(parts) == 1 else frozenset[Rule]().union(*parts)
+        default = Level.WRITE if table.settings.allow_by_default else Level.DENY
+        found = self._rights.get((rules, default))
+        if found is None:
+            found = self._rights[rules, default] = Rights(rules, default)
+        return found
+
+    def _granted(self, table: AclTable, grants: Grants) -> Iterator[frozenset[Rule]]:
+        """Return the rules of grants, those of each policy apart."""
+        if own := frozenset(expanded(grants, self._datacenter)):
+            yield own
+        for policy_id in grants.policies:
+            policy = table.policies.get(policy_id)
+            if policy is not None:
+                yield self._rules_of(policy)
+
+    def _rules_of(self, policy: AclPolicy) -> frozenset[Rule]:
+        """Return the rules of a policy; none if it is only for other datacenters."""
+        if policy.datacenters and self._datacenter not in policy.datacenters:
+            return frozenset()
+        text, rules = self._rules.get(policy.id, (None, NOTHING_RULES))
+        if text == policy.rules:
+            return rules
+        try:
+            rules = frozenset(parse_rules(policy.rules).rules)
+        except InvalidRequest:
+            rules = NOTHING_RULES  # fail closed: the text may have denied something
+        self._rules[policy.id] = (policy.rules, rules)
+        return rules
+
+
+def _grants_of(table: AclTable, token: AclToken) -> list[Grants]:
+    """Return the grants of a token and of its roles."""
+    roles = (table.roles.get(id_) for id_ in token.roles)
+    return [token.grants, *(role.grants for role in roles if role is not None)]
+
+
+def _policy_ids(table: AclTable, token: AclToken) -> tuple[str, ...]:
+    """Return the ids of all linked policies, with those of roles, without duplicates."""
+    return tuple(
+        dict.fromkeys(id_ for grants in _grants_of(table, token) for id_ in grants.policies)
+    )
+
+
+def _rows_of(table: AclTable, token: AclToken) -> _Rows:
+    """Return the rows from which the principal of a token is made; see `_Known`."""
+    return (
+        table.settings,
+        token,
+        *(table.roles.get(id_) for id_ in token.roles),
+        *(table.policies.get(id_) for id_ in _policy_ids(table, token)),
+    )
+
+
+def _are_same(old: _Rows, new: _Rows) -> bool:
+    return len(old) == len(new) and all(map(operator.is_, old, new))

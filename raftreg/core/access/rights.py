@@ -1,0 +1,211 @@
+"""Rights: the decisions that a set of rules gives for named objects.
+
+An exact rule wins over a prefix, and a longer prefix over a shorter one. Among rules for the same
+name, deny wins over write, and write over read. Without a rule the default applies, except for
+access control itself: as in Consul, only a rule for `acl` permits its use.
+"""
+
+from __future__ import annotations
+
+import enum
+import hashlib
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+from raftreg.core.changes import fold
+
+
+class Level(enum.IntEnum):
+    """Level of access. Each level includes the lower ones."""
+
+    DENY = 0
+    READ = 1
+    WRITE = 2
+
+
+class Resource(enum.Enum):
+    """Kinds of objects that rules protect. The values are the words in error messages."""
+
+    ACL = "acl"
+    AGENT = "agent"
+    EVENT = "event"
+    INTENTION = "intention"
+    KEY = "key"
+    KEYRING = "keyring"
+    MESH = "mesh"
+    NODE = "node"
+    OPERATOR = "operator"
+    QUERY = "query"
+    SERVICE = "service"
+    SESSION = "session"
+
+    #: Members are unique. The hash of `Enum` is a Python function, which each decision would call.
+    __hash__ = object.__hash__
+
+
+_DIGEST_CHARS: Final = 16
+#: Resources as a whole, without names. Their rules have the name "".
+UNNAMED: Final = frozenset({Resource.ACL, Resource.KEYRING, Resource.MESH, Resource.OPERATOR})
+#: Resources whose names match in any letter case, as look-ups of these objects ignore it.
+_FOLDED: Final = frozenset(
+    {
+        Resource.AGENT,
+        Resource.INTENTION,
+        Resource.NODE,
+        Resource.QUERY,
+        Resource.SERVICE,
+        Resource.SESSION,
+    }
+)
+
+
+class Rule(msgspec.Struct, frozen=True, order=False):
+    """A rule for one name, or for all names with a prefix.
+
+    Attributes:
+        name: The name or prefix; "" for unnamed resources.
+        is_prefix: The rule is for all names that start with `name`.
+    """
+
+    resource: Resource
+    name: str
+    is_prefix: bool
+    level: Level
+
+
+class _Rules:
+    """The rules for one resource."""
+
+    __slots__ = ("default", "exact", "lengths", "prefixes")
+
+    def __init__(self, default: Level) -> None:
+        self.default = default
+        self.exact: dict[str, Level] = {}
+        self.prefixes: dict[str, Level] = {}
+        self.lengths: tuple[int, ...] = ()
+
+    def level(self, name: str) -> Level:
+        """Return the level for a name."""
+        found = self.exact.get(name)
+        return self.level_of_prefix(name) if found is None else found
+
+    def level_of_prefix(self, name: str) -> Level:
+        """Return the level by the longest prefix rule that covers a name."""
+        for length in self.lengths:
+            found = self.prefixes.get(name[:length]) if length <= len(name) else None
+            if found is not None:
+                return found
+        return self.default
+
+
+class Rights:
+    """The decisions of a set of rules.
+
+    Equal sets of rules should share one object (`raftreg.core.access.table`), which then identifies
+    cached answers.
+
+    Args:
+        rules: The rules, in any order.
+        default: Level without a matching rule: `DENY`, or `WRITE` if everything else is allowed. It
+            does not count for `acl`.
+
+    Attributes:
+        reads_nodes: The rules allow reading all nodes.
+        reads_catalog: They allow reading all services and nodes.
+    """
+
+    __slots__ = ("__weakref__", "_digest", "_rules", "reads_catalog", "reads_nodes")
+
+    def __init__(self, rules: Iterable[Rule], default: Level) -> None:
+        self._digest = ""
+        self._rules = {resource: _Rules(default) for resource in Resource}
+        self._rules[Resource.ACL].default = Level.DENY  # else everybody could create tokens
+        for rule in rules:
+            of_resource = self._rules[rule.resource]
+            table = of_resource.prefixes if rule.is_prefix else of_resource.exact
+            name = fold(rule.name) if rule.resource in _FOLDED else rule.name
+            table[name] = _stronger(table.get(name), rule.level)
+        for of_resource in self._rules.values():
+            of_resource.lengths = tuple(sorted(set(map(len, of_resource.prefixes)), reverse=True))
+        mesh = self._rules[Resource.MESH]
+        if not mesh.exact:  # as in Consul, the rule for the operator covers the mesh
+            mesh.exact = self._rules[Resource.OPERATOR].exact
+        self.reads_nodes = self.allows_below(Resource.NODE, "", Level.READ)
+        self.reads_catalog = self.reads_nodes and self.allows_below(
+            Resource.SERVICE, "", Level.READ
+        )
+
+    @property
+    def digest(self) -> str:
+        """Short text that is the same in all processes for equal sets of rules."""
+        if not self._digest:
+            rules = [
+                (
+                    each.value,
+                    found.default,
+                    sorted(found.exact.items()),
+                    sorted(found.prefixes.items()),
+                )
+                for each, found in self._rules.items()
+            ]
+            self._digest = hashlib.sha256(msgspec.json.encode(rules)).hexdigest()[:_DIGEST_CHARS]
+        return self._digest
+
+    def allows(self, resource: Resource, name: str, level: Level) -> bool:
+        """Return whether the rules allow access to an object.
+
+        Args:
+            resource: Its kind.
+            name: Its name; "" for unnamed resources. For a session it is the name of its node. The
+                name "*" of an intention stands for all services: as in Consul, writing it needs the
+                permission for all of them, and reading it for any.
+            level: `READ` or `WRITE`.
+        """
+        if name == "*" and resource is Resource.INTENTION:
+            if level is Level.WRITE:
+                return self.allows_below(resource, "", level)
+            return self.allows_any(resource, level)
+        if resource in _FOLDED:
+            name = fold(name)
+        return self._rules[resource].level(name) >= level
+
+    def allows_below(self, resource: Resource, prefix: str, level: Level) -> bool:
+        """Return whether the rules allow access to all names with a prefix, existing or not.
+
+        With the prefix "" the result tells about the whole resource.
+        """
+        if resource in UNNAMED:
+            return self.allows(resource, "", level)
+        rules = self._rules[resource]
+        if resource in _FOLDED:
+            prefix = fold(prefix)
+        return rules.level_of_prefix(prefix) >= level and all(
+            found >= level
+            for table in (rules.exact, rules.prefixes)
+            for name, found in table.items()
+            if name.startswith(prefix)
+        )
+
+    def allows_any(self, resource: Resource, level: Level) -> bool:
+        """Return whether the rules allow access to at least one name."""
+        rules = self._rules[resource]
+        return rules.default >= level or any(
+            found >= level for table in (rules.exact, rules.prefixes) for found in table.values()
+        )
+
+
+def _stronger(old: Level | None, new: Level) -> Level:
+    """Return the level that wins between two rules for the same name."""
+    if old is None:
+        return new
+    return Level.DENY if Level.DENY in (old, new) else max(old, new)
+
+
+#: Rights to everything.
+EVERYTHING: Final = Rights((Rule(Resource.ACL, "", False, Level.WRITE),), Level.WRITE)
+#: Rules that deny everything.
+NOTHING_RULES: Final = frozenset(
+    Rule(resource, "", resource not in UNNAMED, Level.DENY) for resource in Resource
+)

@@ -1,0 +1,180 @@
+"""The tables of access control. Servers have them in their state, agents have a copy."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable
+from typing import Final, TypeVar
+
+import msgspec
+
+from raftreg.core.access.builtin import FIXED_POLICIES
+from raftreg.core.access.records import (
+    ANONYMOUS_ID,
+    ANONYMOUS_SECRET,
+    AclPolicy,
+    AclRole,
+    AclSettings,
+    AclToken,
+    Mode,
+    hash_secret,
+)
+
+#: The anonymous token exists without having been written.
+_ANONYMOUS: Final = AclToken(
+    accessor=ANONYMOUS_ID,
+    secret_hash=hash_secret(ANONYMOUS_SECRET),
+    description="Anonymous Token",
+)
+#: Numbers for `AclTable.generation`.
+_generations = itertools.count(1)
+_Key = TypeVar("_Key", str, bytes)
+
+
+class AclTable:
+    """Settings, tokens, policies and roles.
+
+    The rows are public for reading. Only the `put_*` and `remove_*` methods change them.
+
+    Attributes:
+        settings: Settings of the cluster.
+        tokens: Tokens by accessor.
+        policies, roles: Rows by id.
+        generation: Another number after each change, and in each table.
+        removed_index: Registry index of the last removal of a policy or role; 0 if there was none
+            since the table was made.
+    """
+
+    def __init__(self) -> None:
+        self.settings = AclSettings()
+        self.tokens: dict[str, AclToken] = {ANONYMOUS_ID: _ANONYMOUS}
+        self.policies: dict[str, AclPolicy] = dict(FIXED_POLICIES)
+        self.roles: dict[str, AclRole] = {}
+        self.generation = next(_generations)
+        self.removed_index = 0
+        self._accessors: dict[bytes, str] = {_ANONYMOUS.secret_hash: ANONYMOUS_ID}
+        self._policy_ids = {row.name.lower(): row.id for row in self.policies.values()}
+        self._role_ids: dict[str, str] = {}
+
+    @property
+    def is_on(self) -> bool:
+        """True if requests are checked, be it only to count denials."""
+        return self.settings.mode is not Mode.OFF
+
+    def token_with(self, secret_hash: bytes) -> AclToken | None:
+        """Return the token whose secret has this hash, whether or not it has expired."""
+        return self.tokens.get(self._accessors.get(secret_hash, ""))
+
+    def policy_named(self, name: str) -> AclPolicy | None:
+        """Return a policy by name; letter case is ignored."""
+        return self.policies.get(self._policy_ids.get(name.lower(), ""))
+
+    def role_named(self, name: str) -> AclRole | None:
+        """Return a role by name; letter case is ignored."""
+        return self.roles.get(self._role_ids.get(name.lower(), ""))
+
+    def put_settings(self, row: AclSettings) -> None:
+        """Replace the settings."""
+        self.settings = row
+        self.generation = next(_generations)
+
+    def put_token(self, row: AclToken) -> None:
+        """Write a token; replaces the one with the same accessor."""
+        old = self.tokens.get(row.accessor)
+        if old is not None:
+            _unlink(self._accessors, old.secret_hash, row.accessor)
+        self.tokens[row.accessor] = row
+        self._accessors[row.secret_hash] = row.accessor
+        self.generation = next(_generations)
+
+    def remove_token(self, accessor: str) -> None:
+        """Delete an existing token, other than the anonymous one."""
+        _unlink(self._accessors, self.tokens.pop(accessor).secret_hash, accessor)
+        self.generation = next(_generations)
+
+    def put_policy(self, row: AclPolicy) -> None:
+        """Write a policy; replaces the one with the same id."""
+        old = self.policies.get(row.id)
+        if old is not None:
+            _unlink(self._policy_ids, old.name.lower(), row.id)
+        self.policies[row.id] = row
+        self._policy_ids[row.name.lower()] = row.id
+        self.generation = next(_generations)
+
+    def remove_policy(self, policy_id: str, index: int = 0) -> None:
+        """Delete an existing policy at a registry index. Links to it stay, and grant nothing."""
+        self.removed_index = index
+        _unlink(self._policy_ids, self.policies.pop(policy_id).name.lower(), policy_id)
+        self.generation = next(_generations)
+
+    def put_role(self, row: AclRole) -> None:
+        """Write a role; replaces the one with the same id."""
+        old = self.roles.get(row.id)
+        if old is not None:
+            _unlink(self._role_ids, old.name.lower(), row.id)
+        self.roles[row.id] = row
+        self._role_ids[row.name.lower()] = row.id
+        self.generation = next(_generations)
+
+    def remove_role(self, role_id: str, index: int = 0) -> None:
+        """Delete an existing role at a registry index. Links to it stay, and grant nothing."""
+        self.removed_index = index
+        _unlink(self._role_ids, self.roles.pop(role_id).name.lower(), role_id)
+        self.generation = next(_generations)
+
+    def adopt_mode(self, other: AclSettings) -> None:
+        """Take over mode and default policy of other settings if their mode is stricter, or off."""
+        modes = list(Mode)
+        if other.mode is Mode.OFF or modes.index(other.mode) > modes.index(self.settings.mode):
+            self.put_settings(
+                msgspec.structs.replace(
+                    self.settings,
+                    mode=other.mode,
+                    allow_by_default=other.allow_by_default,
+                    modify_index=max(self.settings.modify_index, other.modify_index),
+                )
+            )
+
+    def written_tokens(self) -> list[AclToken]:
+        """Return the tokens that a command has written, in table order."""
+        return [row for row in self.tokens.values() if row is not _ANONYMOUS]
+
+    def written_policies(self) -> list[AclPolicy]:
+        """Return the policies that a command has written, in table order."""
+        return [row for row in self.policies.values() if row.id not in FIXED_POLICIES]
+
+    def load(
+        self,
+        settings: AclSettings,
+        tokens: Iterable[AclToken],
+        policies: Iterable[AclPolicy],
+        roles: Iterable[AclRole],
+    ) -> None:
+        """Fill a new table with stored rows.
+
+        Raises:
+            ValueError: Two rows have the same id, name or secret.
+        """
+        self.settings = settings
+        for policy in policies:
+            if policy.id in self.policies or self.policy_named(policy.name) is not None:
+                raise ValueError(f"two policies are called {policy.name!r} or {policy.id}")
+            self.put_policy(policy)
+        for role in roles:
+            if role.id in self.roles or self.role_named(role.name) is not None:
+                raise ValueError(f"two roles are called {role.name!r} or {role.id}")
+            self.put_role(role)
+        for token in tokens:
+            old, same_secret = self.tokens.get(token.accessor), self.token_with(token.secret_hash)
+            if old not in (None, _ANONYMOUS) or same_secret not in (None, old):
+                raise ValueError(f"token {token.accessor} exists twice, or its secret does")
+            self.put_token(token)
+
+
+def _unlink(ids: dict[_Key, str], key: _Key, row_id: str) -> None:
+    """Remove a name or hash of a row from an index, unless it belongs to another row by now.
+
+    An agent may receive the new owner of a name before the change of the old one.
+    """
+    if ids.get(key) == row_id:
+        del ids[key]
