@@ -12,9 +12,6 @@ from typing import Any, Protocol
 
 import msgspec
 
-#: Text of `NoLeader`: clients of Consul look for it.
-NO_LEADER = "No cluster leader"
-
 
 class Role(enum.Enum):
     """Role of a server in the current term."""

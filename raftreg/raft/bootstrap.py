@@ -73,6 +73,10 @@ def next_step(me: Candidate, peers: Mapping[str, Candidate]) -> Step:
 
 
 def _confirm(me: Candidate, peers: Mapping[str, Candidate]) -> Step:
+    """Return the next step of a server that has pinned a set: begin once all others agree.
+
+    A server agrees if it has pinned the same set, or already belongs to a cluster.
+    """
     missing = []
     for server_id in me.pinned:
         peer = peers.get(server_id)
@@ -85,6 +89,7 @@ def _confirm(me: Candidate, peers: Mapping[str, Candidate]) -> Step:
 
 
 def _choose(me: Candidate, peers: Mapping[str, Candidate]) -> Step:
+    """Return the next step of a new server: pin a set if the choice is clear, else wait."""
     fresh = {peer.id: peer for peer in peers.values() if peer.expect == me.expect} | {me.id: me}
     for peer in fresh.values():
         # Another server has already pinned a set with this server: pin the same, if all are known.

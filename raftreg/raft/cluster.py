@@ -13,7 +13,6 @@ import msgspec
 import structlog
 
 from raftreg.errors import ConfigurationError, NoLeader
-from raftreg.raft.api import NO_LEADER
 from raftreg.raft.bootstrap import Begin, Candidate, Pin, Wait, next_step
 from raftreg.raft.membership import (
     Configuration,
@@ -81,6 +80,8 @@ class PinFile:
 class Cluster:
     """Knowledge of one server about the others.
 
+    `Replica` calls it for each hello and after each tick.
+
     Args:
         settings: Settings of this server.
         pin: The pin file.
@@ -125,6 +126,7 @@ class Cluster:
         return hello if committed else {**hello, "members": {}}
 
     def _own_hello(self) -> dict[str, Any]:
+        """Return this server's hello with the newest configuration, committed or not."""
         node, settings, member = self._node, self._settings, self._is_member()
         pinned = self._pin.configuration
         fresh = not member and pinned is None and self.may_begin
@@ -154,6 +156,7 @@ class Cluster:
         return any(hello.get("member") for hello in self.hellos.values())
 
     def _met(self) -> dict[str, str]:
+        """Return the addresses of connected servers without a cluster, by id."""
         return {
             peer: hello["address"]
             for peer, hello in sorted(self.hellos.items())
@@ -285,6 +288,7 @@ class Cluster:
         return changed
 
     def _name_of(self, server_id: str | None) -> str | None:
+        """Return the name of a member; for an unknown server its id, and None for None."""
         server = self._node.configuration.get(server_id or "")
         return server.name if server is not None else server_id
 
@@ -304,8 +308,7 @@ class Cluster:
 
     def no_leader(self) -> NoLeader:
         """Create the error for a missing leader, with the reason if it is known."""
-        reason = self._why_no_leader()
-        return NoLeader(f"{NO_LEADER}: {reason}" if reason else NO_LEADER)
+        return NoLeader(self._why_no_leader())
 
     def _why_no_leader(self) -> str:
         """Return the reason for a missing leader; "" if an election should succeed."""
@@ -334,6 +337,7 @@ class Cluster:
 
 
 def _candidate(hello: dict[str, Any]) -> Candidate:
+    """Return the state of a server for `next_step`, from its hello with the advertised address."""
     return Candidate(
         id=hello["id"],
         name=hello["name"],

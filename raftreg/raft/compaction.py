@@ -42,7 +42,8 @@ class CompactionLimits(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         entries_max, log_bytes_max: A snapshot is written when the log has grown by either.
-        trailing_entries: Number of entries kept before a snapshot, for followers a little behind.
+        trailing_entries, trailing_bytes: Entries kept before a snapshot, for followers a little
+            behind: at most so many, and of at most this size together.
         part_bytes: Size of the parts in which a snapshot is sent.
         window_bytes: No further part is sent while this many bytes wait to be sent.
         retry_s: Pause after a snapshot that could not be written, in seconds.
@@ -51,6 +52,7 @@ class CompactionLimits(msgspec.Struct, frozen=True, kw_only=True):
     entries_max: int = 50_000
     log_bytes_max: int = 64 * 1024 * 1024
     trailing_entries: int = 2_000
+    trailing_bytes: int = 32 * 1024 * 1024
     part_bytes: int = 512 * 1024
     window_bytes: int = 4 * 1024 * 1024
     retry_s: float = 30.0
@@ -73,7 +75,15 @@ class Peer(Protocol):
 
 
 class LoadedSnapshot:
-    """Snapshot that is being restored: header, applied requests, chunks of the state machine."""
+    """Snapshot that is being restored. Read the parts in order: `read_requests`, `machine_chunks`.
+
+    Attributes:
+        meta: Metadata of the file.
+        header: First chunk, with the cluster time.
+
+    Raises:
+        CorruptSnapshot: The file does not begin with a header of a known format.
+    """
 
     def __init__(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
         self.meta = meta
@@ -116,6 +126,8 @@ class _Sending:
 
 class Compaction:
     """Keeps the log short. Also implements PySyncObj's interface for snapshots (`SnapshotPort`).
+
+    `RaftNode` calls `start_if_due` in each tick.
 
     Args:
         journal: The log.
@@ -203,9 +215,15 @@ class Compaction:
         return LoadedSnapshot(meta, self._store.read(meta))
 
     def _diverges(self, meta: SnapshotMeta) -> bool:
+        """Return True if the log has an entry of another term at the end of the snapshot."""
         return self._journal.term_at(meta.index) not in {None, meta.term}
 
     def _check_reaches(self, index: int, errors: list[CorruptSnapshot]) -> None:
+        """Require that the log begins at `index` or before, so that no entry is missing.
+
+        Raises:
+            CorruptSnapshot: It begins later. This is the first of `errors`, if there are any.
+        """
         first = self._journal.first_index
         if first <= index:
             return
@@ -216,6 +234,7 @@ class Compaction:
         )
 
     def _adopt(self, meta: SnapshotMeta) -> None:
+        """Use a snapshot as the newest one."""
         self._newest = meta
         self.last_index = meta.index
         self.configuration = decode_configuration(meta.configuration)
@@ -248,6 +267,7 @@ class Compaction:
         )
 
     def _due(self, applied_index: int) -> bool:
+        """Return True if the log has grown enough, and no failure is too recent."""
         limits = self._limits
         grown = applied_index - max(self.last_index, 1)
         if grown < 2 or self._clock() < self._not_before:
@@ -256,6 +276,7 @@ class Compaction:
         return grown >= limits.entries_max or grown_bytes >= limits.log_bytes_max
 
     def _write(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
+        """Write a snapshot; runs in the worker thread. After an error the file is discarded."""
         writer = self._store.begin(meta)
         try:
             for chunk in chunks:
@@ -267,6 +288,7 @@ class Compaction:
             raise
 
     def _written(self, meta: SnapshotMeta, error: BaseException | None) -> None:
+        """Process the end of `_write` on the event loop: shorten the log, or retry later."""
         self._writing = False
         if error is not None:
             self.failures_total += 1
@@ -276,9 +298,19 @@ class Compaction:
         if meta.index <= self.last_index:
             return  # a newer snapshot was installed meanwhile
         self._adopt(meta)
-        first = meta.index - 1 - self._limits.trailing_entries
-        self._journal.compact_to(max(first, self._journal.first_index))
+        self._journal.compact_to(self._first_kept(meta.index))
         self._bytes_at_last = self._journal.size_bytes
+
+    def _first_kept(self, snapshot_index: int) -> int:
+        """Return the first entry to keep after a snapshot. Its last two entries always stay."""
+        first, left_bytes = snapshot_index - 1, self._limits.trailing_bytes
+        trailing = self._journal.entries(first - self._limits.trailing_entries, first - 1)
+        for command, index, _ in reversed(trailing):
+            left_bytes -= len(command)
+            if left_bytes < 0:
+                break
+            first = index
+        return first
 
     # --- sending and receiving, called by PySyncObj
 
@@ -293,7 +325,8 @@ class Compaction:
     def getTransmissionData(self, peer: Peer) -> list[Any] | None:  # noqa: N802
         """Return the next part for a peer: [bytes, is first, is last, file name].
 
-        None if there is no snapshot, or too much data already waits to be sent.
+        The next call continues after it. None if there is no snapshot, if too much data already
+        waits to be sent, or if the snapshot was pruned; the newest one then follows from its start.
         """
         if self._newest is None or self._buffered_bytes(peer.id) > self._limits.window_bytes:
             return None
@@ -317,6 +350,9 @@ class Compaction:
         """Process a received part; return True when a snapshot is complete, verified and durable.
 
         Parts out of order are dropped: the leader starts again if this server makes no progress.
+
+        Raises:
+            ProtocolViolation: The snapshot is damaged.
         """
         if data is None:
             return False
@@ -352,6 +388,7 @@ class Compaction:
 def _snapshot_chunks(
     time_ms: int, rows: Iterable[Row], machine_chunks: Iterable[bytes]
 ) -> Iterator[bytes]:
+    """Encode a snapshot: header, applied requests, state machine. The first byte tells the part."""
     yield _HEADER + msgspec.msgpack.encode(Header(FORMAT, time_ms))
     pending: list[Row] = []
     for row in rows:

@@ -19,6 +19,8 @@ Changed = Callable[[RaftregError | None], None]
 class ConfigurationTracker:
     """Tracks the newest configuration in the log, committed or not, also when the log is truncated.
 
+    `RaftNode` calls `refresh` after each message of the engine.
+
     Args:
         engine: Uses the configuration in force.
         journal: The log.
@@ -59,7 +61,11 @@ class ConfigurationTracker:
         self.refresh()
 
     def refresh(self) -> None:
-        """Update the configuration in force if the log has changed it."""
+        """Update the configuration in force if the log has changed it.
+
+        Raises:
+            NewerData: It has a higher feature level than this server supports.
+        """
         if self._journal.config_version == self._version:
             return
         self._version = self._journal.config_version

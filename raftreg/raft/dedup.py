@@ -26,12 +26,12 @@ class Forgotten(msgspec.Struct, frozen=True):
 
 
 class _Proposer:
+    """Results of one proposer. Those of requests up to `floor` are deleted."""
+
     __slots__ = ("floor", "results")
 
     def __init__(self) -> None:
-        self.floor = (
-            0  #: all requests up to this sequence number are done, and their results deleted
-        )
+        self.floor = 0
         self.results: dict[int, Any] = {}
 
 
@@ -44,7 +44,10 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AppliedRequests:
-    """Results of applied requests, by proposer."""
+    """Results of applied requests, by proposer.
+
+    The node looks up each proposal here before it applies it.
+    """
 
     def __init__(self) -> None:
         self._proposers: OrderedDict[str, _Proposer] = OrderedDict()
@@ -89,6 +92,12 @@ class AppliedRequests:
 
     @staticmethod
     def _delete_below(known: _Proposer, low: int) -> None:
+        """Delete results that the proposer no longer needs, and the oldest ones above the limit.
+
+        Args:
+            known: Results of the proposer.
+            low: Lowest sequence number whose result is still needed.
+        """
         if low - 1 > known.floor:
             known.floor = low - 1
             # Results are in order of arrival, so the lowest usually come first. One that arrived

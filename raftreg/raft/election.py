@@ -28,6 +28,8 @@ class LogPosition(NamedTuple):
 class Election:
     """Election timer of a server, and the count of its pre-votes.
 
+    `PreVote` sends the messages that belong to it.
+
     Args:
         min_s, max_s: Bounds of the random timeout, in seconds.
         rng: Source of the timeouts.
@@ -140,6 +142,8 @@ class Election:
 class PreVote:
     """Exchanges the messages of pre-votes.
 
+    `RaftNode` calls `drive` in each tick.
+
     Args:
         engine: Runs the election itself.
         journal: The log; its end decides which server is up to date.
@@ -200,6 +204,7 @@ class PreVote:
             self._engine.start_election()
 
     def _on_pre_vote(self, sender: str, message: Message) -> None:
+        """Reply to a request for a pre-vote, and delay this server's own election after a yes."""
         granted = self._grants(sender, message)
         if granted:
             # Otherwise two servers that lose their leader at the same time would split the votes,
@@ -214,6 +219,7 @@ class PreVote:
         self._send(sender, reply)
 
     def _grants(self, sender: str, message: Message) -> bool:
+        """Return whether to grant a pre-vote. A server that leads or hears a leader refuses."""
         if self._engine.role is Role.LEADER or self._election.hears_leader(self._clock()):
             return False
         term, ours = message["term"], self._log_end()
@@ -225,6 +231,7 @@ class PreVote:
         return not rival or sender < self._server_id
 
     def _on_reply(self, sender: str, message: Message) -> None:
+        """Count a granted pre-vote, and start the election when a majority agrees."""
         if message["term"] > self._engine.term and self._engine.role is not Role.LEADER:
             # With an old term no pre-vote can succeed: take over the new one and try again later.
             self._engine.step_down(message["term"])

@@ -400,12 +400,15 @@ class Engine(SyncObj):
 
     @property
     def no_op_index(self) -> int | None:
-        """Index of the no-op entry with which the last leadership of this server began."""
+        """Index of the no-op entry with which the last leadership of this server began.
+
+        None if it has not led yet.
+        """
         return self._SyncObj__noopIDx
 
     @property
     def voted_for(self) -> str | None:
-        """Id of the server that got this server's vote in the current term."""
+        """Id of the server that got this server's vote in the current term; None without a vote."""
         return self._SyncObj__votedForNodeId
 
     @property
@@ -449,17 +452,27 @@ class Engine(SyncObj):
             handler(sender, message)
 
     def _deliver(self, sender: str, message: Message) -> None:
+        """Pass a message to PySyncObj."""
         self._SyncObj__onMessageReceived(Peer(sender), message)
 
     def _reply(self, sender: str, message: Message) -> None:
         self._SyncObj__transport.send(Peer(sender), message)
 
     def _on_stale_term(self, sender: str, message: Message) -> None:
+        """Step down if a peer reports a newer term."""
         del sender
         if message["term"] > self.term:
             self.step_down(message["term"])
 
     def _on_append(self, sender: str, message: Message) -> None:
+        """Check an append of a leader, and pass it on with a commit index that it proves.
+
+        The append is ignored while the disk is too far behind.
+
+        Raises:
+            InvariantViolation: Two servers lead the same term.
+            ProtocolViolation: An entry is invalid or was sent in parts.
+        """
         if message["term"] < self.term:
             # PySyncObj would not reply, and the leader would never learn of the newer term.
             self._reply(sender, {"type": "stale_term", "term": self.term})
@@ -486,6 +499,10 @@ class Engine(SyncObj):
             self.disable_election_timer()
 
     def _on_acknowledgement(self, sender: str, message: Message) -> None:
+        """Process the reply of a follower to an append, and correct the position to send from.
+
+        Replies of an older term, and those that a former leader receives, are dropped.
+        """
         if message["term"] > self.term:
             self.step_down(message["term"])
             return
@@ -508,6 +525,10 @@ class Engine(SyncObj):
             next_index[peer] = max(min(message["next_node_idx"], end), proved)
 
     def _on_vote_request(self, sender: str, message: Message) -> None:
+        """Process a vote request.
+
+        A repeated one gets the same vote again, since the reply may be lost.
+        """
         repeated = message["term"] == self.term and self.voted_for == sender
         if repeated and self.role is Role.FOLLOWER:
             self._reply(sender, {"type": "response_vote", "term": self.term})
@@ -516,6 +537,7 @@ class Engine(SyncObj):
         self.disable_election_timer()
 
     def _on_vote(self, sender: str, message: Message) -> None:
+        """Count a vote once, and only if it is from a voter and for the current term."""
         voters = self._SyncObj__otherNodes
         if message["term"] != self.term or Peer(sender) not in voters:
             return
@@ -526,6 +548,7 @@ class Engine(SyncObj):
             self._deliver(sender, message)
 
     def _on_forwarded(self, sender: str, message: Message) -> None:
+        """Append a batch that a follower has forwarded. Only the leader does this."""
         del sender
         command = message["command"]
         if self.role is Role.LEADER and command[:1] == b"\x00":

@@ -12,7 +12,7 @@ class StorageError(RaftregError):
 
 
 class DiskFailure(StorageError):
-    """The operating system refused a read, write or sync, or the directory is in use.
+    """The operating system refused a read, write or sync.
 
     After a failed write or fsync the kernel may have dropped the dirty pages and marked them clean,
     so a second fsync would wrongly report success ("fsyncgate", 2018,
@@ -20,6 +20,13 @@ class DiskFailure(StorageError):
     """
 
     code = "disk_failure"
+
+
+class DirectoryInUse(DiskFailure):
+    """Another process uses the data directory."""
+
+    code = "directory_in_use"
+    exit_code = 2  # a mistake in the settings, like a port in use
 
 
 class _CorruptFile(StorageError):

@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from raftreg.errors import NoLeader, RaftregError, Unreachable
-from raftreg.raft.api import NO_LEADER
 from raftreg.raft.cluster import Cluster
 from raftreg.raft.messages import check_fields
 from raftreg.raft.network.transport import PeerTransport
@@ -39,6 +38,8 @@ class RemoteError(RaftregError):
 
 class PeerRequests:
     """Client and server side of requests between two servers.
+
+    `Replica` passes each received message to `receive`.
 
     Args:
         send: Sends a message to a peer; returns False if it was dropped.
@@ -69,7 +70,7 @@ class PeerRequests:
         """
         handler = self._handlers.get(channel)
         if handler is None:
-            raise NoLeader(NO_LEADER)
+            raise NoLeader
         return await handler(payload)
 
     async def request(self, peer: str, channel: str, payload: bytes, timeout_s: float) -> bytes:
@@ -117,6 +118,10 @@ class PeerRequests:
         return True
 
     async def _respond(self, sender: str, message: Message) -> None:
+        """Handle a request and send the response, or the code and text of a `RaftregError`.
+
+        After any other exception there is no response, and the request times out.
+        """
         response: Message = {"type": "answer", "id": message["id"]}
         try:
             response["payload"] = await self.handle(message["channel"], message["payload"])
@@ -127,6 +132,7 @@ class PeerRequests:
         self._send(sender, response)
 
     def _receive_response(self, sender: str, message: Message) -> None:
+        """Resolve the request that a response belongs to. A late or unknown one is ignored."""
         peer, future = self._pending.get(message["id"], ("", None))
         if future is None or future.done() or peer != sender:
             return
@@ -138,6 +144,8 @@ class PeerRequests:
 
 class LeaderRequests:
     """Sends requests to the current leader, which may be this server.
+
+    `Replica.ask_leader` and `MembershipChanges` use it.
 
     Args:
         requests: Sends them.
@@ -182,6 +190,7 @@ class LeaderRequests:
             raise self._cluster.no_leader() from None
 
     async def _request_once(self, channel: str, payload: bytes) -> bytes:
+        """Send a request to the leader, or handle it here if this server leads."""
         node = self._runner.node
         if node.leads:
             return await self._requests.handle(channel, payload)
@@ -191,6 +200,7 @@ class LeaderRequests:
         return await self._requests.request(leader, channel, payload, _ATTEMPT_S)
 
     def _leader_reachable(self) -> bool:
+        """Return True if this server leads or is connected to the leader."""
         node = self._runner.node
         leader = node.leader_id
         return node.leads or (leader is not None and self._transport.connected(leader))

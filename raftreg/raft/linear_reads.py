@@ -20,6 +20,8 @@ HEDGE_S = 0.01
 class LinearReads:
     """Exchanges the messages of `ReadRounds` and `ReadRequests`.
 
+    `RaftNode` calls `drive` and `release` in each tick.
+
     Args:
         engine: Role, term and indexes of this server.
         server_id: Id of this server.
@@ -129,6 +131,11 @@ class LinearReads:
             done(None)
 
     def _when_applied(self, done: ReadDone) -> ReadDone:
+        """Return a callback for a round: it waits until the index is applied, then calls `done`.
+
+        If leadership is lost, the read is queued again for the next leader.
+        """
+
         def confirmed(index: int | None) -> None:
             if index is not None:
                 self._wait_applied(index, done)
@@ -139,12 +146,14 @@ class LinearReads:
         return confirmed
 
     def _wait_applied(self, index: int, done: ReadDone) -> None:
+        """Call `done` now if the index is applied, otherwise in a later `release`."""
         if self._engine.applied_index >= index:
             done(index)
         else:
             self._waiting.append((index, done))
 
     def _ask_leader(self, now: float) -> None:
+        """Send the next request for a read index, if there is one and a leader is connected."""
         leader = self._reachable_leader()
         if leader is None:
             return
@@ -153,16 +162,19 @@ class LinearReads:
             self._send(leader, {"type": "read_request", "id": request_id})
 
     def _reachable_leader(self) -> str | None:
+        """Return the id of the leader; None if there is none or it is not connected."""
         leader = self._engine.leader_id
         return leader if leader in self._connected else None
 
     def _ping_due(self) -> float:
+        """Return the time at which the ping of the round in progress is repeated."""
         return self._pinged_at + (self._requests.retry_s if self._pinged_all else HEDGE_S)
 
     def _peers(self) -> frozenset[str]:
         return self._configuration().voters() - {self._server_id}
 
     def _ping_first(self, now: float) -> None:
+        """Ping the peers that probably answer first. Ping all if too few are connected."""
         peers = self._peers()
         needed = self._configuration().majority() - 1
         first = self._echo_order.fastest(peers.intersection(self._connected), needed)
@@ -170,6 +182,7 @@ class LinearReads:
         self._ping(now, peers if self._pinged_all else first)
 
     def _ping(self, now: float, peers: Iterable[str]) -> None:
+        """Ask peers to confirm that this server still leads."""
         self._pinged_at = now
         ping = {
             "type": "read_ping",
@@ -186,6 +199,7 @@ class LinearReads:
             self._send(sender, echo)
 
     def _on_echo(self, sender: str, message: Message) -> None:
+        """Count the echo of a voter in the round in progress."""
         current = message["term"] == self._engine.term and self._engine.role is Role.LEADER
         if current and sender in self._configuration().voters():
             sequence, majority = message["sequence"], self._configuration().majority()
@@ -193,6 +207,10 @@ class LinearReads:
                 self._echo_order.echoed(sender, sequence)
 
     def _on_request(self, sender: str, message: Message) -> None:
+        """Get a read index for a follower.
+
+        The reply has the index None if this server can't confirm it.
+        """
         request_id = message["id"]
 
         def confirmed(index: int | None) -> None:
@@ -202,6 +220,7 @@ class LinearReads:
             confirmed(None)
 
     def _on_reply(self, sender: str, message: Message) -> None:
+        """Complete the reads that waited for the leader's reply, once the index is applied."""
         del sender
         for done in self._requests.answered(message["id"], message["index"]):
             self._wait_applied(message["index"], done)

@@ -24,7 +24,7 @@ from raftreg.errors import (
     RaftregError,
     Rejected,
 )
-from raftreg.raft.api import NO_LEADER, Server
+from raftreg.raft.api import Server
 from raftreg.raft.cluster import Cluster
 from raftreg.raft.leader_requests import LeaderRequests, RemoteError
 from raftreg.raft.membership import Configuration
@@ -57,6 +57,8 @@ _requests = MsgpackDecoder[_Request](_Request)
 
 class MembershipChanges:
     """Requests membership changes, and makes them one at a time while this server leads.
+
+    `Replica` calls `start_due` whenever the cluster may have changed.
 
     Args:
         cluster: Hellos of the other servers.
@@ -95,7 +97,10 @@ class MembershipChanges:
             self._log_older_servers()
 
     def _next_change(self) -> Server | int | None:
-        """Return the server to add, promote or move, or else the feature level to set."""
+        """Return the server to add, promote or move, or else the feature level to set.
+
+        None if no change is due.
+        """
         server = self._next_server()
         if server is not None:
             return server
@@ -103,7 +108,7 @@ class MembershipChanges:
         return level if level > self._node.configuration.level else None
 
     def _next_server(self) -> Server | None:
-        """Return a server that wants to join, can be promoted, or has a new address."""
+        """Return a server that wants to join, can be promoted, or has a new address; else None."""
         configuration, me = self._node.configuration, self._node.server
         own = configuration.get(me.id)
         if own is not None and own.address != me.address:
@@ -134,6 +139,7 @@ class MembershipChanges:
         return min(levels)
 
     def _newest_level_of(self, server: Server) -> int:
+        """Return the highest feature level that a member supports; 0 if it has sent no hello."""
         return number(self._cluster.hellos.get(server.id, {}), "newest_level")
 
     def _log_older_servers(self) -> None:
@@ -170,6 +176,7 @@ class MembershipChanges:
             self._changing = False
 
     async def _make(self, change: Server | int) -> None:
+        """Make one change: admit a server, or raise the feature level."""
         if isinstance(change, Server):
             await self._admit(change)
         else:
@@ -233,6 +240,11 @@ class MembershipChanges:
         log.info("server_promoted", server=server.name)
 
     def _with_new(self, now: Configuration, server: Server) -> Configuration:
+        """Return a configuration with a new server.
+
+        Raises:
+            InvalidRequest: The hello of the server shows that it can't join.
+        """
         hello = self._cluster.hellos.get(server.id, {})
         # A server that an operator adds by its address may not have sent a hello yet.
         reason = self._cluster.refusal(hello) if "datacenter" in hello else None
@@ -241,6 +253,7 @@ class MembershipChanges:
         return now.with_server(server)
 
     async def _remove(self, server_id: str) -> None:
+        """Remove a member and forget its hello."""
         await self._commit(lambda now: now.without(server_id))
         self._cluster.hellos.pop(server_id, None)
         self._cluster.connect_known()
@@ -270,6 +283,11 @@ class MembershipChanges:
 
         Returns:
             Id of the new leader.
+
+        Raises:
+            NotFound: There is no voter with this id.
+            Rejected: No other voter is connected.
+            TimeoutError: The server did not take over in time.
         """
         node = self._node
         target = server_id or self._best_follower()
@@ -286,6 +304,11 @@ class MembershipChanges:
         return node.leader_id or ""
 
     def _best_follower(self) -> str:
+        """Return the id of the connected voter with the longest log.
+
+        Raises:
+            Rejected: No other voter is connected.
+        """
         node = self._node
         others = [
             (node.match_index(server_id), server_id)
@@ -312,6 +335,10 @@ class MembershipChanges:
         return (await self._request(request, _TRANSFER_S)).decode()
 
     async def _request(self, request: _Request, timeout_s: float) -> bytes:
+        """Send a request to the leader.
+
+        Its errors are raised here with the same type, if it is known.
+        """
         payload = msgspec.msgpack.encode(request)
         try:
             return await self._leader.request(CHANNEL, payload, timeout_s)
@@ -331,13 +358,20 @@ class MembershipChanges:
         except msgspec.DecodeError as error:
             raise NotProposed(f"the request can't be decoded: {error}") from error
         if not self._node.leads:
-            raise NoLeader(NO_LEADER)
+            raise NoLeader
         try:
             return await self._handle(request)
         except TimeoutError:
             raise NotProposed("the change was not committed in time; check the peers") from None
 
     async def _handle(self, request: _Request) -> bytes:
+        """Make a requested change.
+
+        The result is the id of the new leader for a transfer, else empty.
+
+        To remove itself, the leader hands over and raises `NoLeader`: the caller repeats the
+        request.
+        """
         if request.operation == "transfer":
             return (await self._transfer(request.server_id or None)).encode()
         if request.operation == "remove":
@@ -363,6 +397,7 @@ _ERRORS: dict[str, type[RaftregError]] = {
 
 
 def _settle(future: asyncio.Future[None], error: RaftregError | None) -> None:
+    """Resolve a future with the outcome of a change, unless its caller gave up."""
     if future.done():
         return
     if error is None:
@@ -372,4 +407,5 @@ def _settle(future: asyncio.Future[None], error: RaftregError | None) -> None:
 
 
 def _server(hello: dict[str, Any]) -> Server:
+    """Return the server that a hello describes, as a voter."""
     return Server(id=hello["id"], name=hello["name"], address=hello["address"])

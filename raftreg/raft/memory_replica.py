@@ -79,7 +79,7 @@ class InMemoryReplica:
         return self._index
 
     async def ask_leader(self, payload: bytes, *, timeout_s: float = 5.0) -> bytes:
-        """Handle the request on this server."""
+        """Handle the request on this server. Raises `NotProposed` if there is no handler."""
         del timeout_s
         if self._answer is None:
             raise NotProposed("there is no handler for requests to the leader")

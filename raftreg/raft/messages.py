@@ -48,7 +48,7 @@ def _entry(value: Any) -> bool:
 
 
 def _snapshot_part(value: Any) -> bool:
-    """Accept the next part of a snapshot, or None if there is none to send now."""
+    """Return True for the next part of a snapshot, and for None: there is none to send now."""
     if value is None:
         return True
     if type(value) is not list or len(value) != 4:
@@ -95,6 +95,7 @@ _REFUSAL: Mapping[str, Check] = {"id": _number, "code": _text, "error": _text}
 
 
 def _fields_of(message: Mapping[str, Any]) -> Mapping[str, Check]:
+    """Return the checks for a message by its type; empty for an unknown type."""
     kind = message["type"]
     if kind == "append_entries":
         return _APPEND if "prevLogIdx" in message else _SNAPSHOT

@@ -20,7 +20,7 @@ from typing import Any, Protocol
 import msgspec
 
 from raftreg.errors import NoLeader, TooLarge
-from raftreg.raft.api import NO_LEADER, ReplicaStatus, RequestId, Role, Server, StateMachine
+from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
 from raftreg.raft.compaction import Compaction, CompactionLimits, Worker
 from raftreg.raft.configuration_tracker import Changed, ConfigurationTracker
 from raftreg.raft.contacts import Contacts
@@ -219,7 +219,12 @@ class RaftNode:
         return self._compaction.skipped
 
     def _restore_newest(self) -> int:
-        """Restore the newest snapshot and return its index; return 1 if there is none."""
+        """Restore the newest snapshot and return its index; return 1 if there is none.
+
+        Raises:
+            NewerData: The snapshot has a higher feature level than this server supports.
+            StorageError: No usable snapshot fits the log; see `Compaction.load_newest`.
+        """
         loaded = self._compaction.load_newest()
         if loaded is None:
             return 1
@@ -238,7 +243,11 @@ class RaftNode:
         return self._time_ms, rows, self._machine.snapshot()
 
     def _install(self) -> None:
-        """Take over a snapshot of the leader, which is complete and durable."""
+        """Take over a snapshot of the leader, which is complete and durable.
+
+        Raises:
+            InvariantViolation: It can't be restored; the node must stop.
+        """
         meta = self._compaction.received
         self._journal.reset_to(meta.prev_index, meta.prev_term, meta.index, meta.term)
         try:
@@ -252,6 +261,10 @@ class RaftNode:
         self.metrics.snapshots_installed_total += 1
 
     def _apply(self, index: int, term: int, entry: bytes) -> int:
+        """Apply a committed entry and return its number of proposals, for the engine.
+
+        Callers get their results after watchers were notified.
+        """
         proposals = 0
         if entry[0] == BATCH:
             proposals = self._apply_batch(entry)
@@ -266,6 +279,10 @@ class RaftNode:
         return proposals
 
     def _apply_batch(self, entry: bytes) -> int:
+        """Apply the proposals of a batch, without those that were applied before.
+
+        Results for callers of this server are added to `_resolved`.
+        """
         try:
             batch = decode_batch(entry)
         except msgspec.DecodeError:
@@ -321,12 +338,17 @@ class RaftNode:
             NotProposed: The previous change is not committed yet.
         """
         if not self.leads:
-            raise NoLeader(NO_LEADER)
+            raise NoLeader
         self.configuration_tracker.change(after, done)
 
     # --- messages
 
     def _send(self, peer: str, message: Message) -> bool:
+        """Send a message of the engine, or keep it in the outbox until the log is synced.
+
+        Returns:
+            False if it was dropped.
+        """
         kind = message["type"]
         if kind == "next_node_idx":
             message["term"] = self._engine.term
@@ -337,6 +359,7 @@ class RaftNode:
         return self._network.send(peer, message)
 
     def _release_outbox(self) -> None:
+        """Send the messages whose log records are synced."""
         durable = self._journal.durable_lsn
         while self._outbox and self._outbox[0][0] <= durable:
             _, peer, message = self._outbox.popleft()
@@ -379,6 +402,10 @@ class RaftNode:
             raise ProtocolViolation(f"bad {kind!r} message from {sender}: {error!r}") from error
 
     def _receive_engine(self, sender: str, message: Message) -> None:
+        """Pass a message to the engine.
+
+        Appends of the leader and new votes restart the election timer.
+        """
         engine, now = self._engine, self._clock()
         voted_before = (engine.term, engine.voted_for)
         engine.receive(sender, message)
@@ -419,7 +446,13 @@ class RaftNode:
         request_id: RequestId | None = None,
         in_term: int | None = None,
     ) -> Key:
-        """Queue a proposal and return its key for `abandon`. See `ReplicaAPI.propose`.
+        """Queue a proposal and return its key for `abandon`.
+
+        Args:
+            command: Bytes for `StateMachine.apply`.
+            done: Called with the result or an error.
+            request_id: Id for retries by the caller; None to choose one.
+            in_term: Only propose if this server leads this term.
 
         Raises:
             TooLarge: The command is larger than `COMMAND_BYTES_MAX`.
@@ -431,15 +464,16 @@ class RaftNode:
             )
         return self._proposals.add(command, request_id, in_term, done)
 
-    def abandon(self, key: Key) -> bool:
-        """Remove a proposal whose caller gave up; see `ProposalQueue.abandon`."""
-        return self._proposals.abandon(key)
+    def abandon(self, key: Key, done: ProposalDone) -> bool:
+        """Remove a caller that gave up; return True if its proposal may still commit."""
+        return self._proposals.abandon(key, done)
 
     def lacks_leader(self, key: Key) -> bool:
         """Return True if no leader is connected and the proposal was never passed to the engine."""
         return self._proposals.waits_unproposed(key) and not self._may_propose()
 
     def _may_propose(self) -> bool:
+        """Return True if this server leads, or is connected to the leader."""
         engine = self._engine
         return engine.role is Role.LEADER or engine.leader_id in self._contacts.connected
 
@@ -458,10 +492,12 @@ class RaftNode:
         return True
 
     def _requeue(self) -> None:
+        """Repeat all proposals and reads in flight: the former leader may have lost them."""
         self._proposals.requeue()
         self._reads.leader_changed()
 
     def _check_retries(self, now: float) -> None:
+        """Repeat proposals after a change of the leader, or if they were not applied in time."""
         leader = (self._engine.leader_id, self._engine.term)
         if leader != self._seen_leader:
             self._seen_leader = leader
@@ -513,13 +549,17 @@ class RaftNode:
             journal.note_commit()
 
     def _disk_stalled(self, now: float) -> bool:
-        """Return True if a record has waited for its sync longer than `disk_stall_s`."""
+        """Return True if a record has waited for its sync longer than `disk_stall_s`.
+
+        Each call also notes which record to wait for next, so it must run in every tick.
+        """
         if self._journal.durable_lsn >= self._syncing_lsn:
             self._syncing_lsn, self._syncing_since = self._journal.lsn, now
         waiting = self._journal.durable_lsn < self._syncing_lsn
         return waiting and now - self._syncing_since > self.timing.disk_stall_s
 
     def _next_due(self, now: float) -> float:
+        """Return the time of the next tick: now, if work is left."""
         if self._engine.applied_index < self._engine.commit_index:
             return now
         if self._engine.role is Role.LEADER:
@@ -536,6 +576,10 @@ class RaftNode:
         self._role_callbacks.append(changed)
 
     def _report_role(self) -> None:
+        """Call the role callbacks if the role has changed, or if this server leads a new term.
+
+        A new leader is reported only once its state is current (`leads`).
+        """
         role = self._engine.role
         if role is Role.LEADER and not self.leads:
             return

@@ -76,6 +76,10 @@ class NodeRunner:
             self._loop.call_soon(self._tick)
 
     def _tick(self) -> None:
+        """Tick the node, resolve the waits, and schedule the next tick.
+
+        Any exception stops the node.
+        """
         self._tick_scheduled = False
         if not self.running:
             return
@@ -104,6 +108,7 @@ class NodeRunner:
             await future
 
     def _check_waits(self) -> None:
+        """Resolve the waits of `until` whose condition holds now."""
         if not self._waits:
             return
         for condition, future in self._waits:

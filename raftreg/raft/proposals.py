@@ -20,9 +20,13 @@ ProposalDone = Callable[[Any, RaftregError | None], None]
 
 WAITING_MAX = 20_000
 WAITING_BYTES_MAX = 128 * 1024 * 1024
+#: Abandoned proposals that may stay in the queue, so that it is not searched for each of them.
+_ABANDONED_KEPT = 64
 
 
 class _Batch:
+    """Proposals that were passed to the engine together. `remaining`: number without a result."""
+
     __slots__ = ("remaining", "sent_at")
 
     def __init__(self, size: int, sent_at: float) -> None:
@@ -31,7 +35,19 @@ class _Batch:
 
 
 class Pending:
-    """Proposal whose result a caller waits for."""
+    """Proposal whose result a caller waits for.
+
+    Args:
+        key: Proposer and sequence number.
+        low: See `RequestId`; only used for ids that a client has chosen.
+        command: Bytes for `StateMachine.apply`; empty once all callers have given up.
+        in_term: Term that this server must lead; None for any leader.
+        done: Called with the result or an error.
+
+    Attributes:
+        done: All callbacks: a client may repeat a request while the first one waits.
+        batch: Batch in flight; None while the proposal is in the queue.
+    """
 
     __slots__ = ("batch", "command", "done", "in_term", "key", "low", "proposed")
 
@@ -54,6 +70,8 @@ class Pending:
 
 class ProposalQueue:
     """Proposals of one server.
+
+    `RaftNode` takes batches from it and passes them to the engine.
 
     Args:
         proposer: Id of this run of the server; must never be used again.
@@ -111,7 +129,9 @@ class ProposalQueue:
         return bool(self._waiting) and len(self._in_flight) < self._in_flight_max
 
     def take_batch(self, now: float, leads_term: int | None) -> list[Proposal]:
-        """Form the next batch; empty if no proposal is left.
+        """Move waiting proposals into a new batch in flight; empty if there are none.
+
+        Proposals that are bound to another term fail.
 
         Args:
             now: Current time in seconds.
@@ -139,23 +159,38 @@ class ProposalQueue:
         return proposals
 
     def applied(self, proposer: str, sequence: int) -> Pending | None:
-        """Remove a proposal that was applied; return it if a caller of this server waits for it."""
+        """Remove a proposal that was applied; return it if a caller of this server waits for it.
+
+        None for the proposals of other servers, and for abandoned ones.
+        """
         pending = self._by_key.get((proposer, sequence))
         if pending is not None:
             self._forget(pending)
         return pending
 
-    def abandon(self, key: Key) -> bool:
-        """Remove a proposal whose caller gave up.
+    def abandon(self, key: Key, done: ProposalDone) -> bool:
+        """Remove a caller that gave up, and the proposal if nobody else waits for its result.
 
         Returns:
-            True if it may still commit, or if it was removed already.
+            True if the proposal may still commit, or if it was removed already.
         """
         pending = self._by_key.get(key)
-        if pending is None:
+        if pending is None or done not in pending.done:
+            return True
+        pending.done.remove(done)
+        if pending.done:
             return True
         self._forget(pending)
+        if pending.batch is None:
+            self._drop_queued(pending)
         return pending.proposed
+
+    def _drop_queued(self, abandoned: Pending) -> None:
+        """Free the memory of an abandoned proposal: without a leader the queue is never emptied."""
+        self._waiting_bytes -= len(abandoned.command)
+        abandoned.command = b""
+        if len(self._waiting) > 2 * len(self._by_key) + _ABANDONED_KEPT:
+            self._waiting = deque(p for p in self._waiting if self._by_key.get(p.key) is p)
 
     def waits_unproposed(self, key: Key) -> bool:
         """Return True while a proposal waits and was never passed to the engine."""
@@ -195,10 +230,12 @@ class ProposalQueue:
         self._waiting_bytes = 0
 
     def _finish(self, pending: Pending, result: Any, error: RaftregError | None) -> None:
+        """Remove a proposal, and pass its result or error to the callers."""
         self._forget(pending)
         pending.finish(result, error)
 
     def _forget(self, pending: Pending) -> None:
+        """Remove a proposal. A batch without any left makes room for the next one."""
         del self._by_key[pending.key]
         if pending.key[0] == self._proposer:
             self._own.pop(pending.key[1], None)

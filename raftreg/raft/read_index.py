@@ -41,7 +41,7 @@ class EchoOrder:
 
 
 class ReadRounds:
-    """Rounds of a leader."""
+    """Rounds of a leader: a round confirms the read index of all reads that waited at its start."""
 
     def __init__(self) -> None:
         self._sequence = 0
@@ -112,6 +112,8 @@ class ReadRounds:
 class ReadRequests:
     """Reads of a follower: one request to the leader at a time, for all waiting reads.
 
+    `LinearReads` sends the requests.
+
     Args:
         retry_s: A request without a response is repeated after this time, in seconds.
     """
@@ -135,7 +137,11 @@ class ReadRequests:
         return self._asked_at + self.retry_s if self._asked else None
 
     def next_request(self, now: float) -> int | None:
-        """Return the number of the request to send now; None if there is nothing to send."""
+        """Start a request for all waiting reads, if none is in progress or the last one is too old.
+
+        Returns:
+            The number of the request to send; None if there is nothing to send.
+        """
         if self._asked and now >= self._asked_at + self.retry_s:
             self._waiting = self._asked + self._waiting
             self._asked = []
@@ -162,7 +168,6 @@ class ReadRequests:
         readers, self._asked = self._asked, []
         if index is None:
             self._waiting = readers + self._waiting
-            self._asked = []
             return []
         return readers
 

@@ -14,7 +14,7 @@ import structlog
 
 from raftreg.clock import Clock, new_id, pause
 from raftreg.errors import InvalidRequest, NoLeader, NotProposed, RaftregError, UnknownOutcome
-from raftreg.raft.api import NO_LEADER, ReplicaStatus, RequestId, Role, Server, StateMachine
+from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
 from raftreg.raft.cluster import Cluster, PinFile
 from raftreg.raft.dedup import Forgotten
 from raftreg.raft.errors import ProtocolViolation
@@ -144,6 +144,7 @@ class Replica:
         self._review()
 
     def _open_parts(self) -> None:
+        """Open the log and create all parts of the replica."""
         server = self._server()
         self._journal = DurableJournal.open(
             self._disk, on_durable=lambda _: self._on_durable(), on_failure=self.runner.fail
@@ -198,6 +199,7 @@ class Replica:
         return Server(id=server_id, name=settings.name, address=str(address))
 
     def _make_transport(self, server_id: str) -> PeerTransport:
+        """Create the transport, which does not listen yet."""
         settings = self.settings
         return PeerTransport(
             self_id=server_id,
@@ -229,6 +231,10 @@ class Replica:
         self._disk.close()
 
     async def _hand_over(self) -> None:
+        """Transfer leadership, if this server leads and another voter exists.
+
+        Failures are only logged.
+        """
         voters = self.node.configuration.voters()
         if self.failed.done() or not self.node.leads or len(voters) == 1:
             return
@@ -248,6 +254,7 @@ class Replica:
     # --- events
 
     def _after_tick(self) -> None:
+        """Measure the time of syncs, and react to changes of the configuration."""
         if self._sync_began_s is None and self._journal.durable_lsn < self._journal.lsn:
             self._sync_began_s = self._clock.monotonic()
         if self._cluster.observe():
@@ -261,6 +268,7 @@ class Replica:
         self.runner.wake()
 
     def _on_durable(self) -> None:
+        """Process the end of a sync."""
         if self._sync_began_s is not None:
             self.node.metrics.fsync_s.observe(self._clock.monotonic() - self._sync_began_s)
             self._sync_began_s = None
@@ -269,6 +277,7 @@ class Replica:
             self.runner.wake()
 
     def _on_message(self, sender: str, message: dict[str, Any]) -> None:
+        """Process a message of a peer. An invalid one is counted, logged and dropped."""
         if not self.runner.running:
             return
         try:
@@ -329,6 +338,11 @@ class Replica:
         timers = self._start_timeouts(key, done, timeout_s)
         try:
             result = await future
+        except asyncio.CancelledError:
+            # The client has gone. Without a leader its write would otherwise wait, and take effect
+            # long after.
+            self.node.abandon(key, done)
+            raise
         finally:
             for timer in timers:
                 timer.cancel()
@@ -340,8 +354,13 @@ class Replica:
     def _start_timeouts(
         self, key: Key, done: ProposalDone, timeout_s: float
     ) -> tuple[asyncio.TimerHandle, ...]:
+        """Start the timers that give up a proposal; the caller cancels them.
+
+        Without a leader this happens after `_LEADER_WAIT_S`, otherwise after `timeout_s`.
+        """
+
         def give_up() -> None:
-            if self.node.abandon(key):
+            if self.node.abandon(key, done):
                 text = "the write was proposed and not confirmed in time: it may still commit"
                 done(None, UnknownOutcome(text))
             else:
@@ -391,8 +410,9 @@ class Replica:
         self._leader_request_handler = handler
 
     async def _handle_as_leader(self, payload: bytes) -> bytes:
+        """Handle a request of a peer. Raises `NoLeader` if this server does not lead."""
         if self._leader_request_handler is None or not self.node.leads:
-            raise NoLeader(NO_LEADER)
+            raise NoLeader
         return await self._leader_request_handler(payload)
 
     # --- state

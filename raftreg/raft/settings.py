@@ -76,6 +76,7 @@ class ReplicaSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _read_key(path: Path) -> bytes:
+    """Read the shared key. Raises `ConfigurationError` if the file can't be read."""
     try:
         return path.read_bytes().strip()
     except OSError as error:

@@ -16,7 +16,9 @@ from tests.raft.lab import EnvelopeLab
 from tests.sim.scheduler import Scheduler
 from tests.sim.sim_disk import SimDisk
 
-LIMITS = CompactionLimits(entries_max=5, trailing_entries=2, part_bytes=40, retry_s=1.0)
+LIMITS = CompactionLimits(
+    entries_max=5, trailing_entries=2, trailing_bytes=100, part_bytes=40, retry_s=1.0
+)
 
 
 class Jobs:
@@ -117,6 +119,18 @@ def test_a_snapshot_cuts_the_log_and_a_restart_begins_at_it() -> None:
     assert len(loaded.read_requests(lambda data: data)) == 0
     assert list(loaded.machine_chunks()) == [b"state ", b"of the machine"]
     assert (again.journal.first_index, again.journal.last_index) == (7, 12)
+
+
+def test_large_entries_do_not_stay_for_slow_followers() -> None:
+    """The log is in memory, so entries before a snapshot are limited by size, too."""
+    room = Room()
+    room.fill(13)
+    for index in (14, 15):
+        room.journal.add(b"\x00" + bytes(90), index, 1)
+    room.fill(18)
+    room.snapshot(17)
+    assert (room.journal.first_index, room.journal.last_index) == (15, 18)
+    assert room.restarted().compaction.load_newest() is not None
 
 
 def test_a_crash_between_snapshot_and_log_leaves_both_usable() -> None:

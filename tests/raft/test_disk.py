@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.raft.errors import DiskFailure
+from raftreg.raft.errors import DirectoryInUse, DiskFailure
 from raftreg.raft.storage.disk import LOCK_NAME, Disk, RealDisk
 from tests.raft.storage_rig import Events
 from tests.sim.sim_disk import SimDisk, Tear
@@ -137,7 +137,7 @@ def test_names_that_are_not_flat_are_refused(disk: Disk, name: str) -> None:
 def test_second_opener_is_refused_until_the_first_closes(tmp_path: Path) -> None:
     """Two servers can't share a data directory."""
     first = RealDisk.open(tmp_path, lambda _call: None)
-    with pytest.raises(DiskFailure, match=f"{tmp_path} is in use by another process"):
+    with pytest.raises(DirectoryInUse, match=f"{tmp_path} is in use by another process"):
         RealDisk.open(tmp_path, lambda _call: None)
     first.close()
     RealDisk.open(tmp_path, lambda _call: None).close()

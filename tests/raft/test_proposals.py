@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from raftreg.errors import NotProposed, RaftregError, UnknownOutcome
 from raftreg.raft import proposals
 from raftreg.raft.api import RequestId
-from raftreg.raft.proposals import ProposalQueue
+from raftreg.raft.proposals import ProposalDone, ProposalQueue
 
 Answers = list[tuple[Any, RaftregError | None]]
 
@@ -23,7 +23,12 @@ def queue() -> ProposalQueue:
 
 def add(target: ProposalQueue, answers: Answers, in_term: int | None = None) -> tuple[str, int]:
     """Adds one that notes its answer."""
-    return target.add(b"c", None, in_term, lambda *told: answers.append(told))
+    return target.add(b"c", None, in_term, noting(answers))
+
+
+def noting(answers: Answers) -> ProposalDone:
+    """Return a callback that adds its arguments to a list."""
+    return lambda *told: answers.append(told)
 
 
 class Callers:
@@ -32,6 +37,7 @@ class Callers:
     def __init__(self) -> None:
         self.target = queue()
         self.answers: dict[int, Answers] = {}
+        self.done: dict[int, ProposalDone] = {}
         self.taken: set[int] = set()
         self.applied: set[int] = set()
         self.abandoned: dict[int, bool] = {}
@@ -42,7 +48,9 @@ class Callers:
     def add(self) -> None:
         """A new caller."""
         told: Answers = []
-        self.answers[add(self.target, told)[1]] = told
+        done = noting(told)
+        number = self.target.add(b"c", None, None, done)[1]
+        self.answers[number], self.done[number] = told, done
 
     def take(self) -> None:
         """The next batch is in the order of the callers."""
@@ -72,7 +80,8 @@ class Callers:
     def abandon(self) -> None:
         """The last caller gives up."""
         if waiting := self._waiting():
-            self.abandoned[waiting[-1]] = self.target.abandon(("s", waiting[-1]))
+            number = waiting[-1]
+            self.abandoned[number] = self.target.abandon(("s", number), self.done[number])
 
     def expected(self, number: int) -> list[object]:
         """Return the kind of result that a caller must have received in the end."""
@@ -161,6 +170,34 @@ def test_the_same_request_at_the_same_time_is_proposed_once() -> None:
     assert pending is not None
     pending.finish("r", None)
     assert answers == [("r", None), ("r", None)]
+
+
+def test_a_caller_that_gives_up_leaves_the_proposal_to_the_other() -> None:
+    """A client repeats a request while its first attempt still waits at this server."""
+    target, answers = queue(), Answers()
+    first, second, request_id = noting(answers), noting(answers), RequestId("p", 1, 1)
+    for done in (first, second):
+        key = target.add(b"c", request_id, None, done)
+    assert target.abandon(key, first)
+    assert target.abandon(key, first)
+    assert len(target.take_batch(1.0, None)) == 1
+    pending = target.applied("p", 1)
+    assert pending is not None
+    pending.finish("r", None)
+    assert answers == [("r", None)]
+
+
+def test_abandoned_proposals_use_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a leader nothing takes them out of the queue, and clients go on trying."""
+    monkeypatch.setattr(proposals, "WAITING_BYTES_MAX", 1_000)
+    target, answers = queue(), Answers()
+    add(target, answers)
+    done = noting(answers)
+    for _ in range(500):
+        assert not target.abandon(target.add(bytes(100), None, None, done), done)
+    assert len(target._waiting) < 100
+    add(target, answers)
+    assert [p.command for p in target.take_batch(1.0, None)] == [b"c", b"c"]
 
 
 def test_the_next_batch_waits_for_the_one_that_is_out() -> None:

@@ -161,6 +161,20 @@ async def test_a_cut_off_leader_answers_nothing_and_steps_down(tmp_path: Path) -
         assert b"never" not in cluster.words[name].words
 
 
+async def test_a_write_without_a_leader_ends_with_its_client(tmp_path: Path) -> None:
+    """It must not take effect when a leader is back, long after its client has gone."""
+    async with cluster_in(tmp_path) as cluster:
+        cluster.place("a", "b")
+        replica = await cluster.start("a", expect=2)
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.01):
+                await replica.propose(b"late")
+        await cluster.start("b", expect=2)
+        await cluster.leader()
+        await cluster.replicas["a"].propose(b"on time")
+        assert cluster.words["a"].words == [b"on time"]
+
+
 async def test_a_request_id_takes_effect_once(tmp_path: Path) -> None:
     """Proposed again at another server, it has the first one's result."""
     async with cluster_in(tmp_path) as cluster:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 import trustme
+from structlog.testing import capture_logs
 
 from raftreg.errors import ConfigurationError
 from raftreg.raft.network.security import Security, Side
@@ -29,9 +31,11 @@ class Files:
         self.authority = trustme.CA(key_type=trustme.KeyType.ECDSA)
         self.authority.cert_pem.write_to_path(folder / "ca.pem")
 
-    def issue(self, file: str, *names: str, authority: trustme.CA | None = None) -> None:
+    def issue(
+        self, file: str, *names: str, authority: trustme.CA | None = None, **dates: datetime
+    ) -> None:
         """Writes a certificate and its key under a file name."""
-        issued = (authority or self.authority).issue_cert(*names)
+        issued = (authority or self.authority).issue_cert(*names, **dates)
         issued.cert_chain_pems[0].write_to_path(self.folder / f"{file}.pem")
         issued.private_key_pem.write_to_path(self.folder / f"{file}.key")
 
@@ -79,6 +83,29 @@ async def test_a_certificate_of_another_authority_or_role_is_refused(
         await until(lambda: a.transport.counters["auth_failures"] > 3)
         assert a.hellos == []
         assert a.events == []
+
+
+@pytest.mark.parametrize(
+    ("dates", "fault"),
+    [
+        ({"not_after": datetime(2001, 1, 1, tzinfo=UTC)}, "certificate has expired"),
+        ({"not_before": datetime(2099, 1, 1, tzinfo=UTC)}, "certificate is not yet valid"),
+    ],
+)
+async def test_a_certificate_out_of_its_time_may_mean_a_wrong_clock(
+    files: Files, dates: dict[str, datetime], fault: str
+) -> None:
+    """The log of the server that refuses it says so."""
+    files.issue("late", _ROLE, **dates)
+    a = Node("a", security=files.security("role"), limits=_LIMITS)
+    b = Node("b", security=files.security("late"), limits=_LIMITS)
+    with capture_logs() as logged:
+        async with running(a, b):
+            a.transport.set_peers({"b": b.address})
+            await until(lambda: a.transport.counters["auth_failures"] > 0)
+    remedy = "renew it, or correct the clock of this server or of its peer"
+    reasons = [entry["reason"] for entry in logged]  # newer versions of OpenSSL say more
+    assert any(r.startswith(f"TLS: {fault}") and r.endswith(remedy) for r in reasons), reasons
 
 
 async def test_a_client_without_a_certificate_is_refused(files: Files) -> None:

@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol, cast
 
 from raftreg.errors import RaftregError
 from raftreg.raft.network.handshake import AuthenticationFailed, Channel, Handshake, Side
+from raftreg.raft.network.security import tls_failure
 from raftreg.raft.network.wire import LENGTH, FrameDecoder, Kind, OversizeFrame, WireError
 
 #: First bytes of requests from HTTP clients that use this port by mistake.
@@ -36,7 +37,6 @@ class Disconnected(RaftregError):
     """The peer closed the connection, or the network failed."""
 
     code = "disconnected"
-    http_status = 503
 
 
 class HttpRequest(OversizeFrame):
@@ -242,10 +242,16 @@ class Connection(asyncio.Protocol):
     # --- internal
 
     def _is_http(self, data: bytes) -> bool:
+        """Return True if the first bytes on an accepted connection are those of an HTTP request."""
         begins = self.side is Side.LISTENER and not (self.peer_id or self._decoder.buffered_bytes)
         return begins and data.startswith(_HTTP_METHODS)
 
     def _take(self, frame: bytes) -> None:
+        """Process a frame: a step of the handshake, or a payload for the owner.
+
+        Raises:
+            RaftregError: The frame is invalid, or the owner refuses its payload.
+        """
         if self._channel is None:
             self._advance_handshake(frame)
             return
@@ -255,6 +261,7 @@ class Connection(asyncio.Protocol):
         self._owner.received(self, payload[0], payload[1:])
 
     def _advance_handshake(self, frame: bytes) -> None:
+        """Pass a frame to the handshake. When it succeeds, notify the owner."""
         try:
             self._handshake.receive(frame)
         finally:
@@ -270,6 +277,7 @@ class Connection(asyncio.Protocol):
         self._handshake.outgoing.clear()
 
     def _queue(self, frame: bytes) -> None:
+        """Queue a frame, and send the queue at the end of this event loop iteration."""
         if not self._pending:
             self._loop.call_soon(self._flush)
         self._pending.append(frame)
@@ -277,6 +285,7 @@ class Connection(asyncio.Protocol):
         self._written_bytes += len(frame)
 
     def _flush(self) -> None:
+        """Pass all queued frames to the socket in one write."""
         if not self._pending or self._transport is None or self.error is not None:
             return
         frames, self._pending, self._pending_bytes = self._pending, [], 0
@@ -287,18 +296,21 @@ class Connection(asyncio.Protocol):
         self._pending_bytes = 0
 
     def _settle(self, error: RaftregError | None) -> None:
+        """Resolve `established`, unless it is resolved."""
         # A future of a loop that is being closed may be cancelled already.
         with contextlib.suppress(asyncio.InvalidStateError):
             self.established.set_result(error)
 
 
 def _error_of_loss(exc: Exception | None) -> RaftregError:
+    """Return the error for a lost connection; `exc` is None if the peer closed it."""
     if isinstance(exc, ssl.SSLError):
-        return AuthenticationFailed(f"TLS: {exc}")
+        return tls_failure(exc)
     return Disconnected(f"connection lost: {exc or 'closed by the other side'}")
 
 
 def _address_text(address: Any) -> str:
+    """Return "host:port" of a socket address; "?" if it is unknown."""
     if isinstance(address, tuple) and len(address) >= 2:
         host, port = address[0], address[1]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

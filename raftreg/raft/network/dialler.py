@@ -10,8 +10,9 @@ from collections.abc import Callable
 
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
-from raftreg.raft.network.handshake import AuthenticationFailed, HandshakeTimeout
+from raftreg.raft.network.handshake import HandshakeTimeout
 from raftreg.raft.network.peers import Address, TransportLimits
+from raftreg.raft.network.security import tls_failure
 
 
 class SelfConnected(RaftregError):
@@ -24,6 +25,8 @@ class Redundant(RaftregError):
 
 class Dialler:
     """Keeps one wanted address connected.
+
+    `PeerTransport` has one for each address.
 
     Args:
         address: Address to dial.
@@ -94,17 +97,23 @@ class Dialler:
             await self._pause(self._backoff_s(failures))
 
     def _backoff_s(self, failures: int) -> float:
+        """Return the next pause: doubled after each failure, with jitter."""
         doubled_s = self._limits.backoff_s_min * 2.0 ** min(max(failures - 1, 0), 16)
         return min(doubled_s, self._limits.backoff_s_max) * self._rng.uniform(0.5, 1.0)
 
     async def _pause(self, delay_s: float) -> None:
+        """Wait for this time, or until `wake` is called."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(delay_s):
                 await self._woken.wait()
         self._woken.clear()
 
     async def _hold_connection(self) -> RaftregError | None:
-        """Dial once and, on success, wait until the connection is lost. Returns the error."""
+        """Dial once and, on success, wait until the connection is lost.
+
+        Returns:
+            The error that ended the attempt or the connection; None if none was recorded.
+        """
         connection = self.connection = self._make_connection(self)
         try:
             await self._connect(connection)
@@ -140,7 +149,7 @@ class Dialler:
         except TimeoutError:
             raise Disconnected(f"not connected within {limits.connect_s_max} s") from None
         except ssl.SSLError as error:
-            raise AuthenticationFailed(f"TLS: {error}") from error
+            raise tls_failure(error) from error
         except (OSError, OverflowError, UnicodeError) as error:
             raise Disconnected(f"cannot connect: {error}") from error
         try:

@@ -56,7 +56,6 @@ class HandshakeTimeout(RaftregError):
     """The peer accepted the connection but did not finish the handshake in time."""
 
     code = "handshake_timeout"
-    http_status = 504
 
 
 class Mode(enum.Enum):
@@ -140,6 +139,8 @@ def _frame_mac(key: bytes, sequence: int, payload: bytes) -> bytes:
 
 
 class _Step(enum.Enum):
+    """Payload that a side of the handshake expects next."""
+
     GREETING = "greeting"
     PROOF = "proof"
     DONE = "done"
@@ -210,6 +211,10 @@ class Handshake:
             raise AuthenticationFailed("payload after the end of the handshake")
 
     def _receive_greeting(self, theirs: bytes) -> _Step:
+        """Check the peer's greeting, and send this side's answer. Return the next step.
+
+        Without a shared key the handshake is then complete. Errors are those of `receive`.
+        """
         if theirs[: len(_MAGIC)] != _MAGIC:
             raise AuthenticationFailed("not a raftreg server: it does not speak this protocol")
         if self._side is Side.LISTENER:
@@ -224,6 +229,11 @@ class Handshake:
         return _Step.PROOF
 
     def _checked_peer_id(self, greeting: bytes) -> str:
+        """Return the id in a greeting.
+
+        Raises:
+            AuthenticationFailed: The greeting is malformed, or version or mode differ.
+        """
         version = greeting[len(_MAGIC)] if len(greeting) > len(_MAGIC) else None
         if version != PROTOCOL_VERSION:
             raise AuthenticationFailed(
@@ -245,6 +255,7 @@ class Handshake:
             raise AuthenticationFailed("id in the greeting is not UTF-8") from None
 
     def _derive(self, theirs: bytes, key: bytes) -> None:
+        """Derive the proofs and frame keys of both sides; see the module."""
         dialled = self._side is Side.DIALLER
         first, second = (self._greeting, theirs) if dialled else (theirs, self._greeting)
         transcript = LENGTH.pack(len(first)) + first + LENGTH.pack(len(second)) + second
@@ -258,6 +269,7 @@ class Handshake:
         self._keyed_channel = KeyedChannel(seal_key=own[1], open_key=other[1])
 
     def _receive_proof(self, proof: bytes) -> _Step:
+        """Check the peer's proof and complete the handshake. Errors are those of `receive`."""
         if not hmac.compare_digest(proof, self._expected_proof):
             raise AuthenticationFailed(
                 "the peer has another shared key than this server: compare encrypt_key_file"
@@ -269,6 +281,7 @@ class Handshake:
 
 
 def _mode_name(value: int) -> str:
+    """Return the name of a mode; an unknown one as its number."""
     try:
         return Mode(value).name.lower()
     except ValueError:

@@ -36,6 +36,8 @@ _WILDCARD_HOSTS: Final = frozenset({"", "0.0.0.0", "::"})
 class HelloExchange:
     """Encodes this server's hello and checks the hellos of peers.
 
+    `PeerTransport` calls it for each connection.
+
     Args:
         describe: Returns the fields of this server's hello.
         refusal: Returns why a peer is refused because of its hello, or None to accept it.
@@ -94,6 +96,7 @@ class HelloExchange:
 
 
 def _check_fields(hello: Mapping[str, Any]) -> None:
+    """Check the required fields. Raises `WireError` for a missing or invalid one."""
     for field, kind in _REQUIRED_FIELDS.items():
         if type(hello.get(field)) is not kind:
             raise WireError(f'hello has no "{field}" of type {kind.__name__}')
@@ -126,6 +129,7 @@ def known_to(hello: Mapping[str, Any]) -> dict[str, Address]:
 
 
 def _addresses(values: object) -> dict[str, Address]:
+    """Parse addresses by server id. Invalid ones are left out."""
     found: dict[str, Address] = {}
     for server_id, address in values.items() if isinstance(values, dict) else ():
         with contextlib.suppress(ConfigurationError):

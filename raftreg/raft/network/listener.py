@@ -12,8 +12,9 @@ from typing import Any, Final
 
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
-from raftreg.raft.network.handshake import AuthenticationFailed, HandshakeTimeout
+from raftreg.raft.network.handshake import HandshakeTimeout
 from raftreg.raft.network.peers import Address, TransportLimits
+from raftreg.raft.network.security import tls_failure
 
 _BACKLOG: Final = 256
 _ACCEPT_RETRY_S: Final = 0.2
@@ -30,7 +31,6 @@ class Crowded(RaftregError):
     """There are too many inbound connections."""
 
     code = "crowded"
-    http_status = 503
 
 
 class Listener:
@@ -97,11 +97,13 @@ class Listener:
             self._socket = None
 
     def _watch(self) -> None:
+        """Accept connections as soon as the event loop reports them."""
         # If `loop.sock_accept` is cancelled at the wrong moment, it loses an accepted socket.
         if self._socket is not None:
             asyncio.get_running_loop().add_reader(self._socket.fileno(), self._accept, self._socket)
 
     def _accept(self, listening: socket.socket) -> None:
+        """Accept the waiting connections; after an error, pause for `_ACCEPT_RETRY_S`."""
         for _ in range(_ACCEPTED_AT_ONCE_MAX):
             try:
                 accepted, remote = listening.accept()
@@ -118,6 +120,7 @@ class Listener:
             self._admit(accepted, str(remote[0]))
 
     def _admit(self, accepted: socket.socket, host: str) -> None:
+        """Start the handshake of an accepted connection. Close it if there are too many."""
         if self._inbound_count() >= self._limits.inbound_max:
             accepted.close()
             self._refused(host, Crowded(f"over {self._limits.inbound_max} inbound connections"))
@@ -131,6 +134,7 @@ class Listener:
         task.add_done_callback(lambda done: self._served(done, accepted, connection))
 
     def _evict_oldest(self) -> None:
+        """Close the oldest connection without an accepted hello."""
         # Idle connections must not keep a peer out, which needs only milliseconds.
         for task, connection in self._waiting.items():
             # If the hello has just been accepted, the task is about to end by itself.
@@ -142,6 +146,7 @@ class Listener:
     def _served(
         self, task: asyncio.Task[None], accepted: socket.socket, connection: Connection
     ) -> None:
+        """Clean up after `_serve` has ended or was cancelled."""
         self._waiting.pop(task, None)
         if task.cancelled():
             self._give_up(connection, "", Crowded("evicted by newer connections, or stopping"))
@@ -151,6 +156,7 @@ class Listener:
             accepted.close()
 
     async def _serve(self, accepted: socket.socket, host: str, connection: Connection) -> None:
+        """Wait until a connection's hello is accepted; give the connection up if that fails."""
         self._untouched.remove(accepted)
         loop = asyncio.get_running_loop()
         try:
@@ -163,12 +169,13 @@ class Listener:
             limit_s = self._limits.handshake_s_max
             self._give_up(connection, host, HandshakeTimeout(f"no hello within {limit_s} s"))
         except ssl.SSLError as error:
-            self._give_up(connection, host, AuthenticationFailed(f"TLS: {error}"))
+            self._give_up(connection, host, tls_failure(error))
         except OSError as error:
             self._give_up(connection, host, Disconnected(f"lost in the handshake: {error}"))
 
 
 async def _bind(bind: Address) -> socket.socket:
+    """Open the listening socket. Raises `BindFailed` with the reason."""
     loop = asyncio.get_running_loop()
     try:
         found = await loop.getaddrinfo(
@@ -183,6 +190,7 @@ async def _bind(bind: Address) -> socket.socket:
 
 
 def _bind_reason(error: Exception) -> str:
+    """Return the reason of a failed bind as text for an operator."""
     number = error.errno if isinstance(error, OSError) else None
     if number == errno.EADDRINUSE:
         return "address already in use; does another server run there?"

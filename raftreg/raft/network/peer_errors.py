@@ -66,6 +66,7 @@ class PeerErrorLog:
             )
 
     def _may_log(self, code: str, remote: str) -> bool:
+        """Return True if this error was not logged within the interval, and store the time."""
         now_s = self._clock()
         last_s = self._logged_at_s.get((code, remote))
         if last_s is not None and now_s - last_s < self._interval_s:

@@ -36,6 +36,10 @@ class Address(msgspec.Struct, frozen=True, order=True):
 
 
 def _split_address(text: str) -> tuple[str, str | None]:
+    """Split an address into host and port. The port is None if there is none.
+
+    An invalid address has the host "".
+    """
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
         if not bracket or (rest and not rest.startswith(":")):

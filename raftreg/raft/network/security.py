@@ -17,6 +17,8 @@ from raftreg.errors import ConfigurationError
 from raftreg.raft.network.handshake import NONCE_BYTES, AuthenticationFailed, Handshake, Mode, Side
 
 KEY_BYTES_MIN: Final = 16
+#: OpenSSL's codes for a certificate that is not valid yet, and for one that has expired.
+_OUT_OF_TIME: Final = frozenset({9, 10})
 
 
 class TlsPaths(msgspec.Struct, frozen=True):
@@ -157,12 +159,23 @@ class Security:
             )
 
 
+def tls_failure(error: ssl.SSLError) -> AuthenticationFailed:
+    """Return the error for a failed TLS connection, with the remedy if a clock may be wrong."""
+    if not isinstance(error, ssl.SSLCertVerificationError):
+        return AuthenticationFailed(f"TLS: {error}")
+    remedy = ""
+    if error.verify_code in _OUT_OF_TIME:
+        remedy = ": renew it, or correct the clock of this server or of its peer"
+    return AuthenticationFailed(f"TLS: {error.verify_message}{remedy}")
+
+
 def _tls_contexts(paths: TlsPaths) -> dict[Side, ssl.SSLContext]:
     protocols = {Side.DIALLER: ssl.PROTOCOL_TLS_CLIENT, Side.LISTENER: ssl.PROTOCOL_TLS_SERVER}
     return {side: _tls_context(protocol, paths) for side, protocol in protocols.items()}
 
 
 def _tls_context(protocol: int, paths: TlsPaths) -> ssl.SSLContext:
+    """Create the TLS context for one side. Raises `ConfigurationError` if a file can't be used."""
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     # Servers are dialled by address, so names are checked against role and node, not host.
@@ -182,4 +195,5 @@ def _tls_context(protocol: int, paths: TlsPaths) -> ssl.SSLContext:
 
 
 def _no_password() -> bytes:
+    """Fail for an encrypted key; OpenSSL would otherwise ask on the terminal."""
     raise ValueError("the key is encrypted, and a server can't ask for its passphrase")

@@ -185,6 +185,7 @@ class PeerTransport:
         await self._await_closed(None)
 
     async def _await_closed(self, timeout_s: float | None) -> None:
+        """Wait until all sockets are closed, or for this time; None: without a limit."""
         waiting = [connection.closed for connection in self._connections if connection.was_made]
         if waiting:
             await asyncio.wait(waiting, timeout=timeout_s)
@@ -238,7 +239,7 @@ class PeerTransport:
         return self.send_encoded(peer_id, encode_message(message))
 
     def send_encoded(self, peer_id: str, frame: bytes) -> bool:
-        """Queue a message that `wire.encode_message` has encoded; otherwise like `send`.
+        """Queue a message that `wire.encode_message` has encoded; return False as `send` does.
 
         Raises:
             WireError: The message is longer than a frame may be.
@@ -281,7 +282,11 @@ class PeerTransport:
     # --- called by connections (`ConnectionOwner`)
 
     def authenticated(self, connection: Connection) -> None:
-        """Allow frames up to the size of a hello; as the listener, send this server's hello."""
+        """Allow frames up to the size of a hello; as the listener, send this server's hello.
+
+        Raises:
+            SelfConnected: The peer is this server itself.
+        """
         if connection.peer_id == self._self_id:
             raise SelfConnected("this server dialled itself")
         connection.set_limit(self._limits.hello_bytes_max)
@@ -317,6 +322,7 @@ class PeerTransport:
     # --- hellos
 
     def _receive_hello(self, connection: Connection, hello: dict[str, Any]) -> None:
+        """Check a hello. The first one on a connection decides whether to keep it."""
         self._hellos.check(connection, hello)
         first = connection.hello is None
         connection.hello = hello
@@ -328,6 +334,7 @@ class PeerTransport:
         self._report_hello(connection, hello)
 
     def _accept_inbound(self, connection: Connection) -> None:
+        """Use a connection of a peer, in place of its previous one."""
         peer_id = connection.peer_id
         previous = self._inbound.get(peer_id)
         # The newest one counts: the previous one is half open, or older than the peer's restart.
@@ -342,6 +349,12 @@ class PeerTransport:
                 dialler.wake()
 
     def _accept_outbound(self, connection: Connection, hello: dict[str, Any]) -> None:
+        """Use a connection that this server has opened: messages can now be sent to the peer.
+
+        Raises:
+            Redundant: The peer is already connected through another address.
+            Unwanted: The peer at this address is not wanted.
+        """
         peer_id = connection.peer_id
         dialler = self._dialled_by[connection]
         reconnected = dialler.peer_id == peer_id
@@ -365,6 +378,7 @@ class PeerTransport:
         self._call(self._on_hello, connection.peer_id, hello, address)
 
     def _send_hello(self, connection: Connection) -> None:
+        """Send this server's hello. Raises `Unwanted` if it has none."""
         body = self._hellos.encode()
         if body is None:
             raise Unwanted("this server has no valid hello")
@@ -380,6 +394,7 @@ class PeerTransport:
     # --- connections
 
     def _make_connection(self, side: Side) -> Connection:
+        """Create a connection; `lost` or `_give_up` removes it."""
         connection = Connection(
             side=side,
             handshake=self._security.handshake(side, self._self_id),
@@ -396,9 +411,11 @@ class PeerTransport:
         return connection
 
     def _inbound_count(self) -> int:
+        """Return the number of connections that peers have opened, including incomplete ones."""
         return sum(connection.side is Side.LISTENER for connection in self._connections)
 
     def _give_up(self, connection: Connection, remote: str, error: RaftregError) -> None:
+        """Close a connection at once. The error is counted, and logged unless `remote` is ""."""
         connection.abort(error)
         if not connection.was_made:
             # Otherwise `lost` does this.
@@ -407,6 +424,7 @@ class PeerTransport:
             self._note(remote, error)
 
     def _forget(self, connection: Connection) -> None:
+        """Stop using a connection for its peer, and report that the peer is disconnected."""
         peer_id = connection.peer_id
         if self._outbound.get(peer_id) is connection:
             del self._outbound[peer_id]
@@ -432,6 +450,7 @@ class PeerTransport:
             self._start_dialler(address)
 
     def _start_dialler(self, address: Address) -> None:
+        """Start a task that keeps an address connected."""
         dialler = Dialler(
             address=address,
             limits=self._limits,
@@ -446,6 +465,10 @@ class PeerTransport:
         dialler.task = self._spawn(self._run_dialler(dialler), f"peer-dial-{address}")
 
     async def _run_dialler(self, dialler: Dialler) -> None:
+        """Run a dialler.
+
+        It only ends at an address of this server, which is then no longer dialled.
+        """
         await dialler.run()
         self._own_addresses.add(dialler.address)
         if self._diallers.get(dialler.address) is dialler:
@@ -453,6 +476,7 @@ class PeerTransport:
         log.info("own_address_recognised", address=str(dialler.address))
 
     def _is_redundant(self, dialler: Dialler) -> bool:
+        """Return True if the last peer at this address is connected."""
         return dialler.peer_id is not None and dialler.peer_id in self._outbound
 
     # --- liveness
@@ -483,6 +507,7 @@ class PeerTransport:
     # --- callbacks, tasks, errors
 
     def _call(self, callback: Callable[..., None], *args: Any) -> None:
+        """Call a callback of the owner; report an exception instead of raising it."""
         if self._stopped:
             return
         try:
@@ -495,6 +520,7 @@ class PeerTransport:
         asyncio.get_running_loop().call_soon(self._call, callback, *args)
 
     def _report(self, error: BaseException) -> None:
+        """Pass an exception of a callback or task to the owner."""
         self.counters["callback_faults"] += 1
         try:
             self._on_error(error)
@@ -513,5 +539,6 @@ class PeerTransport:
             self._report(error)
 
     def _note(self, remote: str, error: RaftregError) -> None:
+        """Count and log the reason for closing a connection, unless it is a normal one."""
         if not self._stopped and not isinstance(error, _EXPECTED):
             self._peer_errors.note(remote, error)

@@ -151,6 +151,8 @@ def _refuse_extension(code: int, _data: bytes) -> Any:
 class FrameDecoder:
     """Splits a byte stream into payloads. Keeps at most one incomplete frame.
 
+    Each `Connection` has one.
+
     Args:
         limit_bytes: Largest payload. It may be changed between two payloads; the new limit also
             applies to the rest of the data that was fed already.
@@ -192,6 +194,12 @@ class FrameDecoder:
         self._partial += memoryview(data)[at:]
 
     def _checked_length(self, data: Octets, at: int) -> int:
+        """Return the length of the frame that starts at this position.
+
+        Raises:
+            OversizeFrame: It is over the limit.
+            WireError: It is zero.
+        """
         length: int = LENGTH.unpack_from(data, at)[0]
         if length > self.limit_bytes:
             raise OversizeFrame(f"frame of {length} bytes is over the limit of {self.limit_bytes}")

@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Final, Protocol, Self, TypeAlias, TypeVar
 
 from raftreg.durable import make_directory_durably
-from raftreg.raft.errors import DiskFailure
+from raftreg.raft.errors import DirectoryInUse, DiskFailure
 
 Done: TypeAlias = Callable[[OSError | None], None]
 CallSoon: TypeAlias = Callable[[Callable[[], None]], object]
@@ -213,6 +213,7 @@ class DescriptorReserve:
             pass
 
     def _give_back(self) -> bool:
+        """Close a reserved descriptor; return False if none is left."""
         with self._guard:
             if not self._kept:
                 return False
@@ -233,10 +234,12 @@ class _RealHandle:
         self._buffer.append(data)
 
     def take(self) -> list[bytes]:
+        """Remove and return the buffered bytes."""
         taken, self._buffer = self._buffer, []
         return taken
 
     def commit(self, parts: list[bytes], after: bytes = b"") -> None:
+        """Write and sync `parts`, then write `after` without a sync. May run in another thread."""
         for part in parts:
             self._write_all(part)
         _fdatasync(self._fd)
@@ -272,9 +275,11 @@ class _Worker:
         self._thread.start()
 
     def submit(self, job: Callable[[], None], done: Done) -> None:
+        """Run a job after all earlier ones; `done` gets None or the error."""
         self._jobs.put((job, done))
 
     def wait_idle(self) -> None:
+        """Wait for all jobs so far, and run their callbacks here."""
         reached = threading.Event()
         self._jobs.put(reached)
         reached.wait()
@@ -285,11 +290,13 @@ class _Worker:
         self._thread.join()
 
     def deliver(self) -> None:
+        """Run the callbacks of finished jobs, on the event loop."""
         while self._outcomes:
             done, error = self._outcomes.popleft()
             done(error)
 
     def _run(self) -> None:
+        """Run the jobs; None ends the thread."""
         while (item := self._jobs.get()) is not None:
             if isinstance(item, threading.Event):
                 item.set()
@@ -297,6 +304,7 @@ class _Worker:
                 self._run_job(*item)
 
     def _run_job(self, job: Callable[[], None], done: Done) -> None:
+        """Run a job and schedule its callback. Any exception becomes an `OSError`."""
         outcome: OSError | None = None
         try:
             job()
@@ -337,7 +345,8 @@ class RealDisk:
         """Create the directory if necessary and lock it.
 
         Raises:
-            DiskFailure: Another process has locked the directory, or it can't be used.
+            DirectoryInUse: Another process has locked the directory.
+            DiskFailure: It can't be used.
         """
         path = Path(directory)
         try:
@@ -350,7 +359,9 @@ class RealDisk:
         except OSError as error:
             os.close(lock_fd)
             if error.errno in {errno.EAGAIN, errno.EACCES}:
-                raise DiskFailure(f"data directory {path} is in use by another process") from error
+                raise DirectoryInUse(
+                    f"data directory {path} is in use by another process"
+                ) from error
             raise DiskFailure(f"data directory {path} can't be locked: {error.strerror}") from error
         return cls(path, lock_fd, call_soon)
 
@@ -474,6 +485,7 @@ class RealDisk:
 
 
 def _own(handle: Handle) -> _RealHandle:
+    """Return a handle as that of a `RealDisk`. Raises `TypeError` for any other."""
     if not isinstance(handle, _RealHandle):
         raise TypeError(f"a handle of another disk: {handle!r}")
     return handle

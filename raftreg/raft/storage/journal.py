@@ -335,7 +335,11 @@ class DurableJournal(Journal):
         return self._log.entries[max(first - base, 0) : max(last - base + 1, 0)]
 
     def _must_replace(self, idx: int, term: int) -> bool:
-        """Return True for a conflict at or before the last index, and False for a known entry."""
+        """Return True for a conflict at or before the last index, and False for a known entry.
+
+        Raises:
+            InvariantViolation: The conflicting entry is committed.
+        """
         known = self._log.term_at(idx)
         if known is None or known == term:
             return False
@@ -347,6 +351,7 @@ class DurableJournal(Journal):
         return True
 
     def _reset(self, lsn: int, prev_index: int, prev_term: int, index: int, term: int) -> None:
+        """Replace the log in memory by two stubs, both stored in the record `lsn`."""
         self._log.clear()
         self._log.append(STUB, prev_index, prev_term, lsn)
         self._log.append(STUB, index, term, lsn)
@@ -362,6 +367,12 @@ class DurableJournal(Journal):
         ]
 
     def _replay(self, lsn: int, kind: int, payload: bytes) -> None:
+        """Apply a record when the log is opened.
+
+        Raises:
+            ValueError: The record is malformed or can't follow the earlier ones. `Wal` reports this
+                as corruption.
+        """
         try:
             match kind:
                 case RecordKind.ENTRY:
@@ -386,6 +397,7 @@ class DurableJournal(Journal):
             raise ValueError(f"a malformed record of kind {kind}: {error}") from error
 
     def _replay_entry(self, lsn: int, payload: bytes) -> None:
+        """Append an entry again. It replaces the entries from its index on."""
         index, term = _ENTRY.unpack_from(payload)
         if self._log.entries and index <= self._log.last_index:
             # The index may be below the first one: the oldest segments, and with them entries that
@@ -396,11 +408,17 @@ class DurableJournal(Journal):
             self._required_first = index
 
     def _replay_start(self, index: int) -> None:
+        """Remove the entries below `index` again; 0: the log was empty."""
         self._required_first = index or None
         if index:
             self._log.drop_below(index)
 
     def _check_complete(self) -> None:
+        """Require that the log begins where the last record about its start says.
+
+        Raises:
+            CorruptLog: It does not: an older segment is missing.
+        """
         required = self._required_first
         if required is not None and self._log.first_index != required:
             found = self._log.first_index or "none"
@@ -413,6 +431,7 @@ class DurableJournal(Journal):
 
 
 def _encode_hard_state(term: int, voted_for: str | None) -> bytes:
+    """Encode a term and the id of the node voted for; None: no vote."""
     vote = b"" if voted_for is None else voted_for.encode()
     return _HARD_STATE.pack(term, voted_for is not None) + vote
 

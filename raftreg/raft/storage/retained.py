@@ -21,6 +21,8 @@ CONFIGURATION_BYTE = b"\x02"
 class RetainedLog:
     """Log entries by index, with their total size and the configuration entries among them.
 
+    `DurableJournal` changes it after it has appended the record of the change.
+
     Attributes:
         entries: Entries in order of index, without gaps.
         size_bytes: Sum of the sizes of the commands.

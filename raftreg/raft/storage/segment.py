@@ -154,6 +154,8 @@ def decode_mark(payload: bytes) -> int:
 class SegmentReader:
     """Reads the records of a segment, with about a megabyte of it in memory.
 
+    `Wal` uses it when it opens the log.
+
     Args:
         disk: The data directory.
         name: Name of the file.
@@ -199,13 +201,17 @@ class SegmentReader:
         return f"a valid record follows at byte {following}"
 
     def _find(self, pattern: re.Pattern[bytes], tail: bytes, offset: int) -> int | None:
-        """Return the offset of the first valid record after the damage that matches `pattern`."""
+        """Return the offset of the first valid record after the damage that matches `pattern`.
+
+        None if there is none.
+        """
         for match in pattern.finditer(tail, 1):
             if self._valid_at(tail, match.start(), offset):
                 return offset + match.start()
         return None
 
     def _record(self, offset: int) -> Record:
+        """Read and check the record at `offset`. Raises `Damage` if it is incomplete or invalid."""
         prefix = self._bytes(offset, PREFIX_BYTES)
         if len(prefix) < PREFIX_BYTES:
             raise Damage(offset, "the file ends inside a record's prefix")
@@ -220,6 +226,13 @@ class SegmentReader:
         return Record(offset, kind, payload, offset + PREFIX_BYTES + length)
 
     def _valid_at(self, tail: bytes, position: int, base: int) -> bool:
+        """Return True if a valid record starts at a position of the damaged tail.
+
+        Args:
+            tail: Bytes from the damage to the end of the file.
+            position: Start of the record in them.
+            base: Offset of the tail in the file; a record is valid only at its own offset.
+        """
         length, crc, kind = _PREFIX.unpack_from(tail, position)
         end = position + PREFIX_BYTES + length
         if end > len(tail):
@@ -231,6 +244,7 @@ class SegmentReader:
         return bool(crc32c(payload, crc32c(place, self.header.seed)) == crc)
 
     def _bytes(self, offset: int, size: int) -> bytes:
+        """Return bytes of the file; fewer only at its end. Reads ahead."""
         start = offset - self._buffer_offset
         if start < 0 or start + size > len(self._buffer):
             self._buffer = self._disk.read(self.name, offset, max(size, READ_BYTES))

@@ -179,6 +179,7 @@ class _FileWriter:
         self._handle: Handle | None = disk.open_append(temporary)
 
     def write(self, data: bytes) -> None:
+        """Append bytes; sync after every `SYNC_EVERY_BYTES`."""
         handle = self._open_handle()
         handle.write(data)
         self._unsynced_bytes += len(data)
@@ -186,21 +187,25 @@ class _FileWriter:
             self.sync()
 
     def sync(self) -> None:
+        """Sync all bytes written so far."""
         self._disk.sync_now(self._open_handle())
         self._unsynced_bytes = 0
 
     def rename(self) -> None:
+        """Close the file, and give it its final name durably."""
         self._open_handle().close()
         self._handle = None
         self._disk.replace(self._temporary, self._final)
 
     def abort(self) -> None:
+        """Close and remove the file. Does nothing after `rename`."""
         if self._handle is not None:
             self._handle.close()
             self._handle = None
             self._disk.remove(self._temporary)
 
     def _open_handle(self) -> Handle:
+        """Return the open file. Raises `ValueError` after `rename` and `abort`."""
         if self._handle is None:
             raise ValueError(f"{self._temporary} is committed or aborted already")
         return self._handle
@@ -321,6 +326,9 @@ class _Reader:
         disk: The data directory.
         file: Current name of the file.
         name: Final name of the file; the metadata must match it.
+
+    Raises:
+        CorruptSnapshot: The header is damaged. The methods raise it, too.
     """
 
     def __init__(self, disk: Disk, file: str, name: str) -> None:
@@ -334,6 +342,11 @@ class _Reader:
         self.meta = self._read_header()
 
     def chunks(self) -> Iterator[bytes]:
+        """Yield the checked chunks, then check the footer.
+
+        Raises:
+            CorruptSnapshot: The file is damaged.
+        """
         count = size = crc = 0
         while (prefix := self._take(4)) != _FOOTER_TAG.to_bytes(4, "little"):
             start = self._offset - 4
@@ -345,6 +358,10 @@ class _Reader:
         self._check_footer(_encode_footer(count, size, crc))
 
     def _read_header(self) -> SnapshotMeta:
+        """Read and check the header.
+
+        Raises `CorruptSnapshot` if it is damaged or of another snapshot.
+        """
         magic, version, meta_bytes, crc = _HEADER.unpack(self._take(_HEADER.size))
         if magic != MAGIC:
             raise self._corrupt(0, "it does not begin as a snapshot")
@@ -364,6 +381,13 @@ class _Reader:
         return meta
 
     def _read_chunk(self, length: int, start: int, number: int) -> bytes:
+        """Read and check a chunk.
+
+        Args:
+            length: Its size in bytes.
+            start: Offset of the chunk, for errors.
+            number: Its position, from 0.
+        """
         if length > CHUNK_BYTES_MAX:
             raise self._corrupt(start, f"a chunk of {length} bytes is beyond the limit")
         (crc,) = _CRC.unpack(self._take(_CRC.size))
@@ -373,6 +397,7 @@ class _Reader:
         return chunk
 
     def _check_footer(self, expected: bytes) -> None:
+        """Check that the footer fits the chunks, and that the file ends there."""
         start = self._offset - 4
         if self._take(FOOTER_BYTES - 4) != expected[4:]:
             raise self._corrupt(start, "the footer does not agree with the chunks")
@@ -380,6 +405,7 @@ class _Reader:
             raise self._corrupt(self._offset, f"{self._size - self._offset} bytes after the footer")
 
     def _take(self, size: int) -> bytes:
+        """Return the next bytes. Raises `CorruptSnapshot` if the file ends before."""
         if self._offset + size > self._size:
             raise self._corrupt(self._offset, f"the file ends after {self._size} bytes, too early")
         start = self._offset - self._buffer_offset
@@ -395,6 +421,7 @@ class _Reader:
 
 
 def _encode_header(meta: SnapshotMeta) -> bytes:
+    """Encode the header. Raises `ValueError` if the metadata is too large."""
     encoded = msgspec.msgpack.encode(meta)
     if len(encoded) > METADATA_BYTES_MAX:
         raise ValueError(f"metadata of {len(encoded)} bytes; at most {METADATA_BYTES_MAX}")

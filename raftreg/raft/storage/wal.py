@@ -68,6 +68,8 @@ class _Place(enum.Enum):
 
 
 class _Pending(NamedTuple):
+    """Record that waits for the disk. `size` is that of its payload."""
+
     place: _Place
     kind: int
     parts: tuple[bytes, ...]
@@ -75,6 +77,8 @@ class _Pending(NamedTuple):
 
 
 class _Segment(NamedTuple):
+    """Segment file, with the LSN of its first record."""
+
     name: str
     first_lsn: int
 
@@ -228,6 +232,11 @@ class Wal:
     # Appending.
 
     def _check_usable(self) -> None:
+        """Refuse a record after a failure or `close`, and fail if too many bytes wait.
+
+        Raises:
+            DiskFailure: The log can't be used.
+        """
         if self._failure is not None:
             raise DiskFailure(f"the log has failed: {self._failure}") from self._failure
         if self._closed:
@@ -238,6 +247,7 @@ class Wal:
             raise DiskFailure(waiting)
 
     def _plan_segment(self) -> None:
+        """Start a new segment at this point of the queue, with the caller's preamble."""
         place = _Place.FIRST_OF_SEGMENT
         self._planned_bytes = segment.HEADER_BYTES
         for kind, payload in self._preamble():
@@ -245,6 +255,7 @@ class Wal:
             place = _Place.PREAMBLE
 
     def _enqueue(self, place: _Place, kind: int, parts: tuple[bytes, ...], size: int) -> int:
+        """Add a record to the queue and return its LSN."""
         self._pending.append(_Pending(place, kind, parts, size))
         self._pending_bytes += size
         self._planned_bytes += size + segment.PREFIX_BYTES
@@ -254,6 +265,7 @@ class Wal:
     # Group commit: one disk operation at a time; the next one starts when it ends.
 
     def _advance(self) -> None:
+        """Start the next disk operation: write a batch, or seal the segment before a new one."""
         if self._failure is not None or not self._pending:
             return
         self._busy = True
@@ -270,6 +282,7 @@ class Wal:
         self._disk.sync(self._active, self._on_synced, after=self._encode_mark())
 
     def _take_batch(self) -> list[_Pending]:
+        """Remove records of the present segment from the queue, up to `BATCH_BYTES_MAX`."""
         batch: list[_Pending] = []
         size = 0
         while self._pending and self._pending[0].place is not _Place.FIRST_OF_SEGMENT:
@@ -280,6 +293,7 @@ class Wal:
         return batch
 
     def _encode(self, batch: list[_Pending]) -> bytes:
+        """Encode records for the next offsets of the present segment, and count them as written."""
         pieces: list[bytes] = []
         for record in batch:
             pieces += segment.encode_record(self._seed, self._offset, record.kind, record.parts)
@@ -289,6 +303,7 @@ class Wal:
         return b"".join(pieces)
 
     def _encode_mark(self) -> bytes:
+        """Encode the mark that proves that all records so far were synced. Advances the offset."""
         mark = segment.encode_mark(self._seed, self._offset, self._written_lsn)
         self._offset += len(mark)
         return mark
@@ -309,6 +324,7 @@ class Wal:
             self._became_durable()
 
     def _on_sealed(self, error: OSError | None) -> None:
+        """Create the next segment, after the last mark of the present one is on disk."""
         if not self._succeeded(error):
             return
         first_lsn = self._written_lsn + 1
@@ -318,17 +334,20 @@ class Wal:
         self._disk.write_durably_later(name, content, self._on_created)
 
     def _take_preamble(self) -> list[_Pending]:
+        """Remove the preamble of a new segment from the queue."""
         preamble = [self._pending.popleft()]
         while self._pending and self._pending[0].place is _Place.PREAMBLE:
             preamble.append(self._pending.popleft())
         return preamble
 
     def _begin_segment(self, first_lsn: int, preamble: list[_Pending]) -> bytes:
+        """Return the first content of a new segment, which becomes the present one."""
         header, self._seed = segment.encode_header(first_lsn, self._disk.nonce(segment.NONCE_BYTES))
         self._offset = len(header)
         return header + self._encode(preamble) + self._encode_mark()
 
     def _on_created(self, error: OSError | None) -> None:
+        """Append to the new segment from now on."""
         if not self._succeeded(error):
             return
         self._active.close()
@@ -340,6 +359,10 @@ class Wal:
         self._became_durable()
 
     def _became_durable(self) -> None:
+        """Process the end of a sync.
+
+        This starts the next one, removes old segments, and notifies the owner.
+        """
         self._busy = False
         self._durable_lsn = self._written_lsn
         # Start the next sync first, so that the disk works during the callback.
@@ -348,6 +371,7 @@ class Wal:
         self.on_durable(self._durable_lsn)
 
     def _fail(self, error: OSError) -> None:
+        """Stop using the log for good, and notify the owner once."""
         if self._failure is not None:
             return
         self._failure = error
@@ -358,6 +382,7 @@ class Wal:
     # Compaction.
 
     def _remove_dropped(self) -> None:
+        """Remove the segments that `drop_before` has named, if its position is durable by now."""
         if self._drop is None or self._removing or self._drop[1] > self._durable_lsn:
             return
         keep_from, _ = self._drop
@@ -372,6 +397,7 @@ class Wal:
             self._disk.remove_later(names, self._on_removed)
 
     def _on_removed(self, error: OSError | None) -> None:
+        """Continue with the next removal; an error ends the log."""
         self._removing = False
         if error is not None:
             self._fail(error)
@@ -381,6 +407,7 @@ class Wal:
     # Recovery.
 
     def _recover(self, replay: Replay) -> None:
+        """Replay all segments and continue the last one. Without segments, create a new log."""
         names = [name for name in self._disk.list() if segment.first_lsn_of(name) is not None]
         if not names:
             self._create_first()
@@ -393,6 +420,7 @@ class Wal:
         self._resume(names[-1])
 
     def _create_first(self) -> None:
+        """Create the first segment of a new log."""
         self._remove_leftovers()
         self._plan_segment()
         name = segment.segment_name(1)
@@ -403,12 +431,18 @@ class Wal:
         self.recovery = Recovery(created=True)
 
     def _remove_leftovers(self) -> None:
+        """Remove segments that a crash has left unfinished."""
         for name in self._disk.list():
             stem = name.removesuffix(".tmp")
             if segment.first_lsn_of(stem) is not None and name == temporary_name(stem):
                 self._disk.remove(name)
 
     def _replay_segment(self, name: str, replay: Replay, *, last: bool) -> int:
+        """Replay a segment and return its number of records. `last`: it may have a torn tail.
+
+        Raises:
+            CorruptLog: Synced data is damaged, or a segment before this one is missing.
+        """
         try:
             reader = SegmentReader(self._disk, name)
         except Damage as damage:
@@ -427,6 +461,11 @@ class Wal:
         return self._lsn - before
 
     def _check_succession(self, name: str, first_lsn: int) -> None:
+        """Require that a segment begins after the last record of the one before.
+
+        Raises:
+            CorruptLog: A segment is missing, or the file has the name of another one.
+        """
         if first_lsn != segment.first_lsn_of(name):
             raise CorruptLog(name, 0, f"the header says that it begins at record {first_lsn}")
         if not self._segments:
@@ -436,6 +475,11 @@ class Wal:
             raise CorruptLog(name, 0, reason)
 
     def _replay_record(self, name: str, record: segment.Record, replay: Replay) -> None:
+        """Replay a record, or check the LSN in a mark.
+
+        Raises:
+            CorruptLog: The record can't follow the earlier ones.
+        """
         if record.kind == segment.MARK:
             if segment.decode_mark(record.payload) != self._lsn:
                 raise CorruptLog(name, record.offset, f"a mark out of place at record {self._lsn}")
@@ -448,6 +492,11 @@ class Wal:
             raise CorruptLog(name, record.offset, str(error)) from error
 
     def _judge(self, reader: SegmentReader, damage: Damage, *, last: bool) -> None:
+        """Accept damage as a torn tail, which `_resume` cuts off, or report corruption.
+
+        Raises:
+            CorruptLog: The damaged bytes had been synced.
+        """
         if not last:
             raise CorruptLog(reader.name, damage.offset, f"{damage.reason}; later segments exist")
         why_not = reader.damage_is_torn_tail(damage.offset)
