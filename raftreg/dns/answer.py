@@ -52,6 +52,8 @@ class Forward(msgspec.Struct, frozen=True):
 class Answerer:
     """Answers queries by one set of settings.
 
+    `Responder` calls it, and does the lookups that it asks for.
+
     Args:
         settings: DNS settings.
         rng: Shuffles answers.

@@ -65,7 +65,7 @@ class QueryLookup(Protocol):
 
 
 async def no_queries(name: str, source_address: str) -> QueryAnswer | None:
-    """Find nothing: the default when there are no prepared queries."""
+    """Return None, which means that no such query exists: the default without prepared queries."""
     del name, source_address
     return None
 

@@ -157,6 +157,8 @@ class Question(msgspec.Struct, frozen=True):
 class Collector:
     """Collects records by one set of settings.
 
+    `Answerer` makes messages of its drafts.
+
     Args:
         settings: DNS settings.
         rng: Shuffles instances.
@@ -305,6 +307,7 @@ class Collector:
     def _add_srv(
         self, draft: Draft, question: Question, row: Row, target: records.Target, ttl_s: int
     ) -> None:
+        """Add an SRV record for an instance, with the addresses of its target."""
         instance, node, status = row
         weight = records.weight(instance, status)
         answer = records.srv(question.name, ttl_s, weight, instance.port, target.name)
@@ -324,7 +327,10 @@ class Collector:
     def _target_records(
         self, draft: Draft, question: Question, target: records.Target, node: Node, ttl_s: int
     ) -> list[dns.rrset.RRset]:
-        """Return the additional records of an SRV answer: target addresses, node metadata."""
+        """Return the additional records of an SRV answer: target addresses, node metadata.
+
+        With a host name as target, the draft can't be cached and may need further lookups.
+        """
         if target.address is not None:
             extras = [records.address_record(target.name, ttl_s, target.address)]
         else:
@@ -364,7 +370,10 @@ class Collector:
         rdtypes: Iterable[dns.rdatatype.RdataType],
         ttl_s: int,
     ) -> list[dns.rrset.RRset]:
-        """Return the records of a host name, from the view or from external lookups."""
+        """Return the records of a host name, from the view or from external lookups.
+
+        Lookups that are still to be done are added to `draft.missing`.
+        """
         zone = self.zone(name)
         found: list[dns.rrset.RRset] = []
         if name.is_subdomain(zone.domain):

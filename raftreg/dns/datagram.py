@@ -51,6 +51,7 @@ def listen(
 
 
 def _bound(family: int, address: Address) -> socket.socket:
+    """Open a UDP socket with large buffers. Raises `OSError` if the address can't be used."""
     sock = socket.socket(family, socket.SOCK_DGRAM)
     try:
         sock.setblocking(False)
@@ -117,6 +118,7 @@ class UdpListener:
                 self._responder.answer_later(request, found)
 
     def _send(self, address: Address, reply: bytes) -> None:
+        """Send a reply. It is dropped if the socket is closed or the client is gone."""
         if self._socket is not None:
             with contextlib.suppress(OSError):
                 self._socket.sendto(reply, address)

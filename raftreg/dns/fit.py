@@ -56,6 +56,7 @@ def fit(
     total = min(len(answers), answers_max)
 
     def rendered(count: int, *, with_txt: bool, with_extras: bool = True) -> bytes | None:
+        """Render the first `count` answers; None if the message is too large."""
         reply.answer = list(answers[:count])
         more = (
             [*additional, *(one for part in extras[:count] for one in part)] if with_extras else []

@@ -9,7 +9,7 @@ import structlog
 
 LABEL_BYTES_MAX: Final = 63  #: RFC 1035, 2.3.4
 _FIT: Final = re.compile(r"[A-Za-z0-9_-]+")
-_TOLD_MAX: Final = 1_000
+_LOGGED_MAX: Final = 1_000
 
 _log = structlog.get_logger(__name__)
 
@@ -28,13 +28,13 @@ class NameWarnings:
     """Log each service name that DNS clients can't look up, once."""
 
     def __init__(self) -> None:
-        self._told: set[str] = set()
+        self._logged: set[str] = set()
 
     def look_at(self, service: str) -> None:
         """Log a warning if DNS can't find this name, unless it was logged before."""
-        if not service or service in self._told:
+        if not service or service in self._logged:
             return
         fault = label_fault(service)
-        if fault and len(self._told) < _TOLD_MAX:
-            self._told.add(service)
+        if fault and len(self._logged) < _LOGGED_MAX:
+            self._logged.add(service)
             _log.warning("service_not_found_by_dns", service=service[:256], reason=fault)

@@ -32,6 +32,7 @@ class _Derived(Generic[T]):
         self._value: T
 
     def get(self, view: Catalog) -> T:
+        """Return the value for this catalog, computed again if a topic has changed."""
         index = view.last_change(self._topics)
         if view is not self._of or index != self._index:
             self._value = self._compute(view)
@@ -95,6 +96,7 @@ def is_served(status: Status, *, only_passing: bool) -> bool:
 
 
 def _healthy(view: Catalog, rows: Iterable[ServiceInstance], *, only_passing: bool) -> list[Row]:
+    """Return the instances that are healthy enough for an answer, with their nodes and health."""
     found = []
     for instance in rows:
         node = view.nodes.get(instance.node)
@@ -111,6 +113,7 @@ def health(view: Catalog, instance: ServiceInstance) -> Status:
 
 
 def _has_tag(instance: ServiceInstance, tag: str) -> bool:
+    """Return True if an instance has a tag (in lower case), or if the tag is ""."""
     return not tag or any(tag == one.lower() for one in instance.tags)
 
 
@@ -126,6 +129,7 @@ def as_ip(text: str) -> IPAddress | None:
 
 
 def _nodes_by_address(view: Catalog) -> dict[IPAddress, list[str]]:
+    """Return the names of nodes by IP address. Nodes with a host name as address are left out."""
     found: dict[IPAddress, list[str]] = {}
     for node in view.nodes.values():
         address = as_ip(node.address)
@@ -135,6 +139,7 @@ def _nodes_by_address(view: Catalog) -> dict[IPAddress, list[str]]:
 
 
 def _services_by_address(view: Catalog) -> dict[IPAddress, list[str]]:
+    """Return the names of services by the IP addresses that their instances have of their own."""
     found: dict[IPAddress, list[str]] = {}
     for instance in view.all_services():
         address = as_ip(instance.address)

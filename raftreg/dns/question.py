@@ -219,6 +219,7 @@ def _service(prefix: list[str]) -> Lookup:
 
 
 def _address(digits: str) -> Lookup:
+    """Parse an address written as 8 or 32 hex digits."""
     try:
         packed = bytes.fromhex(digits)
         if len(packed) * 2 != len(digits):  # fromhex passes over spaces

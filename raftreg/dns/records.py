@@ -67,6 +67,7 @@ def srv(
 
 
 def _u16(number: int) -> int:
+    """Return the nearest number that fits into 16 bits."""
     return min(max(number, 0), 0xFFFF)
 
 
@@ -188,6 +189,7 @@ class Namer:
         return dns.name.Name((address.packed.hex().encode(), *self._parents["addr"].labels))
 
     def _below(self, kind: str, name: str) -> dns.name.Name | None:
+        """Return the name of a node or service in the domain; None if it is invalid in DNS."""
         try:
             labels = tuple(label.encode("utf-8") for label in name.split("."))
             if not all(labels):

@@ -137,7 +137,11 @@ class Recursors:
         return () if reply is None else _chain(reply, host)
 
     async def _first_reply(self, query: bytes, transport: Transport) -> bytes | None:
-        """Ask the resolvers in turn. Each one gets a new query id."""
+        """Ask the resolvers in turn, each with a new query id.
+
+        Returns:
+            The first reply with NOERROR or NXDOMAIN, else the last valid one; None without any.
+        """
         exchange = self._udp if transport is Transport.UDP else self._tcp
         addresses = list(self._addresses)
         if self._shuffled:
@@ -156,6 +160,7 @@ class Recursors:
         return last
 
     async def _udp(self, query: bytes, host: str, port: int) -> bytes:
+        """Send a query over UDP and wait for its reply; other datagrams are ignored."""
         loop = asyncio.get_running_loop()
         transport, protocol = await loop.create_datagram_endpoint(
             lambda: _ReplyWaiter(query), remote_addr=(host, port)
@@ -167,6 +172,7 @@ class Recursors:
             transport.close()
 
     async def _tcp(self, query: bytes, host: str, port: int) -> bytes:
+        """Send a query over a new TCP connection and read the reply."""
         reader, writer = await asyncio.open_connection(host, port)
         try:
             writer.write(struct.pack("!H", len(query)) + query)
@@ -196,7 +202,10 @@ def _question(message: bytes) -> bytes:
 
 
 def _chain(reply: bytes, host: HostKey) -> tuple[dns.rrset.RRset, ...]:
-    """Return the CNAME and address records of a reply that belong to a host name."""
+    """Return the CNAME and address records of a reply that belong to a host name.
+
+    Empty if the reply has none or is malformed.
+    """
     try:
         message = dns.message.from_wire(reply, ignore_trailing=True, one_rr_per_rrset=True)
     except (dns.exception.DNSException, ValueError, KeyError):

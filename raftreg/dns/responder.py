@@ -153,6 +153,7 @@ class Responder:
         return task
 
     async def _finish(self, request: ClientQuery, pending: Pending) -> None:
+        """Complete an answer and send it; SERVFAIL after an error or at the deadline."""
         try:
             async with asyncio.timeout(self._deadline_s()):
                 reply = await self._complete(request, pending)
@@ -163,6 +164,7 @@ class Responder:
         self._send(request, reply)
 
     def _send(self, request: ClientQuery, reply: bytes | None) -> None:
+        """Count and send a reply; do nothing for None."""
         if reply is not None:
             self.counts.add(reply, request.transport)
             request.send(reply)
@@ -175,11 +177,12 @@ class Responder:
             return self.internal_error(query, transport)
 
     def _deadline_s(self) -> float:
+        """Return the time limit for an answer, which covers all rounds of lookups."""
         recursion_s = self._settings.recursor_timeout_s * max(1, len(self._settings.recursors))
         return QUERY_DEADLINE_S + 2 * recursion_s * ROUNDS_MAX
 
     def internal_error(self, query: bytes, transport: Transport) -> bytes | None:
-        """Log the exception that is being handled, and return a SERVFAIL reply."""
+        """Log the exception that is being handled, and return a SERVFAIL reply, or None."""
         _log.exception("dns query failed", transport=transport.value, bytes=len(query))
         return _servfail(query)
 
@@ -203,6 +206,7 @@ class Responder:
         return age_s is None or age_s > settings.max_stale_s
 
     async def _confirm(self) -> None:
+        """Wait until the leader has confirmed that the view is up to date."""
         assert self._backends.freshness is not None
         async with asyncio.timeout(QUERY_DEADLINE_S):
             await self._backends.freshness.confirm()
@@ -210,7 +214,11 @@ class Responder:
     # -- external lookups ----------------------------------------------------------------------
 
     async def _complete(self, request: ClientQuery, pending: Pending) -> bytes | None:
-        """Do the lookups that an answer needs until it is complete."""
+        """Do the lookups that an answer needs until it is complete.
+
+        Returns:
+            The reply; None when the query deserves none.
+        """
         query, transport = request.query, request.transport
         external, rounds = ExternalData(), 0
         found: bytes | Pending | None = pending
@@ -253,6 +261,11 @@ class Responder:
         )
 
     async def _look_up(self, key: QueryKey, source_address: str) -> QueryAnswer | Failed | None:
+        """Run a prepared query or a gateway lookup.
+
+        Returns:
+            None if there is no such query or gateway; `FAILED` after an error or a timeout.
+        """
         lookup = (
             self._backends.ingress if key.kind is LookupKind.INGRESS else self._backends.queries
         )
@@ -313,7 +326,10 @@ class TransportResponder:
 
 
 def _servfail(query: bytes) -> bytes | None:
-    """Build SERVFAIL from the header alone: the question may have caused the error."""
+    """Build SERVFAIL from the header alone: the question may have caused the error.
+
+    None if the query has no whole header.
+    """
     if len(query) < HEADER_BYTES:
         return None
     flags = 0x80 | query[2] & 0x79
@@ -357,6 +373,7 @@ class Coalescer:
     """Shares the runs of an action among its callers.
 
     A caller that comes during a run waits for the next one, together with all others that wait.
+    `Responder` uses it for the confirmations by the leader.
 
     Args:
         action: The action; may raise.
@@ -381,6 +398,7 @@ class Coalescer:
             await self._run()
 
     async def _run(self) -> None:
+        """Run the action, and pass its result or error to the callers that wait in `join`."""
         running = self._running = asyncio.get_running_loop().create_future()
         running.add_done_callback(_ignore_error)
         try:

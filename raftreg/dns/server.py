@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable
 from random import Random
 
@@ -80,19 +81,24 @@ class DnsServer:
             raise
 
     async def _listen(self) -> None:
-        """Bind TCP and UDP to the same port. Any free port is tried `PORT_TRIES` times."""
+        """Bind TCP and UDP to the same port. Any free port is tried `PORT_TRIES` times.
+
+        A free port is chosen first: the system would give each address of a host name another one.
+        """
         for last in range(PORT_TRIES - 1, -1, -1):
-            tcp = await asyncio.start_server(
-                self._connected, self._host, self.port, limit=QUERY_BYTES_MAX, backlog=256
-            )
-            port = tcp.sockets[0].getsockname()[1]
+            port = self.port or _free_port()
+            tcp: asyncio.Server | None = None
             try:
+                tcp = await asyncio.start_server(
+                    self._connected, self._host, port, limit=QUERY_BYTES_MAX, backlog=256
+                )
                 self._udp = datagram.listen(self._responder, port, tcp.sockets)
             except OSError:
-                tcp.close()
+                if tcp is not None:
+                    tcp.close()
                 if self.port or not last:
                     raise
-                continue  # the free TCP port was taken for UDP
+                continue  # another program has the port now, or has it for UDP
             self._tcp, self.port = tcp, port
             return
 
@@ -127,3 +133,11 @@ class DnsServer:
             await stream.serve()
         finally:
             self._streams.discard(stream)
+
+
+def _free_port() -> int:
+    """Return a TCP port that no program uses now."""
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        port: int = probe.getsockname()[1]
+        return port

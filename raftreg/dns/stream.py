@@ -84,6 +84,7 @@ class Stream:
         return found is not None
 
     async def _query(self) -> bytes | None:
+        """Read a query. None at the end of the stream, or if its length is invalid."""
         head = await self._head()
         if head is None:
             return None
@@ -94,7 +95,11 @@ class Stream:
             return await self._reader.readexactly(length)
 
     async def _head(self) -> bytes | None:
-        """Read the length of the next query; None at the end of the stream."""
+        """Read the length of the next query; None at the end of the stream.
+
+        Raises:
+            TimeoutError: The client is idle, and waits for no answer.
+        """
         while True:
             try:
                 async with asyncio.timeout(self._idle_s):
@@ -106,6 +111,10 @@ class Stream:
                     raise
 
     async def _later(self, query: bytes, pending: Pending) -> None:
+        """Start to answer a query that needs external lookups.
+
+        If too many queries of this connection wait, this call lasts until one of them is answered.
+        """
         request = ClientQuery(query, Transport.TCP, self._address, self._send)
         task = self._responder.answer_later(request, pending)
         if task is not None:
@@ -116,9 +125,14 @@ class Stream:
         await self._drained()
 
     def _send(self, reply: bytes) -> None:
+        """Write a reply with its length; do nothing if the connection is closing."""
         if not self._writer.is_closing():
             self._writer.write(struct.pack("!H", len(reply)) + reply)
 
     async def _drained(self) -> None:
+        """Wait until the client has read enough of the replies.
+
+        Raises `TimeoutError` if it does not.
+        """
         async with asyncio.timeout(self._idle_s):
             await self._writer.drain()

@@ -63,6 +63,7 @@ def read_cache_control(text: str) -> CacheControl:
 
 
 def _seconds(text: str) -> float:
+    """Parse a number of seconds, as plain digits. Anything else is an InvalidRequest."""
     if not (text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX):
         raise InvalidRequest("Invalid Cache-Control header.")
     return float(text)

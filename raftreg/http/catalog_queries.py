@@ -5,7 +5,7 @@ Servers and agents run them on a `Catalog`. `raftreg.http.discovery` has the end
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -34,12 +34,14 @@ class Rows(msgspec.Struct, frozen=True):
         key: Returns the key of a row, unique in the result.
         render: Converts a row to JSON.
         holds: Returns whether the filter selects a rendered row; None if there is no filter.
+        prepare: See `DeltaQuery`. It gets a function that returns the present catalog.
     """
 
     find: Callable[[Catalog], Iterable[Any]]
     key: Callable[[Any], Hashable]
     render: Callable[[Any], Mapping[str, Any]]
     holds: Predicate | None = None
+    prepare: Callable[[Callable[[], Catalog]], Awaitable[None]] | None = None
 
     def json(self, catalog: Catalog) -> list[Mapping[str, Any]]:
         """Return the rendered rows that the filter selects."""

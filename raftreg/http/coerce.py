@@ -168,6 +168,7 @@ def _is_scalar(value: object) -> bool:
 
 
 def _duration(value: Any, where: str) -> Any:
+    """Write a duration as Go does. A number without a unit that is too small is refused."""
     if isinstance(value, int | float) and 0 < abs(value) < _NANOSECONDS_MIN:
         raise InvalidRequest(
             f"Request decoding failed: {where}: {value} counts nanoseconds; "
@@ -180,6 +181,8 @@ def _duration(value: Any, where: str) -> Any:
 
 
 def _list_of(reader: Reader) -> Reader:
+    """Return the reader of a list whose items `reader` reads."""
+
     def read(value: Any, where: str) -> Any:
         return [reader(item, f"{where}[{at}]") for at, item in enumerate(listed(value))]
 
@@ -187,6 +190,11 @@ def _list_of(reader: Reader) -> Reader:
 
 
 def _map_of(reader: Reader) -> Reader:
+    """Return the reader of a map whose values `reader` reads.
+
+    A value that is no map stays unchanged.
+    """
+
     def read(value: Any, where: str) -> Any:
         if _are_maps(value):
             value = dict(_merged(value, where))

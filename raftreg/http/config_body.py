@@ -98,6 +98,7 @@ def _filter_fields(kind: str) -> Struct:
 
 
 def _kind(value: object) -> str:
+    """Check the kind in a body: it must be given and known."""
     if not isinstance(value, str) or not value:
         raise InvalidRequest(
             "Request decoding failed: Payload does not contain a Kind key at the top level"

@@ -74,6 +74,10 @@ def entries_in(data: bytes, place: str) -> list[FiledEntry]:
 
 
 def _files(path: Path) -> Iterator[Path]:
+    """Yield a file, or the files in a directory and below it.
+
+    A directory without any is an error.
+    """
     if not path.is_dir():
         _refuse_yaml(path)
         yield path
@@ -90,6 +94,7 @@ def _files(path: Path) -> Iterator[Path]:
 
 
 def _refuse_yaml(file: Path) -> None:
+    """Raise a ConfigurationError for a YAML file: it would hold a Kubernetes resource."""
     if file.suffix.lower() in YAML:
         raise ConfigurationError(
             f"{file}: write entries as JSON, HCL or TOML; a Kubernetes resource becomes one by its "
@@ -98,6 +103,10 @@ def _refuse_yaml(file: Path) -> None:
 
 
 def _read(file: Path) -> list[FiledEntry]:
+    """Read a file; see `read_entries` for the error.
+
+    A byte above the limit is enough to refuse it.
+    """
     try:
         with file.open("rb") as opened:
             data = opened.read(FILE_BYTES_MAX + 1)

@@ -80,6 +80,10 @@ def datacenters(entry: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def _fields(kind: str, named: Mapping[str, Any]) -> Iterator[str]:
+    """Describe the fields of defaults and resolvers without effect.
+
+    `named` has their folded names.
+    """
     config = named.get("config")
     protocols = [named.get("protocol")]
     if isinstance(config, Mapping):

@@ -62,6 +62,7 @@ class Timer(NamedTuple):
 _CONTACT = "raftreg_raft_contact_age_seconds"
 _ROWS = "raftreg_registry_rows"
 _GAUGES: dict[str, tuple[str, Labels]] = {
+    "consul.agent.tls.cert.expiry": ("raftreg_https_certificate_left_seconds", {}),
     "consul.autopilot.healthy": ("raftreg_autopilot_healthy", {}),
     "consul.autopilot.failure_tolerance": ("raftreg_autopilot_failure_tolerance", {}),
     "consul.members.servers": ("raftreg_members", {"role": "server"}),
@@ -142,6 +143,7 @@ def translated(families: Iterable[Metric]) -> tuple[list[Number], list[Timer]]:
 
 
 def _numbers(samples: list[Sample]) -> Iterator[Number]:
+    """Yield the single values. One without a sample in this process is left out."""
     for kind, table in _NUMBERS.items():
         for name, (source, labels) in table.items():
             values = [
@@ -154,6 +156,7 @@ def _numbers(samples: list[Sample]) -> Iterator[Number]:
 
 
 def _timers(histograms: list[Timer]) -> Iterator[Timer]:
+    """Yield the durations in `_TIMERS`, and those of all requests by method and path."""
     for name, sources in _TIMERS.items():
         found = [
             each
@@ -189,6 +192,7 @@ def _path_label(route: str) -> str:
 
 
 def _histograms(family: Metric) -> list[Timer]:
+    """Convert a histogram to a timer for each set of labels."""
     counts: dict[frozenset[tuple[str, str]], list[tuple[float, float]]] = defaultdict(list)
     sums: dict[frozenset[tuple[str, str]], float] = {}
     for sample in family.samples:
@@ -241,6 +245,7 @@ class Recent:
 
 
 def _since(timer: Timer, before: Timer | None) -> list[tuple[float, float]]:
+    """Return the counts since an earlier page; all counts if there is none."""
     if before is None or timer.is_present:
         return list(timer.counts)
     pairs = zip(timer.counts, before.counts, strict=True)
@@ -283,6 +288,7 @@ def text(
 def _lines(
     numbers: Iterable[Number], timers: Iterable[Timer], quantiles: Mapping[str, list[float]]
 ) -> Iterator[str]:
+    """Yield the lines of a page; see `text`. The timers of one name must follow each other."""
     for number in numbers:
         name = series(number)
         yield f"# TYPE {name} {number.kind}"
@@ -293,6 +299,7 @@ def _lines(
 
 
 def _timer_lines(timer: Timer, quantiles: Mapping[str, list[float]]) -> Iterator[str]:
+    """Yield the quantiles, sum and number of a timer, in milliseconds."""
     for share, value_s in zip(QUANTILES, quantiles[series(timer)], strict=True):
         yield f"{series(timer, quantile=str(share))} {_written(value_s * 1000)}"
     for suffix, value in (("_sum", timer.sum_s * 1000), ("_count", timer.events)):

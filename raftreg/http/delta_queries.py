@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from aiohttp import web
 
+from raftreg.core.catalog import Catalog
+from raftreg.http.access import authorization_of
 from raftreg.http.catalog_queries import (
     CatalogQuery,
     health_service_query,
@@ -49,20 +52,57 @@ def catalog_follower(streams: DeltaStreams, source: CatalogSource) -> Follower:
         if make_query is None:
             return None
         query = make_query(name, options)
-        rows = query.rows
-        assert rows is not None
-
-        def find() -> tuple[int, Mapping[Hashable, Any]]:
-            catalog = source.catalog()
-            return catalog.last_change(query.topics), {
-                rows.key(row): row for row in rows.find(catalog)
-            }
-
-        return streams.stream(
-            request,
-            options,
-            DeltaQuery(query.key, query.topics, find, rows.render, rows.holds),
-            lambda index: read_head_fields(index, source.head(options)),
-        )
+        return follow_query(streams, source, request, options, query, query.json)
 
     return follow
+
+
+def follow_query(
+    streams: DeltaStreams,
+    source: CatalogSource,
+    request: web.Request,
+    options: ReadOptions,
+    query: CatalogQuery,
+    meet: Callable[[Catalog], object],
+) -> Awaitable[web.StreamResponse]:
+    """Respond with a stream of the changes of a query's result.
+
+    Args:
+        streams: The streams of this process.
+        source: The catalog.
+        request: The request.
+        options: Its options.
+        query: The query. It has rows.
+        meet: Reads all rows that the result depends on. The response tells its caller if some of
+            them are hidden.
+    """
+    rows = query.rows
+    assert rows is not None
+    access = authorization_of(request)
+    view, key = access.view, query.key
+    if view is not None:
+        key = (key, view)
+        meet(access.visible(source.catalog()))
+
+    def readable() -> Catalog:
+        return source.catalog() if view is None else view.of(source.catalog())
+
+    def find() -> tuple[int, Mapping[Hashable, Any]]:
+        catalog = readable()
+        return catalog.last_change(query.topics), {rows.key(row): row for row in rows.find(catalog)}
+
+    prepare = None if rows.prepare is None else partial(rows.prepare, readable)
+    return streams.stream(
+        request,
+        options,
+        DeltaQuery(
+            key,
+            query.topics,
+            find,
+            rows.render,
+            rows.holds,
+            prepare,
+            "" if view is None else view.digest,
+        ),
+        lambda index: read_head_fields(index, source.head(options), access),
+    )

@@ -4,7 +4,8 @@ A stream begins with the whole result (`snapshot` events, the last with `"More":
 that reconnects with `Last-Event-ID` gets the changes that it missed instead. Then each change is a
 `delta` event with `Added`, `Changed` (`Old` and `New`) and `Removed` rows. Every `BEAT_S` seconds a
 comment confirms that the server still has the newest state (unless `?stale`). If it has not, the
-stream ends, so that the client connects to another server.
+stream ends, so that the client connects to another server. It also ends when the rights of the
+caller change.
 
 Changes within a short time are sent together. A slow client gets the sum of the changes that it
 missed, or a snapshot if that is smaller; no events are queued for it.
@@ -24,6 +25,7 @@ import structlog
 from aiohttp import web
 
 from raftreg.errors import RaftregError
+from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.deltas import DeltaFeed, DeltaQuery, Position
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.params import Consistency, ReadOptions
@@ -35,6 +37,9 @@ BEAT: Final = b": beat\n\n"
 BEAT_S: Final = 5.0
 #: Changes of a result within this time are sent together.
 GATHER_S: Final = 0.05
+#: A costly query pauses for so many times its own duration, so that it takes a tenth of a processor
+#: at most, however often its result changes.
+PAUSE_TIMES: Final = 9
 #: Time after which the stream of a client that reads nothing is closed.
 STALL_S: Final = 30.0
 RETRY_MS: Final = 1_000
@@ -77,7 +82,7 @@ class _SharedFeed:
         self.failed: RaftregError | None = None
         self._hub = hub
         self._dirty = False
-        self._looked_at_s = float("-inf")
+        self._next_look_s = float("-inf")
         self._timer: asyncio.TimerHandle | None = None
 
     def enter(self) -> None:
@@ -97,12 +102,11 @@ class _SharedFeed:
                 self._timer = None
 
     def wake(self) -> None:
-        """Schedule a new run of the query, at most one in `GATHER_S`."""
+        """Schedule a new run of the query, after the pause that follows the last one."""
         self._dirty = True
         if self._timer is None:
             loop = asyncio.get_running_loop()
-            at_s = max(self._looked_at_s + GATHER_S, loop.time())
-            self._timer = loop.call_at(at_s, self._look)
+            self._timer = loop.call_at(max(self._next_look_s, loop.time()), self._look)
 
     def fail(self, reason: RaftregError) -> None:
         """End all streams: the process stops."""
@@ -113,15 +117,27 @@ class _SharedFeed:
         """Run the query now if the result may have changed."""
         if self._dirty:
             self._dirty = False
-            self._looked_at_s = asyncio.get_running_loop().time()
+            clock = asyncio.get_running_loop().time
+            began_s = clock()
             self.feed.refresh()
+            ended_s = clock()
+            pause_s = max(GATHER_S, PAUSE_TIMES * (ended_s - began_s))
+            self._next_look_s = ended_s + pause_s
 
     def _look(self) -> None:
+        """Run the query at the time that `wake` has set.
+
+        Wake the streams even if nothing has changed. If the query fails, they end.
+        """
         self._timer = None
-        self.look()
+        try:
+            self.look()
+        except RaftregError as error:
+            self.failed = error
         self._tell()
 
     def _tell(self) -> None:
+        """Wake all streams that are in `wait`. The next call of `wait` makes a new future."""
         if self.news is not None and not self.news.done():
             self.news.set_result(None)
         self.news = None
@@ -154,6 +170,7 @@ class DeltaStreams:
         self._shared: dict[Hashable, _SharedFeed] = {}
         #: Feeds without a stream, the longest idle first. A client that reconnects soon needs them.
         self._idle: OrderedDict[Hashable, DeltaFeed] = OrderedDict()
+        self._preparing = asyncio.Lock()
         self.count = 0
 
     async def stream(
@@ -175,15 +192,17 @@ class DeltaStreams:
             NoLeader: The state is not new enough.
             TooManyWatches: The limit is reached.
         """
+        caller = WaitingCaller(request)
         await self._source.ready(options)
         request[UNTIMED] = True
+        await self._prepare(query)
         with self._feed_of(query) as shared:
             response = _response(head(shared.feed.position.index))
             writer = await response.prepare(request)
             assert writer is not None
             request[BEGUN] = response
             try:
-                await self._send(response, shared, options, _position(request))
+                await self._send(response, shared, options, _position(request), caller)
                 await response.write_eof()
             except (RaftregError, TimeoutError) as reason:
                 _log.debug("stream_ended", path=request.path, reason=str(reason))
@@ -196,11 +215,12 @@ class DeltaStreams:
         shared: _SharedFeed,
         options: ReadOptions,
         since: Position | None,
+        caller: WaitingCaller,
     ) -> None:
         """Send all changes. Returns only by an exception."""
         await _write(response, b"retry: %d\n\n" % RETRY_MS)
         while True:
-            shared.look()
+            caller.check_stream()
             position, events = shared.feed.missed(since)
             for event in events:
                 await _write(response, event)
@@ -214,6 +234,21 @@ class DeltaStreams:
                 if options.consistency is not Consistency.STALE:
                     await self._source.ready(options)
                 await _write(response, BEAT)
+
+    async def _prepare(self, query: DeltaQuery) -> None:
+        """Prepare a costly query, unless it has streams.
+
+        One query is prepared at a time. So clients with the same query wait for its feed, which the
+        first of them creates before any other task runs.
+        """
+        if query.prepare is None:
+            return
+        async with self._preparing:
+            if query.key not in self._shared:
+                idle = self._idle.get(query.key)
+                prepare = query.prepare if idle is None else idle.query.prepare
+                assert prepare is not None  # equal queries have it, too
+                await prepare()
 
     @contextmanager
     def _feed_of(self, query: DeltaQuery) -> Iterator[_SharedFeed]:
@@ -241,6 +276,10 @@ class DeltaStreams:
                 self._keep_idle(query.key, shared.feed)
 
     def _keep_idle(self, key: Hashable, feed: DeltaFeed) -> None:
+        """Keep a feed without streams, if it is small.
+
+        The one that is idle for longest makes room.
+        """
         if len(feed) <= IDLE_ROWS_MAX:
             self._idle[key] = feed
             if len(self._idle) > IDLE_FEEDS_MAX:
@@ -252,6 +291,7 @@ def _position(request: web.Request) -> Position | None:
 
 
 def _response(head: Mapping[str, str]) -> web.StreamResponse:
+    """Return the response of a stream, whose head is not sent yet."""
     # X-Accel-Buffering keeps nginx from buffering events.
     fixed = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
     response = web.StreamResponse(headers={**head, **fixed})

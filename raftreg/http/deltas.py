@@ -3,8 +3,9 @@
 A `DeltaFeed` has the rows of the result as last sent, and recent deltas. All streams of the same
 query share it, so that each change is computed and rendered once.
 
-A position is the index up to which a client has the result, with the epoch of that index. A client
-that reconnects gets exactly the changes that it missed, if they are known:
+A position is the index up to which a client has the result, with the epoch of that index and the
+rights by which rows were hidden. A client that reconnects gets exactly the changes that it missed,
+if they are known:
 
 * the feed has looked at the result at this index, and all later deltas are still kept; or
 * the result has not changed since this index (and the state is at least as new as the client's).
@@ -17,7 +18,7 @@ from __future__ import annotations
 
 import weakref
 from collections import deque
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
 
@@ -47,6 +48,10 @@ class DeltaQuery(msgspec.Struct, frozen=True):
         find: Runs the query. Returns the index of the result, and its rows by key.
         render: Converts a row to JSON.
         holds: Returns whether a rendered row passes the filter; None if there is no filter.
+        prepare: Does most of the work of the first `find`, in small steps, so that the process can
+            do other work between them; None: `find` is always quick.
+        view: Identifies the rights by which `find` hides rows; "" if it hides none. With other
+            rights the result is another one, also at the same index.
     """
 
     key: Hashable
@@ -54,6 +59,8 @@ class DeltaQuery(msgspec.Struct, frozen=True):
     find: Callable[[], tuple[int, Mapping[Hashable, Source]]]
     render: Callable[[Source], Mapping[str, Any]]
     holds: Callable[[Any], bool] | None = None
+    prepare: Callable[[], Awaitable[None]] | None = None
+    view: str = ""
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -108,6 +115,7 @@ class _Snapshot:
             at += 1
 
     def _make(self) -> bool:
+        """Render the next event. Return False if there are no more."""
         event = next(self._rest, None)
         if event is not None:
             self._made.append(event)
@@ -129,7 +137,7 @@ class DeltaFeed:
         self.query = query
         self._epoch_now = epoch
         self._newest = newest
-        self._epoch = epoch()[:_EPOCH_CHARS]
+        self._epoch = self._present_epoch()
         index, found = query.find()
         self._rows = {key: self._row(key, source, {}) for key, source in found.items()}
         self._index = self._floor = index
@@ -149,10 +157,13 @@ class DeltaFeed:
         """Position of a client that has received everything."""
         return Position(self._index, self._epoch)
 
+    def _present_epoch(self) -> str:
+        return self._epoch_now()[:_EPOCH_CHARS] + self.query.view
+
     def refresh(self) -> bool:
         """Run the query again. Return True if the result has changed."""
         index, found = self.query.find()
-        epoch = self._epoch_now()[:_EPOCH_CHARS]
+        epoch = self._present_epoch()
         rows = {key: self._row(key, source, self._rows) for key, source in found.items()}
         before, self._rows = self._rows, rows
         if epoch != self._epoch or index < self._index:
@@ -198,6 +209,10 @@ class DeltaFeed:
     # -- rows ------------------------------------------------------------------------------------
 
     def _row(self, key: Hashable, source: Source, known: Mapping[Hashable, _Row]) -> _Row:
+        """Return the row for a source.
+
+        An unchanged one is reused: the filter does not run again.
+        """
         old = known.get(key)
         if old is not None and (old.source is source or old.source == source):
             return old
@@ -205,6 +220,12 @@ class DeltaFeed:
         return _Row(source, holds is None or holds(self.query.render(source)))
 
     def _keep(self, delta: dict[str, list[Any]]) -> None:
+        """Render a delta and keep it for the streams.
+
+        The oldest deltas above the limits are dropped.
+
+        A delta that is larger than the result is not kept: all clients get a snapshot instead.
+        """
         rows = sum(map(len, delta.values()))
         if rows > len(self._rows) + _SLACK_ROWS:
             self._forget()
@@ -219,6 +240,7 @@ class DeltaFeed:
             self._floor = oldest.index
 
     def _forget(self) -> None:
+        """Drop all deltas and rendered snapshots."""
         self._kept.clear()
         self._kept_bytes = 0
         self._snapshot = self._being_read = None

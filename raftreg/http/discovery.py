@@ -15,6 +15,14 @@ from aiohttp import web
 
 from raftreg.core.catalog import Catalog
 from raftreg.errors import InvalidRequest
+from raftreg.http.access import (
+    BY_HANDLER,
+    PUBLIC,
+    UNCHECKED,
+    Authorization,
+    authorization_of,
+)
+from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.cache_control import read_cache_control
 from raftreg.http.catalog_json import (
     CatalogNodeJson,
@@ -39,6 +47,7 @@ from raftreg.http.catalog_queries import (
     services_query,
 )
 from raftreg.http.delta_streams import wants_events
+from raftreg.http.denials import Missing
 from raftreg.http.json import dumps
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Flag, Operation, Param, describe, operation
@@ -106,25 +115,46 @@ class CatalogSource(Protocol):
 
 def read_head_bytes(index: int, head: ReadHead) -> bytes:
     """Return the header lines of all reads of replicated data."""
-    return b"X-Consul-Index: %d\r\n" % max(index, 1) + _head_lines(head)
+    return index_line(index) + source_lines(head)
 
 
-def read_head_fields(index: int, head: ReadHead) -> dict[str, str]:
-    """Return the same header fields as a mapping, for responses that aiohttp writes."""
-    lines = read_head_bytes(index, head).decode("latin-1").split("\r\n")
+@lru_cache(maxsize=4096)
+def index_line(index: int) -> bytes:
+    """Return the header line with the index of a read.
+
+    The lines are cached for clients with different tokens, whose indexes differ.
+    """
+    return b"X-Consul-Index: %d\r\n" % max(index, 1)
+
+
+def read_head_fields(
+    index: int, head: ReadHead, access: Authorization = UNCHECKED
+) -> dict[str, str]:
+    """Return the same header fields as a mapping, for responses that aiohttp writes.
+
+    Args:
+        index: Index of the data.
+        head: Information about the source.
+        access: The caller, who learns whether rows are hidden.
+    """
+    lines = (read_head_bytes(index, head) + access.head()).decode("latin-1").split("\r\n")
     return dict(line.split(": ", 1) for line in lines if line)
 
 
 def answer_head(index: int, source: ReadHead, options: ReadOptions) -> bytes:
     """Return the header lines of a response from a `CatalogSource`."""
-    head = read_head_bytes(index, source)
-    if options.cached and source.cache_age_s is None:
-        head += b"X-Cache: MISS\r\n"
-    return head
+    return index_line(index) + answer_lines(source, options)
+
+
+def answer_lines(source: ReadHead, options: ReadOptions) -> bytes:
+    """Return the same header lines without the one with the index."""
+    missed = options.cached and source.cache_age_s is None
+    return source_lines(source) + (b"X-Cache: MISS\r\n" if missed else b"")
 
 
 @lru_cache(maxsize=256)
-def _head_lines(head: ReadHead) -> bytes:
+def source_lines(head: ReadHead) -> bytes:
+    """Return the header lines about the source. They are cached, since few of them differ."""
     lines = b"X-Consul-KnownLeader: %b\r\nX-Consul-LastContact: %d\r\n" % (
         b"true" if head.known_leader else b"false",
         head.last_contact_ms,
@@ -164,9 +194,10 @@ def options_of(request: web.Request, datacenter: str) -> ReadOptions:
 
 
 class _At(msgspec.Struct, frozen=True):
-    """The current index of a query."""
+    """The current index of a query, and that of the data in its result."""
 
     index: int
+    version: int
 
 
 async def answer(
@@ -184,26 +215,104 @@ async def answer(
         query = _without_rows(query)
     await source.ready(options)
     index = options.index
-    if index:
-        request[UNTIMED] = True
-        index = blocking_index(index, source.catalog().index, options)
-    at = await block(
-        source.hub,
-        lambda: _At(source.catalog().last_change(query.topics)),
-        query.topics,
-        index=index,
-        wait_s=options.wait_s * (1 + source.jitter() / 16),
-        now=source.now,
-    )
-    head = answer_head(at.index, source.head(options), options)
+    if index or authorization_of(request) is not UNCHECKED:
+        return await _answer_caller(source, request, options, query)
+    index = source.catalog().last_change(query.topics)
     return shared_reply(
         source.rendered,
         request,
         (query.key, options.pretty),
-        at.index,
-        head,
+        index,
+        answer_head(index, source.head(options), options),
         lambda: dumps(query.json(source.catalog()), pretty=options.pretty),
     )
+
+
+async def _answer_caller(
+    source: CatalogSource, request: web.Request, options: ReadOptions, query: CatalogQuery
+) -> Reply:
+    """Respond to a query that may block, or whose caller may not see all rows."""
+    caller = WaitingCaller(request)
+    index = options.index
+    if index:
+        request[UNTIMED] = True
+        index = blocking_index(index, source.catalog().index, options)
+
+    def find() -> _At:
+        version = version_for(source, query, caller.check())
+        return _At(caller.index(version, source.catalog().index), version)
+
+    at = await block(
+        source.hub,
+        find,
+        (*query.topics, *caller.topics),
+        index=index,
+        wait_s=options.wait_s * (1 + source.jitter() / 16),
+        now=source.now,
+    )
+    access = authorization_of(request)
+    key, body = body_for(source, options, query, access, at.version)
+    head = answer_head(at.index, source.head(options), options) + access.head()
+    return shared_reply(source.rendered, request, key, at.version, head, lambda: body)
+
+
+def version_for(source: CatalogSource, query: CatalogQuery, access: Authorization) -> int:
+    """Return the index of the data that a caller sees in the result of a query."""
+    catalog = source.catalog()
+    access.note_topics(catalog, query.topics)
+    return access.visible(catalog).last_change(query.topics)
+
+
+def body_for(
+    source: CatalogSource,
+    options: ReadOptions,
+    query: CatalogQuery,
+    access: Authorization,
+    version: int,
+) -> tuple[Hashable, bytes]:
+    """Render the result of a query for a caller. Callers with equal views share it.
+
+    Args:
+        source: The catalog.
+        options: Options of the request.
+        query: The query.
+        access: The caller. It remembers the rows that are hidden.
+        version: The result of `version_for`.
+
+    Returns:
+        The key of the result in `source.rendered`, and the result.
+    """
+    key: Hashable = (query.key, options.pretty)
+    if access.view is None:
+
+        def render() -> bytes:
+            return dumps(query.json(source.catalog()), pretty=options.pretty)
+
+        return key, source.rendered.get(key, version, render)
+    key = (key, access.view)
+    shown = source.rendered.get(key, version, lambda: _shown(source, options, query, access))
+    access.adopt(shown.hidden)
+    return key, shown
+
+
+def _shown(
+    source: CatalogSource, options: ReadOptions, query: CatalogQuery, access: Authorization
+) -> ShownBytes:
+    """Render the result with the rows that a caller may see."""
+    catalog = access.visible(source.catalog())
+    body = ShownBytes(dumps(query.json(catalog), pretty=options.pretty))
+    body.hidden = access.hidden()
+    return body
+
+
+class ShownBytes(bytes):
+    """A rendered response.
+
+    Attributes:
+        hidden: See `Authorization.hidden`.
+    """
+
+    hidden: tuple[Missing, ...] = ()
 
 
 def _without_rows(query: CatalogQuery) -> CatalogQuery:
@@ -267,9 +376,11 @@ _PASSING = Param("passing", "only instances whose checks all pass", Flag)
 
 
 def _described(summary: str, tag: str, answer: object, *query_params: Param) -> Operation:
+    """Describe a read endpoint; see `operation` for the arguments."""
     return Operation(
         summary=summary,
         tag=tag,
+        needs=BY_HANDLER,  # rows are left out
         reads=True,
         query=(*query_params, _PEER),
         answer=answer,
@@ -418,7 +529,7 @@ def discovery_routes(
 
         return describe(handle, described)
 
-    @operation("Names the datacenters", tag="catalog", answer=list[str])
+    @operation("Names the datacenters", tag="catalog", needs=PUBLIC, answer=list[str])
     async def datacenters(request: web.Request) -> Reply:
         # The name never changes, so it counts as a cache entry that is never old.
         head = b"X-Cache: HIT\r\nAge: 0\r\n" if "cached" in query_of(request) else b""

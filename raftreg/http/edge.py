@@ -44,6 +44,12 @@ class ConnectionKind(Enum):
     LOOPBACK = auto()
     NETWORK = auto()
     UNIX_SOCKET = auto()  #: web pages can't open one
+    #: A browser shows no page under a name that the certificate does not have.
+    HTTPS = auto()
+
+
+#: Kinds of connections on which `Host` is not checked.
+_EXEMPT: Final = frozenset({ConnectionKind.UNIX_SOCKET, ConnectionKind.HTTPS})
 
 
 class Edge:
@@ -74,7 +80,7 @@ class Edge:
 
     def accepts_host(self, host: str, kind: ConnectionKind) -> bool:
         """Return whether requests with this `Host` are answered. Log an unknown name once."""
-        if kind is ConnectionKind.UNIX_SOCKET or self._guard.knows_host(host):
+        if kind in _EXEMPT or self._guard.knows_host(host):
             return True
         refused = kind is ConnectionKind.LOOPBACK or self._refuse_everywhere
         name = host_name(host)[:255]
@@ -132,6 +138,7 @@ class Edge:
         return response
 
     def _refusal(self, request: web.BaseRequest) -> tuple[str, web.Response] | None:
+        """Return a label for metrics and the response if the guard refuses a request, else None."""
         headers = request.headers
         host = headers.get("Host", "")
         text = ""
@@ -148,6 +155,10 @@ class Edge:
         return "guard", response
 
     def _knows(self, host: str, transport: Any) -> bool:
+        """Return whether requests with this `Host` are answered.
+
+        Known names are cached for `_refusal`.
+        """
         if self._guard.knows_host(host):
             if len(self._known) < _HOSTS_KEPT_MAX:
                 self._known.add(host)
@@ -155,6 +166,7 @@ class Edge:
         return self.accepts_host(host, connection_kind(transport))
 
     def _preflight(self, request: web.BaseRequest) -> tuple[str, web.Response] | None:
+        """Answer the preflight request of a page of an allowed site; None for other requests."""
         if is_preflight(request) and self._guard.trusts(request.headers.get("Origin", "")):
             return "preflight", preflight_answer(request)
         return None
@@ -162,6 +174,8 @@ class Edge:
 
 def connection_kind(transport: Any) -> ConnectionKind:
     """Return the kind of a connection. One that is closed counts as one from the network."""
+    if transport is not None and transport.get_extra_info("sslcontext") is not None:
+        return ConnectionKind.HTTPS
     address = None if transport is None else transport.get_extra_info("sockname")
     if isinstance(address, tuple):
         return (
@@ -185,6 +199,7 @@ def edge_of(settings: ProcessSettings, meter: RequestMeter, now: Callable[[], fl
 
 
 def _joined(settings: ProcessSettings) -> Iterator[str]:
+    """Yield the host names in `join`: one of them often names this host."""
     for address in settings.join:
         try:
             yield split_host_port(address.rpartition("//")[2], 1)[0]
@@ -219,8 +234,7 @@ def _outside_routes(request: web.BaseRequest) -> tuple[str, web.Response] | None
     target = request.raw_path
     path, _, query = target.partition("?")
     if path == "/" and request.method in SAFE_METHODS:
-        text = f"raftreg {build()}: the HTTP API is below /v1/ (described by /v1/openapi.json)\n"
-        return "/", text_response(text, 200)
+        return "/", _front_page(request)
     if target == "*":
         return "*", text_response("", 200)
     clean = "/v1/kv/" if path == "/v1/kv" else clean_path(path)
@@ -230,6 +244,15 @@ def _outside_routes(request: web.BaseRequest) -> tuple[str, web.Response] | None
     # After 301, many clients repeat a PUT as a GET. 308 keeps the method and body.
     status = 301 if request.method in SAFE_METHODS else 308
     return "redirect", text_response("", status, {"Location": location(clean, query)})
+
+
+def _front_page(request: web.BaseRequest) -> web.Response:
+    """Send a browser to the web page, and tell other programs where the API is."""
+    if "text/html" in request.headers.get("Accept", ""):
+        # Relative, for a proxy that adds a prefix to the path.
+        return text_response("", 302, {"Location": "ui/", "Vary": "Accept"})
+    text = f"raftreg {build()}: the HTTP API is below /v1/ (described by /v1/openapi.json)\n"
+    return text_response(text, 200, {"Vary": "Accept"})
 
 
 def _peer(request: web.BaseRequest) -> str:

@@ -91,6 +91,7 @@ def merged(pages: Iterable[dict[str, Family]]) -> str:
 
 
 def _lines(name: str, family: Family) -> Iterator[str]:
+    """Yield the lines of a family, with HELP and TYPE first."""
     yield f"# HELP {name} {family.about}"
     yield f"# TYPE {name} {family.kind}"
     yield from family.samples

@@ -104,6 +104,7 @@ def _first_port(node: Node, catalog: Catalog) -> int:
 
 
 def _port_of(definition: CheckDefinition) -> int:
+    """Return the port that a TCP or HTTP check connects to; 0 for others, and if it is invalid."""
     try:
         if definition.kind is CheckKind.TCP:
             return split_host_port(definition.tcp, 0)[1]

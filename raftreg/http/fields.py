@@ -216,6 +216,7 @@ class Fields:
         return f"{self._where}.{name}" if self._where else name
 
     def _wrong(self, name: str, wanted: str, value: object) -> NoReturn:
+        """Raise the error for a value of the wrong type."""
         raise InvalidRequest(
             f"Request decode failed: {self._path(name)} must be {wanted}, got {_kind(value)}"
         )

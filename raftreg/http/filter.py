@@ -81,7 +81,14 @@ _Expression = _Match | _Not | _Both
 
 
 class _Parser:
-    """Recursive descent parser. Errors contain the line and column."""
+    """Recursive descent parser. Errors contain the line and column.
+
+    Each method reads the part of the grammar that it is named after, at `_at`, and moves `_at`
+    behind it.
+
+    Args:
+        text: The expression.
+    """
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -90,6 +97,11 @@ class _Parser:
         self._matches = 0
 
     def parse(self) -> _Expression:
+        """Parse the whole text.
+
+        Raises:
+            InvalidRequest: It is malformed.
+        """
         self._skip()
         expression = self._or()
         self._skip()
@@ -101,6 +113,7 @@ class _Parser:
         return self._chain("or", lambda: self._chain("and", self._not))
 
     def _chain(self, word: str, part: Callable[[], _Expression]) -> _Expression:
+        """Parse one part, or several with `word` between them. One part is returned as it is."""
         parts = [part()]
         while self._word_between(word):
             parts.append(part())
@@ -115,6 +128,7 @@ class _Parser:
         return True
 
     def _not(self) -> _Expression:
+        """Parse a comparison or a group, with any number of "not" before it."""
         negated = False
         while found := re.compile(r"not(?:\s+|(?=\())").match(self._text, self._at):
             negated, self._at = not negated, found.end()
@@ -136,6 +150,10 @@ class _Parser:
         return inner
 
     def _match(self) -> _Expression:
+        """Parse `selector operator value`, or `value in selector`.
+
+        A name can begin both forms, so the second is tried when no operator follows the selector.
+        """
         self._matches += 1
         if self._matches > MATCHES_MAX:
             raise self._wrong(f"more than {MATCHES_MAX} match expressions")
@@ -160,6 +178,7 @@ class _Parser:
         return _Match(path, "Not In" if found[1] else "In", value, began)
 
     def _selector(self) -> tuple[str, ...] | None:
+        """Parse the path of a field. Return None, and stay in place, if no name begins here."""
         first = _IDENTIFIER.match(self._text, self._at)
         if first is None:
             return None
@@ -175,6 +194,7 @@ class _Parser:
                 return tuple(path)
 
     def _index(self) -> str:
+        """Parse a key in brackets, as in `Meta["env"]`."""
         self._at += 1
         self._skip()
         if self._text[self._at : self._at + 1] not in {'"', "`"}:
@@ -187,6 +207,7 @@ class _Parser:
         return key
 
     def _value(self) -> str:
+        """Parse a value. Without quotes it is a number or a word."""
         if self._text[self._at : self._at + 1] in {'"', "`"}:
             return self._string()
         number = _NUMBER.match(self._text, self._at)
@@ -222,6 +243,7 @@ class _Parser:
         self._at = found.end()
 
     def _wrong(self, what: str) -> InvalidRequest:
+        """Return an error for the current position."""
         before = self._text[: self._at]
         line, column = before.count("\n") + 1, self._at - (before.rfind("\n") + 1) + 1
         return InvalidRequest(f"{_PREFIX}{line}:{column} ({self._at}): {what}")
@@ -249,6 +271,7 @@ def compile_filter(text: str, fields: Struct) -> Predicate:
 
 
 def _compile(expression: _Expression, fields: Struct) -> Predicate:
+    """Return the predicate for a parsed expression; see `compile_filter` for the errors."""
     match expression:
         case _Match():
             return _compile_match(expression, fields)
@@ -264,6 +287,7 @@ def _compile(expression: _Expression, fields: Struct) -> Predicate:
 
 
 def _compile_match(match: _Match, fields: Struct) -> Predicate:
+    """Return the predicate for a comparison, after checking its field and operator."""
     field: Field = fields
     for depth, name in enumerate(match.path, 1):
         inner = field.inner(name)
@@ -284,7 +308,10 @@ def _compile_match(match: _Match, fields: Struct) -> Predicate:
 def _matches_at(
     value: Any, path: tuple[str, ...], test: Callable[[Any], bool], missing: bool
 ) -> bool:
-    """Follow the path and test the value there. In a list of records, one match is enough."""
+    """Follow the path and test the value there. In a list of records, one match is enough.
+
+    `missing` is the result for a row that lacks a part of the path.
+    """
     for depth, name in enumerate(path):
         if isinstance(value, list):
             return any(_matches_at(item, path[depth:], test, missing) for item in value)
@@ -295,6 +322,7 @@ def _matches_at(
 
 
 def _test(match: _Match, field: Field, shown: str) -> Callable[[Any], bool]:
+    """Return the test of a value for an operator."""
     negative = match.operator.startswith(("Not ", "Is Not "))
     positive = _positive(match, field, shown)
     return (lambda value: not positive(value)) if negative else positive
@@ -316,6 +344,7 @@ def _positive(match: _Match, field: Field, shown: str) -> Callable[[Any], bool]:
 
 
 def _coerce(raw: str, field: Field, shown: str) -> str | int | bool:
+    """Convert the value in an expression to the type of the field that it is compared with."""
     match field:
         case Bool():
             known = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
@@ -334,6 +363,7 @@ def _coerce(raw: str, field: Field, shown: str) -> str | int | bool:
 
 
 def _pattern(raw: str) -> Any:
+    """Compile a regular expression. Its errors begin like all errors of filters."""
     try:
         return compile_pattern(raw)
     except InvalidRequest as error:

@@ -8,6 +8,7 @@ The counts are plain numbers, converted to Prometheus's form on demand. The coun
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Iterator
 
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
@@ -16,29 +17,32 @@ from prometheus_client.registry import Collector
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
-class HttpMeter(Collector):
-    """Counts responses by route, method and status, and durations by route and method."""
+class _Counts:
+    """Numbers and durations of the responses for one route and method."""
+
+    __slots__ = ("buckets", "by_status", "sum_s")
 
     def __init__(self) -> None:
-        self._answers: dict[tuple[str, str, int], int] = {}
-        self._buckets: dict[tuple[str, str], list[int]] = {}
-        self._seconds: dict[tuple[str, str], float] = {}
+        self.by_status: defaultdict[int, int] = defaultdict(int)
+        self.buckets = [0] * (len(BUCKETS_S) + 1)
+        self.sum_s = 0.0
+
+
+class HttpMeter(Collector):
+    """Counts responses by route, method and status, and durations by route and method.
+
+    The middleware and the fast path report to it; /v1/agent/metrics collects from it.
+    """
+
+    def __init__(self) -> None:
+        self._counts: defaultdict[tuple[str, str], _Counts] = defaultdict(_Counts)
 
     def observe(self, route: str, method: str, status: int, seconds: float) -> None:
-        """See `RequestMeter.observe`."""
-        key = (route, method, status)
-        answers = self._answers
-        if key in answers:
-            answers[key] += 1
-        else:
-            answers[key] = 1
-        timed = (route, method)
-        buckets = self._buckets.get(timed)
-        if buckets is None:
-            buckets = self._buckets[timed] = [0] * (len(BUCKETS_S) + 1)
-            self._seconds[timed] = 0.0
-        buckets[bisect_left(BUCKETS_S, seconds)] += 1
-        self._seconds[timed] += seconds
+        """Count a response; see `RequestMeter.observe`."""
+        counts = self._counts[route, method]
+        counts.by_status[status] += 1
+        counts.buckets[bisect_left(BUCKETS_S, seconds)] += 1
+        counts.sum_s += seconds
 
     def collect(self) -> Iterator[Metric]:
         """Return the two metric families."""
@@ -47,16 +51,17 @@ class HttpMeter(Collector):
             "HTTP requests answered, by route, method and code",
             labels=("route", "method", "code"),
         )
-        for (route, method, status), count in self._answers.items():
-            answers.add_metric((route, method, str(status)), count)
+        for labels, counts in self._counts.items():
+            for status, count in counts.by_status.items():
+                answers.add_metric((*labels, str(status)), count)
         yield answers
         duration = HistogramMetricFamily(
             "raftreg_http_request_duration_seconds",
             "Time from the parsed head to the response, without the waits of blocking queries",
             labels=("route", "method"),
         )
-        for timed, buckets in self._buckets.items():
-            duration.add_metric(timed, _cumulated(buckets), self._seconds[timed])
+        for labels, counts in self._counts.items():
+            duration.add_metric(labels, _cumulated(counts.buckets), counts.sum_s)
         yield duration
 
 

@@ -1,4 +1,4 @@
-"""GET /v1/agent/metrics of servers and agents: Prometheus's text format, or Consul's JSON.
+"""/v1/agent/metrics of servers and agents: Prometheus's text format, or Consul's JSON.
 
 https://developer.hashicorp.com/consul/api-docs/agent#view-metrics. Consul's values cover the last
 ten seconds. Here they cover the time since the start of the process, as Prometheus expects, so
@@ -11,6 +11,7 @@ import asyncio
 import gc
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from math import inf, isfinite
 from typing import Literal, TypedDict
@@ -27,15 +28,22 @@ from prometheus_client.registry import Collector
 from prometheus_client.samples import Sample
 
 from raftreg.clock import Clock
-from raftreg.errors import InvalidRequest
+from raftreg.core.access.rights import Level, Resource
+from raftreg.errors import InvalidRequest, RaftregError
+from raftreg.http.access import OWN_NODE, Need
+from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.consul_metrics import Recent, translated
 from raftreg.http.consul_metrics import text as consul_text
 from raftreg.http.discovery import query_of
 from raftreg.http.json import dumps
+from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import PLAIN, Flag, Param, operation
 from raftreg.http.reply import Reply, json_reply
+from raftreg.http.watch import WatchHub
 
 _TEXT = CONTENT_TYPE_LATEST.encode()
+#: Pause between the summaries of a stream: Consul's interval.
+STREAM_INTERVAL_S = 10.0
 
 
 class GaugeJson(TypedDict):
@@ -116,26 +124,33 @@ class RuntimeCollector(Collector):
 
 
 class MetricsPage:
-    """The metrics endpoint.
+    """The metrics endpoints.
 
     Args:
         registry: All collectors of the process.
         clock: Provides the timestamp of the JSON format.
+        hub: Limits the number of streams together with other waiting requests, and ends them when
+            the process stops.
     """
 
-    def __init__(self, registry: CollectorRegistry, clock: Clock) -> None:
+    def __init__(self, registry: CollectorRegistry, clock: Clock, hub: WatchHub) -> None:
         self._registry = registry
         self._clock = clock
+        self._hub = hub
         self._runtime = RuntimeCollector()
         self._recent = Recent()
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
-        return [web.get("/v1/agent/metrics", self.show)]
+        return [
+            web.get("/v1/agent/metrics", self.show),
+            web.get("/v1/agent/metrics/stream", self.stream, allow_head=False),
+        ]
 
     @operation(
         "Returns the metrics of this process",
         tag="agent",
+        needs=Need(Resource.AGENT, Level.READ, OWN_NODE),
         query=(
             Param(
                 "format",
@@ -153,15 +168,46 @@ class MetricsPage:
             case "prometheus":
                 return Reply(self._text(), kind=_TEXT)
             case "":
-                body = metrics_json(self._families(), self._clock.wall())
-                return json_reply(request, dumps(body, pretty="pretty" in params))
+                return json_reply(request, self._json(pretty="pretty" in params))
             case other:
                 raise InvalidRequest(f"Unknown format {other[:32]!r}: only prometheus is known")
+
+    @operation(
+        "Streams the metrics of this process",
+        tag="agent",
+        about="A line of JSON at once and every 10 seconds, until the client disconnects or the "
+        "process stops. Each line has the form of `/v1/agent/metrics`.",
+        needs=Need(Resource.AGENT, Level.READ, OWN_NODE),
+        answer=MetricsJson,
+    )
+    async def stream(self, request: web.Request) -> web.StreamResponse:
+        """Stream the metrics."""
+        response = web.StreamResponse()
+        response.content_type = "application/json"
+        request[UNTIMED] = True
+        caller = WaitingCaller(request)
+        await response.prepare(request)
+        request[BEGUN] = response
+        # The process stops, too many requests wait, or the caller's rights have changed.
+        with suppress(RaftregError):
+            while True:
+                caller.check_stream()
+                await response.write(self._json() + b"\n")
+                await self._hub.wait((), STREAM_INTERVAL_S)
+        await response.write_eof()
+        return response
+
+    def _json(self, *, pretty: bool = False) -> bytes:
+        return dumps(metrics_json(self._families(), self._clock.wall()), pretty=pretty)
 
     def _families(self) -> list[Metric]:
         return [*self._registry.collect(), *self._runtime.collect()]
 
     def _text(self) -> bytes:
+        """Return the page in Prometheus's format: own names first, then Consul's.
+
+        Each page remembers its timers, since quantiles cover the time since an earlier page.
+        """
         families = self._families()
         numbers, timers = translated(families)
         quantiles = self._recent.quantiles(timers, self._clock.monotonic())
@@ -267,6 +313,10 @@ def _range(counted: list[tuple[float, float]]) -> tuple[float, float]:
 def _sampled(
     name: str, labels: dict[str, str], count: int, total: float, bounds: tuple[float, float]
 ) -> SampledJson:
+    """Return a counter or summary.
+
+    `total` is the sum of the values, `bounds` the smallest and largest.
+    """
     return {
         "Name": name,
         "Count": count,

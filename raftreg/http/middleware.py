@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Protocol
 
 import structlog
@@ -14,6 +15,8 @@ from aiohttp import web
 from aiohttp.typedefs import Middleware
 
 from raftreg.errors import RaftregError
+from raftreg.http.access import AclNotFound, PermissionDenied, authorization_of
+from raftreg.http.authorizer import TOKEN_FROM_HEADER, Authorizer
 from raftreg.http.problems import (
     INTERNAL_ERROR_TEXT,
     method_not_allowed,
@@ -48,25 +51,50 @@ UNTIMED = web.RequestKey("UNTIMED", bool)
 BEGUN = web.RequestKey("BEGUN", web.StreamResponse)
 
 
-def answer_errors(meter: RequestMeter, now: Callable[[], float]) -> Middleware:
+def answer_errors(
+    meter: RequestMeter, now: Callable[[], float], authorizer: Authorizer | None = None
+) -> Middleware:
     """Make the middleware.
 
     Args:
         meter: Counts the responses.
         now: Returns monotonic seconds.
+        authorizer: Checks what routes need; None checks nothing.
     """
 
     @web.middleware
     async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
-        return await _call(request, handler, route_of(request), meter, now)
+        if authorizer is not None and authorizer.is_on:
+            handler = partial(_admitted, authorizer, handler)
+        return await _call(request, handler, authorizer, meter, now)
 
     return middleware
+
+
+async def _admitted(
+    authorizer: Authorizer, handler: Handler, request: web.Request
+) -> web.StreamResponse:
+    """Call a handler if the caller has the permission that its route needs.
+
+    If a server has refused a read by outdated tables, it decides again.
+    """
+    if request.match_info.http_exception is not None:
+        return await handler(request)  # no route, or not with this method
+    generation = authorizer.generation
+    try:
+        await authorizer.admit(request)
+        return await handler(request)
+    except PermissionDenied:
+        if BEGUN in request or not await authorizer.lagged_behind(request, generation):
+            raise
+    await authorizer.admit(request)
+    return await handler(request)
 
 
 async def _call(
     request: web.Request,
     handler: Handler,
-    route: str,
+    authorizer: Authorizer | None,
     meter: RequestMeter,
     now: Callable[[], float],
 ) -> web.StreamResponse:
@@ -75,7 +103,7 @@ async def _call(
     Args:
         request: The request.
         handler: The handler.
-        route: Path pattern, for metrics.
+        authorizer: Tells where a refused token came from.
         meter: Counts the response.
         now: Returns monotonic seconds.
     """
@@ -85,7 +113,7 @@ async def _call(
         response = await handler(request)
         status = response.status
     except RaftregError as error:
-        response = problem(error)
+        response = problem(error, _refused_token(error, authorizer, request))
         status = response.status
     except (web.HTTPException, web.RequestPayloadError) as error:
         response = _framework_problem(request, error)
@@ -104,11 +132,21 @@ async def _call(
         response = text_response(INTERNAL_ERROR_TEXT, 500)
         status = 500
     finally:
+        authorization_of(request).count_hidden()
         # The wait of a blocking query is no latency.
         seconds = 0.0 if UNTIMED in request else now() - start_s
-        meter.observe(route, request.method, status, seconds)
+        meter.observe(route_of(request), request.method, status, seconds)
     begun = request.get(BEGUN)
     return response if begun is None or status < 400 else _abort_response(request, begun)
+
+
+def _refused_token(
+    error: RaftregError, authorizer: Authorizer | None, request: web.Request
+) -> dict[str, str]:
+    """Return the header field that tells where the token of a refused request came from."""
+    if authorizer is None or not isinstance(error, AclNotFound | PermissionDenied):
+        return {}
+    return {TOKEN_FROM_HEADER: authorizer.token_of(request).source}
 
 
 def _abort_response(request: web.Request, begun: web.StreamResponse) -> web.StreamResponse:

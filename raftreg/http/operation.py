@@ -25,8 +25,11 @@ from typing import Annotated, Any, Final, TypedDict, TypeVar
 import msgspec
 from msgspec import Meta
 
+from raftreg.http.access import UNDECLARED, Needs
+
 _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 _ATTRIBUTE = "__raftreg_operation__"
+_NEEDS = "__raftreg_needs__"
 
 #: A Go duration (`10s`, `1m30s`, `1.5h`), see `raftreg.durations.parse_duration`.
 Duration = Annotated[
@@ -108,6 +111,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
 
     summary: str
     tag: str
+    needs: Needs | None = None
     about: str = ""
     reads: bool = False
     query: tuple[Param, ...] = ()
@@ -121,6 +125,7 @@ def operation(  # noqa: PLR0913 - keywords that read as one description
     summary: str,
     *,
     tag: str,
+    needs: Needs | None = None,
     about: str = "",
     reads: bool = False,
     query: tuple[Param, ...] = (),
@@ -134,6 +139,7 @@ def operation(  # noqa: PLR0913 - keywords that read as one description
     Args:
         summary: One line, no full stop: "Lists the sessions".
         tag: First part of the path (`kv`, `catalog`, `health`).
+        needs: The permission that a request needs (`raftreg.http.access`).
         about: Details, in Markdown.
         reads: The endpoint has the options of all reads of replicated data (`index`, `wait`,
             `stale`, `consistent`, `cached`, `dc`, `filter`) and their response headers.
@@ -150,6 +156,7 @@ def operation(  # noqa: PLR0913 - keywords that read as one description
     described = Operation(
         summary=summary,
         tag=tag,
+        needs=needs,
         about=about,
         reads=reads,
         query=query,
@@ -166,6 +173,23 @@ def describe(handler: _Handler, described: Operation) -> _Handler:
     """Attach a description to a handler that is made in a loop, and return the handler."""
     setattr(handler, _ATTRIBUTE, described)
     return handler
+
+
+def undocumented(needs: Needs) -> Callable[[_Handler], _Handler]:
+    """Declare the permission that an internal route needs. The OpenAPI document leaves it out."""
+
+    def mark(handler: _Handler) -> _Handler:
+        setattr(handler, _NEEDS, needs)
+        return handler
+
+    return mark
+
+
+def needs_of(handler: Callable[..., Any]) -> Needs:
+    """Return the permission that a route needs; `UNDECLARED` if it does not say."""
+    described = operation_of(handler)
+    needs: Needs | None = getattr(handler, _NEEDS, None) if described is None else described.needs
+    return needs or UNDECLARED
 
 
 def operation_of(handler: Callable[..., Any]) -> Operation | None:

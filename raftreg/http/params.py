@@ -25,6 +25,9 @@ class Consistency(enum.Enum):
     CONSISTENT = "consistent"
     STALE = "stale"
 
+    #: Members are unique. The hash of `Enum` is a Python function, which each read would call.
+    __hash__ = object.__hash__
+
 
 class ReadOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Options of a read.
@@ -112,6 +115,7 @@ def query_from(text: str) -> Query:
 
 
 def _query(text: str) -> Query:
+    """Parse a query string; see `query_from` for the error."""
     try:
         pairs = parse_qsl(text, keep_blank_values=True, max_num_fields=QUERY_FIELDS_MAX)
     except ValueError as error:
@@ -202,6 +206,7 @@ def _consistency(query: Query) -> Consistency:
 
 
 def _max_age(text: str) -> float | None:
+    """Parse `?max_age` into seconds; None when absent."""
     if not text:
         return None
     try:

@@ -7,9 +7,8 @@ from typing import ClassVar
 
 from aiohttp import web
 
-from raftreg.errors import NoLeader, RaftregError
+from raftreg.errors import RaftregError
 
-NO_LEADER_TEXT = "No cluster leader"
 NOT_FOUND_TEXT = "404 page not found"
 INTERNAL_ERROR_TEXT = "Internal error; see the server's log"
 
@@ -70,8 +69,6 @@ def problem(error: RaftregError, headers: Mapping[str, str] | None = None) -> we
 def problem_text(error: RaftregError) -> str:
     """Return the text of an error for clients."""
     text = error.message
-    if isinstance(error, NoLeader) and not text.startswith(NO_LEADER_TEXT):
-        text = NO_LEADER_TEXT
     if not error.definite and "may " not in text:
         text = f"{text}: the outcome is unknown, the write may still commit"
     return text

@@ -159,6 +159,7 @@ def check_mesh_parts(row: ServiceInstance, *, sidecar: bool = False) -> None:
 
 
 def _check_proxy(row: ServiceInstance, *, sidecar: bool) -> None:
+    """Check the settings of a proxy and its upstreams. The texts of errors are Consul's."""
     destination = row.proxy.get("DestinationServiceName", "")
     if not destination:
         raise InvalidRequest(
@@ -181,6 +182,7 @@ def _check_proxy(row: ServiceInstance, *, sidecar: bool) -> None:
 def _check_upstream(
     where: str, upstream: dict[str, Any], seen: set[tuple[str, int]], *, transparent: bool
 ) -> None:
+    """Check an upstream. Its local address is added to `seen`, since no two may have the same."""
     name = upstream.get("DestinationName", "")
     if not name or name == "*":
         raise InvalidRequest(f"{where}: upstream destination name cannot be empty or a wildcard")

@@ -7,10 +7,12 @@ from functools import lru_cache
 from urllib.parse import unquote_plus
 
 _NAME = re.compile(r"(?:^|_|-)(?:token|secret|secret_id|password|authorization|encrypt_key)$", re.I)
-#: `?token=…` in a URL, and the header fields for tokens.
+#: `?token=…` in a URL, the header fields for tokens, and routes from before Consul 1.4, which
+#: have the token in the path.
 _IN_TEXT = re.compile(
     r"(?i)((?:[?&;]|\\u0026)token=|x-consul-token['\"]?\s*[:=,]\s*(?:b?['\"])?"
-    r"|authorization['\"]?\s*[:=,]\s*(?:b?['\"])?(?:bearer|basic)?\s*|\bbearer\s+)"
+    r"|authorization['\"]?\s*[:=,]\s*(?:b?['\"])?(?:bearer|basic)?\s*|\bbearer\s+"
+    r"|/v1/acl/(?:info|clone|destroy)/)"
     r"[^\s&;,'\"\\<>]+"
 )
 #: Further names of secrets in the queries of applications, such as `X-Amz-Signature`.

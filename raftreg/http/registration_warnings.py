@@ -14,7 +14,7 @@ from raftreg.durations import format_duration
 from raftreg.http.checks import kinds_of
 from raftreg.http.fields import Fields
 
-_UNHEEDED: Final = ("SocketPath", "Locality")
+_INEFFECTIVE: Final = ("SocketPath", "Locality")
 _TENANCY: Final = ("Namespace", "Partition")
 _DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
 #: Numbers count nanoseconds. A duration below a millisecond was probably meant in seconds.
@@ -29,7 +29,7 @@ def service_warnings(obj: object) -> list[str]:
     """
     fields = Fields(obj)
     what = f"service {quoted(fields.text('Name', 'Service'))}"
-    warnings = [*_without_effect(fields, what, _UNHEEDED)]
+    warnings = [*_without_effect(fields, what, _INEFFECTIVE)]
     if len(fields.items("Ports")) > 1:
         warnings.append(f"{what}: of Ports, only the default one is used")
     for item in (fields.get("Check"), *fields.items("Checks")):
@@ -68,6 +68,7 @@ def url_advice(url: str) -> str:
 
 
 def _without_effect(fields: Fields, what: str, names: tuple[str, ...]) -> Iterator[str]:
+    """Describe the fields in `names` that are set, and other namespaces than the default one."""
     for name in names:
         if fields.get(name):
             yield f"{what}: {name} has no effect"

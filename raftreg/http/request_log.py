@@ -13,7 +13,7 @@ from weakref import WeakSet
 
 import structlog
 
-from raftreg.http.redaction import without_secrets
+from raftreg.http.redaction import without_credentials, without_secrets
 
 #: Consul's name of this logger, which log filters use.
 _NAME = "agent.http"
@@ -57,7 +57,8 @@ def log_request(method: str, target: str, peer: str, seconds: float) -> None:
         peer: Address of the client as host:port.
         seconds: Duration of the request.
     """
-    fields = {"url": without_secrets(target), "from": peer, "latency": go_duration(seconds)}
+    url = without_credentials(without_secrets(target))
+    fields = {"url": url, "from": peer, "latency": go_duration(seconds)}
     _log.debug("Request finished", method=method, **fields)
 
 

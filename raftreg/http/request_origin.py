@@ -8,6 +8,7 @@ from aiohttp import web
 
 from raftreg.core.config.entry_history import Stamp
 from raftreg.errors import InvalidRequest
+from raftreg.http.access import authorization_of
 from raftreg.http.author import (
     AUTHOR_CHARS_MAX,
     AUTHOR_HEADER,
@@ -37,25 +38,35 @@ def address_of(request: web.BaseRequest) -> str:
     return forwarded or request.remote or ""
 
 
-def stamp_of(request: web.BaseRequest, now_s: float) -> Stamp:
+def stamp_of(request: web.Request, now_s: float) -> Stamp:
     """Return the author, reason, address and time of a configuration change, for the history.
 
     Args:
         request: The request. The author and reason come from its headers and are not verified.
+            Without an author, the name of its token is recorded.
         now_s: Time in seconds since the Unix epoch.
 
     Raises:
         InvalidRequest: A text is too long.
     """
     return Stamp(
-        author=_text(request, AUTHOR_HEADER, AUTHOR_CHARS_MAX),
+        author=_text(request, AUTHOR_HEADER, AUTHOR_CHARS_MAX) or _token_name(request),
         message=_text(request, MESSAGE_HEADER, MESSAGE_CHARS_MAX),
         address=address_of(request)[:ADDRESS_CHARS_MAX],
         written_ms=int(now_s * 1000),
     )
 
 
+def _token_name(request: web.Request) -> str:
+    """Return the description of a request's token, or its public id; "" without a token."""
+    principal = authorization_of(request).principal
+    if principal is None or principal.is_anonymous:
+        return ""
+    return principal.description[:AUTHOR_CHARS_MAX] or f"token {principal.accessor}"
+
+
 def _text(request: web.BaseRequest, header: str, chars_max: int) -> str:
+    """Return a percent-encoded text in a header field; "" without it. A long one is refused."""
     text = unquote(request.headers.get(header, "")).strip()
     if len(text) > chars_max:
         raise InvalidRequest(f"{header} is longer than {chars_max} characters")

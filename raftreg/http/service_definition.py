@@ -184,6 +184,7 @@ def with_port(sidecar: ServiceDefinition, port: int) -> ServiceDefinition:
 
 
 def _sidecar_checks(row: ServiceInstance, owner: str) -> tuple[CheckDefinition, ...]:
+    """Return the default checks of a sidecar. `owner` is the id of its service."""
     host = row.address or row.proxy.get("LocalServiceAddress") or LOCAL_ADDRESS
     return (
         CheckDefinition(

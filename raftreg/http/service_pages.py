@@ -7,6 +7,8 @@ instances, with counts and sums over them. `filter` selects among the rows of th
 Pages are sorted by name, and the cursor is a name, so changes between two pages neither repeat nor
 skip a service that exists all the time. The work for a page is bounded: if the filter selects few
 services, a page may be short or empty and still have a cursor.
+
+With `Accept: text/event-stream`, the response is a stream of all services without pages.
 """
 
 from __future__ import annotations
@@ -14,26 +16,32 @@ from __future__ import annotations
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
-from typing import Final, NotRequired, TypedDict
+from typing import Final, TypedDict
 
-import msgspec
 from aiohttp import web
 
-from raftreg.core import reads
 from raftreg.core.catalog import Catalog
-from raftreg.core.reads import ServiceEntry
 from raftreg.errors import InvalidRequest
 from raftreg.http import catalog_json
-from raftreg.http.catalog_json import HealthEntryJson
-from raftreg.http.catalog_queries import CatalogQuery
+from raftreg.http.access import BY_HANDLER
+from raftreg.http.catalog_queries import CatalogQuery, Rows
+from raftreg.http.delta_queries import follow_query
+from raftreg.http.delta_streams import DeltaStreams, wants_events
 from raftreg.http.discovery import CatalogSource, answer, options_of, query_of
 from raftreg.http.fields import status_of
 from raftreg.http.filter import Predicate, compile_filter
-from raftreg.http.filter_fields import fields_of
 from raftreg.http.operation import Flag, Param, Unsigned, operation
 from raftreg.http.params import Query, ReadOptions, parse_bool, parse_uint
-from raftreg.http.reply import Reply
+from raftreg.http.service_summaries import (
+    SUMMARY,
+    Selection,
+    ServiceSummaryJson,
+    Summaries,
+    selected,
+    summary,
+    topics,
+)
+from raftreg.http.watch import RenderedCache
 from raftreg.model import Status
 
 PATH: Final = "/v1/health/services"
@@ -43,29 +51,7 @@ PAGE_SIZE_MAX: Final = 1_000
 #: one service.
 SCAN_MAX: Final = 20_000
 INSTANCES_MAX: Final = 5_000
-#: Limit for the values of one metadata key in a row.
-META_VALUES_MAX: Final = 32
 _NAME_CHARS_MAX: Final = 2_048
-
-
-class ServiceSummaryJson(TypedDict):
-    """Summary of a service.
-
-    `Status` is the best one of its instances, `Meta` has all values by key.
-    """
-
-    Name: str
-    Status: str
-    Tags: list[str]
-    Meta: dict[str, list[str]]
-    Nodes: int
-    Passing: int
-    Warning: int
-    Critical: int
-    Instances: NotRequired[list[HealthEntryJson]]
-
-
-SUMMARY: Final = fields_of(ServiceSummaryJson, Instances=None)
 
 
 class ServicePageJson(TypedDict):
@@ -75,29 +61,20 @@ class ServicePageJson(TypedDict):
     After: str
 
 
-class Page(msgspec.Struct, frozen=True):
+class Page(Selection, frozen=True):
     """Parameters of a page.
 
     Attributes:
-        tags, node_meta, status: Conditions for instances; a status of None allows any.
         after: Name of the last service on the previous page.
         size: Largest number of rows.
         instances: Include the instances.
         filter: Filter for the rows.
     """
 
-    tags: tuple[str, ...]
-    node_meta: tuple[tuple[str, str], ...]
-    status: Status | None
     after: str
     size: int
     instances: bool
     filter: str
-
-
-def topics() -> tuple[tuple[str, str], ...]:
-    """Return the topics that pages depend on: all registrations."""
-    return (*reads.topics_instances(), *reads.topics_checks_in_state(reads.ANY_STATE))
 
 
 def page_query(page: Page) -> CatalogQuery:
@@ -110,6 +87,30 @@ def page_query(page: Page) -> CatalogQuery:
     return CatalogQuery(
         ("service-page", page), topics(), lambda catalog: _page_json(catalog, page, holds)
     )
+
+
+def stream_query(page: Page, rendered: RenderedCache) -> CatalogQuery:
+    """Return the query for a stream of all services.
+
+    Args:
+        page: Selects instances and rows.
+        rendered: See `Summaries`.
+
+    Raises:
+        InvalidRequest: The filter is invalid, or the page has parameters that streams do not have.
+    """
+    if page.after or page.instances:
+        raise InvalidRequest("A stream of all services takes neither ?after nor ?instances")
+    selection = Selection(page.tags, page.node_meta, page.status)
+    summaries = Summaries(selection, rendered)
+    rows = Rows(
+        summaries.find,
+        key=lambda row: row["Name"],
+        render=lambda row: row,
+        holds=compile_filter(page.filter, SUMMARY) if page.filter else None,
+        prepare=summaries.prepare,
+    )
+    return CatalogQuery(("service-stream", selection, page.filter), topics(), rows.json, rows)
 
 
 def read_page(params: Query, options: ReadOptions) -> Page:
@@ -163,6 +164,10 @@ def read_cursor(text: str) -> str:
 
 
 def _page_json(catalog: Catalog, page: Page, holds: Predicate) -> ServicePageJson:
+    """Return a page: the services after the cursor that have selected instances.
+
+    It ends after `page.size` rows, or when the limits for one page are reached.
+    """
     names = sorted(catalog.service_names())
     at = bisect_right(names, page.after) if page.after else 0
     rows: list[ServiceSummaryJson] = []
@@ -173,10 +178,10 @@ def _page_json(catalog: Catalog, page: Page, holds: Predicate) -> ServicePageJso
             break
         at += 1
         scanned += len(catalog.instances(name)) + 1
-        entries = _entries(catalog, name, page)
+        entries = selected(catalog, name, page)
         if not entries:
             continue
-        row = _row(name, entries)
+        row = summary(name, entries)
         if not holds(row):
             continue
         if page.instances:
@@ -189,63 +194,24 @@ def _page_json(catalog: Catalog, page: Page, holds: Predicate) -> ServicePageJso
     return {"Services": rows, "After": cursor(names[at - 1]) if at < len(names) else ""}
 
 
-def _entries(catalog: Catalog, name: str, page: Page) -> list[ServiceEntry]:
-    """Return the selected instances of a service.
-
-    Names that differ in letter case have rows of their own.
-    """
-    found = reads.health_service(
-        catalog, name, page.tags, page.status is Status.PASSING, page.node_meta
-    ).value
-    return [
-        entry
-        for entry in found
-        if entry.service.name == name
-        and (page.status in (None, Status.PASSING) or entry.status is page.status)
-    ]
-
-
-def _row(name: str, entries: Sequence[ServiceEntry]) -> ServiceSummaryJson:
-    counts = dict.fromkeys(Status, 0)
-    for entry in entries:
-        counts[entry.status] += 1
-    best = next(status for status in Status if counts[status])
-    return {
-        "Name": name,
-        "Status": best.value,
-        "Tags": sorted({tag for entry in entries for tag in entry.service.tags}),
-        "Meta": _meta(entry.service.meta for entry in entries),
-        "Nodes": len({entry.node.name for entry in entries}),
-        "Passing": counts[Status.PASSING],
-        "Warning": counts[Status.WARNING],
-        "Critical": counts[Status.CRITICAL],
-    }
-
-
-def _meta(metas: Iterable[dict[str, str]]) -> dict[str, list[str]]:
-    """Return all values by key, or the first `META_VALUES_MAX` in sorted order."""
-    values: dict[str, set[str]] = {}
-    for meta in metas:
-        for key, value in meta.items():
-            values.setdefault(key, set()).add(value)
-    return {key: sorted(values[key])[:META_VALUES_MAX] for key in sorted(values)}
-
-
-def service_pages_routes(source: CatalogSource) -> list[web.RouteDef]:
+def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[web.RouteDef]:
     """Return the endpoint.
 
     Args:
         source: Source of the responses.
+        streams: The streams of this process.
     """
 
     @operation(
         "Lists all services with their health, tags and metadata, page by page",
         tag="health",
+        needs=BY_HANDLER,
         about=(
             "The options select instances, and the result has the services of these instances. "
             "`filter` selects among the rows, by the fields of the response: "
             '`"v2" in Tags and Critical == 0 and "prod" in Meta.env`. For the next page, pass '
-            "`After` as `after`, unless it is empty. A page may be shorter than `page-size`."
+            "`After` as `after`, unless it is empty. A page may be shorter than `page-size`. With "
+            "`Accept: text/event-stream`, all services are followed without pages."
         ),
         reads=True,
         query=(
@@ -259,9 +225,14 @@ def service_pages_routes(source: CatalogSource) -> list[web.RouteDef]:
         ),
         answer=ServicePageJson,
     )
-    async def services(request: web.Request) -> Reply:
+    async def services(request: web.Request) -> web.StreamResponse:
         options = options_of(request, source.datacenter)
         page = read_page(query_of(request), options)
+        if wants_events(request):
+            query = stream_query(page, source.rendered)
+            return await follow_query(
+                streams, source, request, options, query, lambda catalog: catalog.all_services()
+            )
         return await answer(source, request, options, page_query(page))
 
     return [web.get(PATH, services)]

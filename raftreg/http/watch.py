@@ -128,7 +128,7 @@ class WatchHub:
         self._add(waiter)
 
     def leave(self, waiter: Waiter) -> None:
-        """Remove a waiter."""
+        """Remove a waiter. Call it exactly once for each `join`."""
         self._remove(waiter)
 
     def publish(self, topics: Iterable[Topic]) -> None:
@@ -164,6 +164,7 @@ class WatchHub:
             waiters.add(waiter)
 
     def _remove(self, waiter: Waiter) -> None:
+        """Remove a waiter from its topics. A topic without waiters is dropped."""
         self._count -= 1
         for topic in waiter.topics:
             waiters = self._waiters.get(topic)
@@ -185,6 +186,7 @@ class WatchHub:
             waiter.wake()
 
     def _wake_prefixes_of(self, key: str) -> None:
+        """Wake the waiters of all prefixes of a changed key."""
         for length in self._prefix_lengths:
             if length <= len(key):
                 self._wake((KV_PREFIX, key[:length]))
@@ -303,6 +305,7 @@ class RenderedCache:
         self._bytes = 0
 
     def _trim(self) -> None:
+        """Drop the entries that were not used for longest, until both limits hold."""
         while len(self._entries) > self._entries_max or self._bytes > self._bytes_max:
             _, (_, response) = self._entries.popitem(last=False)
             self._bytes -= len(response)

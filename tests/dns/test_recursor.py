@@ -21,6 +21,7 @@ from raftreg.dns.external_data import HostKey
 from raftreg.dns.recursor import Recursors
 from raftreg.errors import ConfigurationError
 from tests.dns.test_server import HOST, addresses, query_count, serving
+from tests.streams import stream_server
 
 Reply = Callable[[dns.message.Message, str], dns.message.Message | bytes | None]
 
@@ -74,16 +75,14 @@ class Upstream(asyncio.DatagramProtocol):
 async def upstream(reply: Reply) -> AsyncIterator[Upstream]:
     """A resolver at a free port."""
     made = Upstream(reply)
-    server = await asyncio.start_server(made.stream, HOST, 0)
-    made.port = server.sockets[0].getsockname()[1]
-    transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
-        lambda: made, local_addr=(HOST, made.port)
-    )
-    try:
-        yield made
-    finally:
-        transport.close()
-        server.close()
+    async with stream_server(made.stream, HOST) as made.port:
+        transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
+            lambda: made, local_addr=(HOST, made.port)
+        )
+        try:
+            yield made
+        finally:
+            transport.close()
 
 
 def with_addresses(*found: str) -> Reply:

@@ -8,12 +8,15 @@ import dns.message
 import msgspec
 
 from raftreg.core import commands, delta, snapshot
+from raftreg.core.access.commands import AclTokenSet
+from raftreg.core.access.records import AclToken
 from raftreg.core.apply import apply
 from raftreg.core.state import State
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.raft.network import wire
 from raftreg.server.archive import Meta, write_archive
-from tests.mesh.report_stand import BAD, OK, Proxy
+from tests.mesh.report_stand import BAD, OK, Proxy, breaker
+from tests.mesh.rollout.leg_rows import new, old
 
 _NODE = Node(name="n1", address="10.0.0.1", id="00000000-0000-0000-0000-000000000001")
 _SERVICE = ServiceInstance(node="n1", id="web-1", name="web", tags=("v1",), port=80)
@@ -111,6 +114,21 @@ def _archive() -> list[bytes]:
     return [out.getvalue()]
 
 
+_ACL_BODIES: list[dict[str, object]] = [
+    {"Name": "keys", "Description": "d", "Rules": 'acl = "read"', "Datacenters": ["dc1"]},
+    {
+        "Name": "ops",
+        "Policies": [{"Name": "global-management"}],
+        "ServiceIdentities": [{"ServiceName": "web", "Datacenters": ["dc1"]}],
+        "NodeIdentities": [{"NodeName": "n1", "Datacenter": "dc1"}],
+        "TemplatedPolicies": [
+            {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "web"}}
+        ],
+    },
+    {"Description": "t", "Local": True, "ExpirationTime": "1970-01-02T00:00:00Z"},
+]
+
+
 def _messages() -> list[bytes]:
     return [
         wire.encode_message({"type": "pre_vote", "term": 3, "last_log_index": 2}),
@@ -136,6 +154,12 @@ def seeds() -> dict[str, list[bytes]]:
         "txn": _json(_TXN_BODY),
         "config": _json(*_CONFIG_BODIES),
         "prepared_query": _json(_QUERY_BODY),
+        "acl_rules": [
+            b'key_prefix "a/" { policy = "list" }\n'
+            b'service "w" { policy = "write" intentions = "deny" }',
+            b'{"acl": "read", "node": {"n": {"policy": "deny"}}}',
+        ],
+        "acl_bodies": _json(*_ACL_BODIES),
         "http_head": [_HEAD],
         "proxy_requests": [
             _HEAD,
@@ -161,6 +185,7 @@ def seeds() -> dict[str, list[bytes]]:
                 commands.NodeSync(node=_NODE, services=(_SERVICE,), checks=(_CHECK,), full=True),
                 commands.SetLiveness(node="n1", alive=False),
                 commands.KVOp(verb=commands.KVVerb.CAS, key="k", value=b"v", index=1),
+                AclTokenSet(token=AclToken(accessor="t", secret_hash=b"h")),
             )
         ],
         "view_deltas": [
@@ -180,6 +205,8 @@ def seeds() -> dict[str, list[bytes]]:
         "mesh_report": [
             Proxy().report({"api": [OK, BAD]}, {"api": 3}, ["api"]).encode(),
             Proxy().report().encode(),
+            msgspec.structs.replace(Proxy().report(), legs=(old(9, bad=2), new(4))).encode(),
+            Proxy().report(breakers=[breaker(ejected=1, ejected_keys=("n1/api",))]).encode(),
         ],
         "trace_header": [b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"],
         "metrics_page": [b'# HELP a A\n# TYPE a counter\na_total{b="c\\"}"} 1.0\nd 2 3\n'],

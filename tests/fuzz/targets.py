@@ -19,6 +19,9 @@ import msgspec
 
 from raftreg.config import DnsSettings
 from raftreg.core import commands, delta, snapshot
+from raftreg.core.access.commands import AclPolicySet, AclRoleSet, AclTokenSet
+from raftreg.core.access.rules import parse_rules
+from raftreg.core.access.rules_text import rules_text, translated
 from raftreg.core.apply import apply
 from raftreg.core.spiffe import parse_service
 from raftreg.core.state import State
@@ -50,6 +53,15 @@ from raftreg.server.api.kv import decoded
 from raftreg.server.api.session import session_of
 from raftreg.server.api.txn import operations_of
 from raftreg.server.archive import extract_state
+from raftreg.server.json.acl import (
+    expires_ms_of,
+    policy_json,
+    policy_of,
+    role_json,
+    role_of,
+    token_json,
+    token_of,
+)
 from raftreg.server.json.catalog import catalog_deregistration, catalog_registration
 from raftreg.server.json.config_entry import config_entry_json
 from raftreg.server.json.prepared_query import query_json, query_of
@@ -145,6 +157,32 @@ def prepared_query(data: bytes) -> None:
     render_template(query, "web-v1-canary")
 
 
+def acl_rules(data: bytes) -> None:
+    """Rules of policies. They are written as text and read again with the same result."""
+    rules = parse_rules(data.decode("utf-8", "replace")).rules
+    parse_rules(rules_text(rules))
+    parse_rules(translated(rules_text(rules)))
+
+
+def acl_bodies(data: bytes) -> None:
+    """Bodies of tokens, policies and roles. Accepted ones are applied and rendered."""
+    fields, state = Fields(json.loads(data)), State()
+    makers: tuple[Callable[[], commands.Command], ...] = (
+        lambda: AclPolicySet(policy=policy_of(fields, "p")),
+        lambda: AclRoleSet(role=role_of(fields, state.acl, "r")),
+        lambda: AclTokenSet(token=token_of(fields, state.acl, "t", b"hash")),
+    )
+    for make in makers:
+        with contextlib.suppress(RaftregError):
+            apply(state, commands.decode(commands.encode(make())), 1)
+    with contextlib.suppress(RaftregError):
+        expires_ms_of(fields, 0)
+    json.dumps([token_json(row, state.acl) for row in state.acl.tokens.values()])
+    json.dumps([policy_json(row, state.acl) for row in state.acl.policies.values()])
+    json.dumps([role_json(row, state.acl) for row in state.acl.roles.values()])
+    snapshot.restore(snapshot.snapshot(state))
+
+
 def http_head(data: bytes) -> None:
     """Request heads. aiohttp must parse the accepted ones in the same way."""
     line, _, rest = data.partition(b"\r\n")
@@ -229,9 +267,10 @@ def mesh_report(data: bytes) -> None:
     memory = CallStatistics(0.0)
     memory.take(report, 1.0).encode()
     json.dumps(memory.traffic(2.0))
+    json.dumps(memory.breakers(2.0, 1e9))
     unsent = ReportBuffer("agent", 0.0)
-    unsent.add(report.traffic.sums(), report.learned())
-    decode_report(unsent.report(1.0, report.wanted).encode())
+    unsent.add(report.traffic.sums(), report.learned(), report.legs, report.instances)
+    decode_report(unsent.report(1.0, report.wanted, breakers=report.breakers).encode())
 
 
 def trace_header(data: bytes) -> None:
@@ -277,6 +316,8 @@ TARGETS: dict[str, Target] = {
         txn,
         config,
         prepared_query,
+        acl_rules,
+        acl_bodies,
         http_head,
         proxy_requests,
         proxy_answers,

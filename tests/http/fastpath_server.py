@@ -104,8 +104,11 @@ class Client:
 class FastpathServer:
     """A server, and connections to it."""
 
-    def __init__(self, server: RegistryServer, clock: ManualClock) -> None:
+    def __init__(
+        self, server: RegistryServer, machine: RegistryMachine, clock: ManualClock
+    ) -> None:
         self.server = server
+        self.machine = machine
         self.clock = clock
 
     @property
@@ -138,7 +141,7 @@ async def serving(*, fast_path: bool, **limits: Any) -> AsyncIterator[FastpathSe
         await server.start(tasks)
         await replica.start()
         try:
-            yield FastpathServer(server, clock)
+            yield FastpathServer(server, machine, clock)
         finally:
             await server.stop()
             await replica.stop()

@@ -27,8 +27,8 @@ def test_ages_that_are_taken(text: str, takes: list[float], refuses: list[float]
     assert not any(control.accepts(age_s) for age_s in refuses)
 
 
-def test_ages_that_are_taken_when_no_server_answers() -> None:
-    """Only as `stale-if-error` says."""
+def test_ages_accepted_without_a_server() -> None:
+    """`stale-if-error` alone limits the age if no server responds."""
     control = read_cache_control("max-age=0, stale-if-error=60")
     assert (control.accepts_if_error(60.0), control.accepts_if_error(60.1)) == (True, False)
     assert not NO_CONTROL.accepts_if_error(0.0)

@@ -40,7 +40,7 @@ values = st.recursive(
 
 @given(st.sampled_from(list(KINDS)), st.dictionaries(names, values, max_size=5))
 def test_a_body_is_read_or_refused(kind: str, body: dict[str, Any]) -> None:
-    """By one of our errors, or by the rules with a text, and never in any other way."""
+    """Any body gives an entry or a RaftregError, or the rules refuse the entry with a text."""
     try:
         entry = config_entry({"Kind": kind, "Name": "web", **body})
     except RaftregError:
@@ -65,14 +65,14 @@ def test_a_body_is_read_or_refused(kind: str, body: dict[str, Any]) -> None:
         ({"Kind": "proxy-defaults", "Config": {"protocol": "web"}}, 'Config.protocol: "web"'),
     ],
 )
-def test_a_mistake_is_told_with_what_was_meant(body: dict[str, Any], told: str) -> None:
-    """Names that are nearly right, words that a field may hold, and units that were left out."""
+def test_errors_suggest_a_correction(body: dict[str, Any], told: str) -> None:
+    """They name similar fields, the allowed words, and missing units."""
     with pytest.raises(InvalidRequest) as refused:
         config_entry({"Kind": "service-defaults", "Name": "web", **body})
     assert told in refused.value.message
 
 
 def test_protocols_are_read_in_any_case() -> None:
-    """As Consul reads them."""
+    """Protocols are stored in lower case, as in Consul."""
     entry = config_entry({"Kind": "service-defaults", "Name": "web", "Protocol": "HTTP"})
     assert entry.body["Protocol"] == "http"

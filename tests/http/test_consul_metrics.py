@@ -63,7 +63,7 @@ def test_quantiles_are_of_the_last_seconds() -> None:
 
 
 def test_the_leaders_last_contact() -> None:
-    """Of this moment, whatever an earlier page held."""
+    """The value is that of this moment, and does not depend on earlier pages."""
     contact = GaugeMetricFamily("raftreg_raft_contact_age_seconds", "-", labels=("server",))
     contact.add_metric(("b",), 0.01)
     contact.add_metric(("c",), 0.02)

@@ -40,7 +40,7 @@ config_entries { bootstrap { kind = "proxy-defaults" name = "global" } }
 
 
 def test_single_blocks_are_lists_of_one(tmp_path: Path) -> None:
-    """In services, in their sidecars, and at the top; settings beside them are left alone."""
+    """This holds for services, their sidecars and the top level. Other settings are unchanged."""
     (tmp_path / "web.hcl").write_text(BLOCKS)
     found = load(tmp_path, "n")
     web = found.services["web"]
@@ -55,15 +55,15 @@ def test_single_blocks_are_lists_of_one(tmp_path: Path) -> None:
     assert list(found.checks) == ["disk"]
 
 
-def test_what_a_file_holds_besides() -> None:
-    """Entries and settings, for those who read them."""
+def test_other_content_is_returned() -> None:
+    """The result also has configuration entries, and the names of settings."""
     found = definitions_in(hcl.loads(BLOCKS))
     assert found.entries == [{"kind": "proxy-defaults", "name": "global"}]
     assert found.others == ["node_name"]
 
 
 def test_a_file_may_be_a_service_itself() -> None:
-    """As `services register` always took it."""
+    """A file with a name defines one service."""
     (service,) = definitions_in({"Name": "web", "Port": 80}).services
     assert (service.place, service.body) == ("service", {"Name": "web", "Port": 80})
 
@@ -84,13 +84,13 @@ def test_a_definition_is_an_object(table: object) -> None:
 
 
 def test_a_configuration_entry_is_no_service() -> None:
-    """People keep both in one folder; the refusal tells what the file is for."""
+    """The error says which command writes a configuration entry."""
     with pytest.raises(InvalidRequest, match="raftreg config write"):
         definitions_in({"Kind": "service-defaults", "Name": "web"})
 
 
-def test_files_that_are_passed_over_are_logged(tmp_path: Path) -> None:
-    """A YAML file that nobody reads would mislead; an empty file defines nothing."""
+def test_ignored_files_are_logged(tmp_path: Path) -> None:
+    """YAML files are ignored with a warning. An empty file defines nothing."""
     for name in ("web.yaml", "web.toml", "README.md"):
         (tmp_path / name).write_text("name: web")
     (tmp_path / "empty.json").write_text("")
@@ -125,8 +125,8 @@ values = st.recursive(
 
 
 @given(values)
-def test_whatever_a_file_holds_is_sorted_or_refused(table: Any) -> None:
-    """By one of our errors, and never in another way."""
+def test_any_file_is_read_or_refused(table: Any) -> None:
+    """Any content gives definitions or an InvalidRequest."""
     with contextlib.suppress(InvalidRequest):
         found = definitions_in(table)
         assert all(isinstance(each.body, dict) for each in [*found.services, *found.checks])

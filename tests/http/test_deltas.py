@@ -137,8 +137,8 @@ def test_a_change_back_that_others_saw_is_not_lost() -> None:
     assert (client.rows, client.kinds) == ({"a": 0}, ["snapshot", "snapshot"])
 
 
-def test_another_history_is_told_from_its_beginning() -> None:
-    """After a restore nothing that was kept leads anywhere."""
+def test_another_history_gives_a_snapshot() -> None:
+    """After a restore, no older delta is used."""
     server = Server([{"a": 0}, {"a": 1}])
     client = Client()
     client.catch_up(server)
@@ -149,8 +149,8 @@ def test_another_history_is_told_from_its_beginning() -> None:
     assert client.position == Position(2, "e2")
 
 
-def test_a_difference_larger_than_the_answer_is_told_as_the_answer() -> None:
-    """Deleting a thousand keys costs as much as the few that stay."""
+def test_a_large_delta_is_replaced_by_a_snapshot() -> None:
+    """A delta with more rows than the result is not sent."""
     server = Server([{str(n): n for n in range(1_000)}, {"1": 1}])
     client = Client()
     client.catch_up(server)
@@ -161,15 +161,15 @@ def test_a_difference_larger_than_the_answer_is_told_as_the_answer() -> None:
 
 
 @given(st.text(max_size=30))
-def test_whatever_a_client_sends_as_its_place_is_read_or_refused(text: str) -> None:
-    """What reads as a position writes as one; everything else is none."""
+def test_any_position_is_read_or_refused(text: str) -> None:
+    """Any text gives a position that is written in the same form, or None."""
     position = Position.read(text)
     if position is not None:
         assert Position.read(str(position)) == position
 
 
-def test_a_large_answer_is_rendered_once_for_all_who_read_it() -> None:
-    """As after a restart, when all come at once; each at its own pace, and nothing stays after."""
+def test_a_large_snapshot_is_rendered_once() -> None:
+    """Clients that read it at the same time share the events. They are freed afterwards."""
     rendered = 0
 
     def render(row: tuple[str, int]) -> dict[str, Any]:

@@ -40,8 +40,8 @@ def _snake_name(name: str) -> str:
 
 
 @given(bodies)
-def test_what_is_shown_can_be_written_again(given_body: dict[str, Any]) -> None:
-    """For every kind, by everything that its fields may hold."""
+def test_shown_entries_can_be_written_again(given_body: dict[str, Any]) -> None:
+    """This holds for every kind and all valid values of its fields."""
     try:
         entry = config_entry(given_body)
     except RaftregError:
@@ -54,7 +54,7 @@ def test_what_is_shown_can_be_written_again(given_body: dict[str, Any]) -> None:
 
 @given(bodies)
 def test_names_of_fields_may_be_in_snake_case(given_body: dict[str, Any]) -> None:
-    """As in Consul's files."""
+    """Entries with such names are equal to those in CamelCase, as in Consul's files."""
     try:
         entry = config_entry(given_body)
     except RaftregError:

@@ -31,22 +31,22 @@ def test_one_page_of_many_can_be_scraped() -> None:
     assert (read["took_seconds"].type, read["calls"].type) == ("histogram", "counter")
 
 
-def test_what_contradicts_the_first_is_left_out() -> None:
-    """Proxies of two versions may differ."""
+def test_contradictory_families_are_left_out() -> None:
+    """If two pages have different types for a family, the first one wins."""
     gauge, counter = (f"# TYPE x {kind}\nx 1\n" for kind in ("gauge", "counter"))
     text = merged([families(gauge, 'p="1"'), families(counter, 'p="2"')])
     assert text == '# HELP x \n# TYPE x gauge\nx{p="1"} 1\n'
 
 
 @pytest.mark.parametrize("text", ["<html>", "x", "x{a=1", "x 1 2 3", "1x 1", "x 1\n\x00"])
-def test_what_is_no_page_is_refused(text: str) -> None:
-    """The error tells the line."""
+def test_malformed_pages_are_refused(text: str) -> None:
+    """The error contains the line."""
     with pytest.raises(NoExposition, match="no sample"):
         families(text, 'p="1"')
 
 
-def test_samples_without_a_type_stand_alone() -> None:
-    """They need not be told of; labels are escaped, and pages share no lists."""
+def test_samples_without_a_type() -> None:
+    """They form families of type "untyped". Labels are escaped, and pages share no lists."""
     one = families("a 1\nab 2\n", label("p", 'x"\n\\'))
     assert one == {
         "a": Family(samples=['a{p="x\\"\\n\\\\"} 1']),

@@ -43,14 +43,14 @@ async def test_a_connection_comes_back_to_the_short_way(fast: FastpathServer) ->
     assert _taken_by_aiohttp(fast) == 1
 
 
-async def test_what_we_know_of_aiohttps_protocol_is_still_so(fast: FastpathServer) -> None:
-    """The names by which we see that it waits for a request; they are not public."""
+async def test_aiohttps_protocol_has_the_private_names(fast: FastpathServer) -> None:
+    """The connection reads these attributes to see whether aiohttp waits for a request."""
     aiohttp = fast.listener.server()
     assert (aiohttp._waiter, len(aiohttp._messages), aiohttp._current_request) == (None, 0, None)
 
 
 async def test_an_unclear_request_leaves_the_connection_to_aiohttp(fast: FastpathServer) -> None:
-    """From there on all requests are its own: where they begin is not for us to say."""
+    """After it, the fast path can't know where requests begin."""
     chunked = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
     client = fast.client()
     written = await client.send([HOT, chunked, b"1\r\n1\r\n0\r\n\r\n" + HOT, HOT])
@@ -87,8 +87,8 @@ async def test_requests_behind_a_blocked_one_wait_in_a_bounded_buffer(fast: Fast
     assert all(answer.endswith(b"true") for answer in answers[2:])
 
 
-async def test_a_client_that_does_not_read_is_answered_no_further(fast: FastpathServer) -> None:
-    """What it sends meanwhile is not read, and answered once it has caught up."""
+async def test_a_client_that_does_not_read_gets_no_more_responses(fast: FastpathServer) -> None:
+    """Its requests wait until it has read the responses."""
     client = fast.client()
     client.protocol.pause_writing()
     await client.send([HOT, HOT])
@@ -116,8 +116,8 @@ async def test_a_connection_on_which_nothing_moves_is_closed(
     assert client.transport.closed
 
 
-async def test_a_head_in_drops_does_not_count_as_movement(fast: FastpathServer) -> None:
-    """Who sends a byte now and then holds a connection no longer than who sends nothing."""
+async def test_a_slow_head_is_no_progress(fast: FastpathServer) -> None:
+    """A client that sends single bytes is disconnected as soon as one that sends nothing."""
     client = fast.client()
     fast.listener.sweep()
     for byte in HOT[:10]:
@@ -138,8 +138,8 @@ async def test_a_blocked_query_is_not_idle(fast: FastpathServer) -> None:
     assert not client.transport.closed
 
 
-async def test_a_client_that_goes_ends_its_blocked_query(fast: FastpathServer) -> None:
-    """It is forgotten at once, and counted as gone."""
+async def test_a_disconnect_ends_a_blocking_query(fast: FastpathServer) -> None:
+    """The query leaves the hub at once, and is counted with status 499."""
     client = fast.client()
     await client.send([PUT])
     await client.send([BLOCKED % fast.server.reads.state.index])
@@ -156,7 +156,7 @@ async def test_a_client_that_goes_ends_its_blocked_query(fast: FastpathServer) -
 
 
 async def test_watchers_over_the_limit_are_refused() -> None:
-    """As from aiohttp: 429, and the connection stays."""
+    """They get status 429 and keep the connection, as with aiohttp."""
     async with serving(fast_path=True, watchers_max=1) as one:
         first, second = one.client(), one.client()
         await first.send([PUT])
@@ -211,8 +211,8 @@ async def test_a_client_may_send_its_end_with_its_requests(fast: FastpathServer)
     await _close(writer)
 
 
-async def test_the_end_of_a_client_ends_its_blocked_query(fast: FastpathServer) -> None:
-    """A client that is gone can't be told from one that only sends no more."""
+async def test_the_end_of_input_ends_a_blocking_query(fast: FastpathServer) -> None:
+    """A client that only stops sending looks like one that has disconnected."""
     reader, writer = await _connect(fast)
     writer.write(PUT)
     await reader.readuntil(b"true")
@@ -224,8 +224,11 @@ async def test_the_end_of_a_client_ends_its_blocked_query(fast: FastpathServer) 
     await _close(writer)
 
 
-async def test_a_stop_answers_who_waits_and_closes_who_is_idle(fast: FastpathServer) -> None:
-    """Nobody is left without a word, and nobody holds the stop up."""
+async def test_a_stop_answers_waiting_clients(fast: FastpathServer) -> None:
+    """Blocking queries get a response, and idle connections are closed.
+
+    The stop takes no longer.
+    """
     waiting, to_waiting = await _connect(fast)
     idle, to_idle = await _connect(fast)
     to_waiting.write(PUT)
@@ -243,8 +246,8 @@ async def test_a_stop_answers_who_waits_and_closes_who_is_idle(fast: FastpathSer
         await _close(writer)
 
 
-async def test_a_large_answer_reaches_a_slow_reader_whole(fast: FastpathServer) -> None:
-    """More than any buffer holds, several times over one connection."""
+async def test_a_large_response_reaches_a_slow_client(fast: FastpathServer) -> None:
+    """Responses larger than all buffers arrive complete, several on one connection."""
     value = b"v" * 500_000
     head = b"PUT /v1/kv/large HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(value)
     reader, writer = await _connect(fast)
@@ -262,10 +265,8 @@ async def test_a_large_answer_reaches_a_slow_reader_whole(fast: FastpathServer) 
 
 
 @pytest.mark.parametrize("missing", [1, 60])
-async def test_a_body_of_the_greatest_length_may_come_in_pieces(
-    fast: FastpathServer, missing: int
-) -> None:
-    """What waits for its last bytes must not stop the reading of them."""
+async def test_the_largest_body_can_come_in_pieces(fast: FastpathServer, missing: int) -> None:
+    """Reading does not pause before the last bytes have arrived."""
     head = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % BODY_BYTES_MAX
     client = fast.client()
     await client.send([head, b"v" * (BODY_BYTES_MAX - missing)])
@@ -274,10 +275,8 @@ async def test_a_body_of_the_greatest_length_may_come_in_pieces(
 
 
 @pytest.mark.parametrize("end", ["connection", "input"])
-async def test_a_client_that_goes_before_its_query_blocks_is_not_waited_for(
-    fast: FastpathServer, end: str
-) -> None:
-    """While a read is being confirmed nothing blocks yet; nobody would end what blocks after."""
+async def test_a_disconnect_during_the_confirmation(fast: FastpathServer, end: str) -> None:
+    """A read whose client has left does not begin to block afterwards."""
     client = fast.client()
     await client.send([PUT])
     client.protocol.data_received(BLOCKED % fast.server.reads.state.index)
@@ -308,10 +307,8 @@ async def test_a_connection_in_use_is_kept_by_aiohttp(fast: FastpathServer) -> N
     "head", [CHUNKED, b"PUT /v1/kv/a?cas=0 HTTP/1.1\r\nHost: x\r\nContent-Length: 65536\r\n\r\n"]
 )
 @pytest.mark.parametrize("drop", [b"", b"1\r\n1\r\n"])
-async def test_a_body_in_drops_does_not_count_as_movement(
-    fast: FastpathServer, head: bytes, drop: bytes
-) -> None:
-    """Who sends next to nothing of a body holds a connection for a limited time."""
+async def test_a_slow_body_is_no_progress(fast: FastpathServer, head: bytes, drop: bytes) -> None:
+    """A client that sends almost nothing is disconnected after a limited time."""
     client = fast.client()
     await client.send([head])
     for _ in range(12):

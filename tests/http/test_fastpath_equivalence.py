@@ -250,14 +250,14 @@ def _cut(data: bytes, places: list[int]) -> list[bytes]:
 
 
 @given(st.lists(st.tuples(_wild, st.lists(st.integers(0, 500), max_size=3)), max_size=4))
-def test_whatever_is_sent_is_answered_alike(
+def test_both_paths_give_equal_responses(
     paths: BothPaths, requests: list[tuple[bytes, list[int]]]
 ) -> None:
-    """Well-formed or not, in pieces: status, head, body, order and closing agree.
+    """Status, head, body, order and closing agree for any requests, also malformed ones, in pieces.
 
     Each begins a read of its own: from a read with an error in it aiohttp answers only the error,
-    the fast path also what came before it. The last head is ended: aiohttp may say of half a head
-    what is wrong with it, the fast path says the same of the whole.
+    the fast path also what came before it. The last head is complete, since the errors for an
+    incomplete one may differ.
     """
     pieces = [piece for data, at in requests for piece in _cut(data, at)]
     fast, aiohttp = paths.answers([*pieces, b"\r\n\r\n"])

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+import pytest
+
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.http.fastpath import router as router_module
 from raftreg.http.fastpath.gate import ReadGate
@@ -80,8 +82,11 @@ class Rounds:
         return self.begun[number - 1]
 
 
-async def test_a_read_is_confirmed_by_a_round_that_began_after_it_came() -> None:
-    """Those of one turn share a round; who comes while it runs is in the next, and only there."""
+async def test_a_read_joins_the_next_confirmation() -> None:
+    """Reads of one turn share a confirmation.
+
+    Reads that arrive while it runs are in the next one.
+    """
     first, second, late = Reader(), Reader(), Reader()
     async with asyncio.TaskGroup() as tasks:
         rounds = Rounds(tasks)
@@ -96,8 +101,8 @@ async def test_a_read_is_confirmed_by_a_round_that_began_after_it_came() -> None
     assert len(rounds.begun) == 2
 
 
-async def test_a_round_that_fails_is_told_to_its_own_readers() -> None:
-    """The next ones have a round of their own."""
+async def test_a_failed_confirmation_affects_its_own_batch() -> None:
+    """Later reads get a confirmation of their own."""
     first, late = Reader(), Reader()
     async with asyncio.TaskGroup() as tasks:
         rounds = Rounds(tasks)
@@ -124,18 +129,21 @@ async def test_a_bug_takes_one_connection_and_not_the_process() -> None:
     assert cut.aborted
 
 
-def test_tables_are_bounded_in_number_and_size() -> None:
+def test_tables_are_bounded_in_number_and_size(monkeypatch: pytest.MonkeyPatch) -> None:
     """However many different requests come, and however long they are."""
     router = FastRouter([FastEndpoint(b"GET", b"/a", lambda _name, _text: Reader())])
     heads = HeaderCache(lambda _host: True)
     for number in range(router_module.LINES_KEPT_MAX + 10):
         assert router.route(b"GET /a%d HTTP/1.1" % number) is not None
-    for number in range(router_module.BLOCKS_KEPT_MAX + 10):
-        assert heads.read(b"\r\nHost: %d\r\n\r\n" % number) is not None
     assert len(router.lines) == router_module.LINES_KEPT_MAX
-    assert len(heads.known) == router_module.BLOCKS_KEPT_MAX
     long = b"x" * 4000
     assert router.route(b"GET /a" + long + b" HTTP/1.1") is not None
     assert heads.read(b"\r\nHost: x\r\nUser-Agent: " + long + b"\r\n\r\n") is not None
     assert max(map(len, router.lines)) <= router_module.LINE_KEPT_BYTES_MAX
-    assert max(map(len, heads.known)) <= router_module.BLOCK_KEPT_BYTES_MAX
+    assert not heads.known
+    monkeypatch.setattr(router_module, "BLOCKS_KEPT_BYTES_MAX", 10_000)
+    blocks = [b"\r\nHost: x\r\nX-Consul-Token: %040d\r\n\r\n" % number for number in range(50)]
+    for block in blocks:
+        assert heads.read(block) is not None
+    assert list(heads.known) == blocks[-len(heads.known) :]
+    assert 10 < len(heads.known) < 20

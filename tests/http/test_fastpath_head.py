@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftreg.http.authorizer import NO_TOKEN, Token
 from raftreg.http.fastpath.head import (
     FIELDS_MAX,
-    HeaderFields,
     escape_target,
     read_fields,
     read_line,
@@ -22,20 +22,28 @@ def _block(*fields: bytes) -> bytes:
 @pytest.mark.parametrize(
     ("fields", "meaning"),
     [
-        ((b"Host: x",), HeaderFields(0, gzip=False, fast=True)),
-        ((b"host:x", b"CONTENT-LENGTH: 12"), HeaderFields(12, gzip=False, fast=True)),
-        ((b"Host: x", b"Connection: Keep-Alive"), HeaderFields(0, gzip=False, fast=True)),
-        ((b"Host: x", b"Accept-Encoding: br, gzip"), HeaderFields(0, gzip=True, fast=True)),
-        ((b"Host: x", b"Accept-Encoding: gzip;q=0"), HeaderFields(0, gzip=False, fast=True)),
-        ((b"Host: x", b"X-Consul-Token: t"), HeaderFields(0, gzip=False, fast=False)),
-        ((b"Host: x", b"Accept: text/event-stream"), HeaderFields(0, gzip=False, fast=False)),
-        ((b"Host: x", b"If-None-Match: 1"), HeaderFields(0, gzip=False, fast=False)),
-        ((b"Host: x", b"Accept: a", b"Accept: b"), HeaderFields(0, gzip=False, fast=False)),
+        ((b"Host: x",), (0, False, True, NO_TOKEN)),
+        ((b"host:x", b"CONTENT-LENGTH: 12"), (12, False, True, NO_TOKEN)),
+        ((b"Host: x", b"Connection: Keep-Alive"), (0, False, True, NO_TOKEN)),
+        ((b"Host: x", b"Accept-Encoding: br, gzip"), (0, True, True, NO_TOKEN)),
+        ((b"Host: x", b"Accept-Encoding: gzip;q=0"), (0, False, True, NO_TOKEN)),
+        ((b"Host: x", b"x-consul-token: t"), (0, False, True, Token("t", "header"))),
+        ((b"Host: x", b"Authorization: bearer t"), (0, False, True, Token("t", "bearer"))),
+        ((b"Host: x", b"Authorization: Basic t"), (0, False, True, NO_TOKEN)),
+        (
+            (b"Host: x", b"Authorization: Bearer t", b"X-Consul-Token: u"),
+            (0, False, True, Token("u", "header")),
+        ),
+        ((b"Host: x", b"Accept: text/event-stream"), (0, False, False, NO_TOKEN)),
+        ((b"Host: x", b"If-None-Match: 1"), (0, False, False, NO_TOKEN)),
+        ((b"Host: x", b"Accept: a", b"Accept: b"), (0, False, False, NO_TOKEN)),
     ],
 )
-def test_fields_that_are_understood(fields: tuple[bytes, ...], meaning: HeaderFields) -> None:
-    """Length and coding are read; a field of unknown meaning keeps a request off the fast path."""
-    assert read_fields(_block(*fields)) == meaning
+def test_fields_that_are_understood(fields: tuple[bytes, ...], meaning: tuple[object, ...]) -> None:
+    """A field of unknown meaning keeps a request off the fast path."""
+    found = read_fields(_block(*fields))
+    assert found is not None
+    assert (found.length_bytes, found.gzip, found.fast, found.token.token) == meaning
 
 
 @pytest.mark.parametrize(
@@ -70,7 +78,7 @@ def test_fields_that_are_understood(fields: tuple[bytes, ...], meaning: HeaderFi
     ],
 )
 def test_fields_that_leave_the_end_of_a_request_open(fields: tuple[bytes, ...]) -> None:
-    """Where two readers might disagree on where a request ends, we don't say."""
+    """Parsers may disagree about the end of such requests, so the result is None."""
     assert read_fields(_block(*fields)) is None
 
 
@@ -116,5 +124,5 @@ def test_nothing_crashes_the_readers(data: bytes) -> None:
     ],
 )
 def test_a_target_may_hold_utf8(data: str, escaped: str) -> None:
-    """As curl sends it; a body and other lines are not touched."""
+    """The request line is escaped, other lines and the body are unchanged."""
     assert escape_target(data.encode()) == escaped.encode()

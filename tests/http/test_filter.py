@@ -72,8 +72,8 @@ def holds(text: str) -> bool:
         r'Checks.Output == "said \"ok\"\n"',
     ],
 )
-def test_what_holds(text: str) -> None:
-    """Every operator, every kind of field, values bare, quoted and raw."""
+def test_expressions_that_match(text: str) -> None:
+    """The examples have every operator and type of field, and values in all notations."""
     assert holds(text)
     assert not holds(f"not ({text})")
     assert holds(f"not not ( {text} )")
@@ -95,7 +95,7 @@ def test_no_filter() -> None:
     ],
 )
 def test_a_key_that_is_missing(text: str, expected: bool) -> None:
-    """It equals nothing, and differs from everything."""
+    """It equals no value, and differs from every value."""
     assert holds(text) is expected
 
 
@@ -143,8 +143,8 @@ def test_precedence(text: str, expected: bool) -> None:
         (" or ".join(["ID==1"] * (MATCHES_MAX + 1)), "match expressions"),
     ],
 )
-def test_what_is_refused(text: str, reason: str) -> None:
-    """The error tells what was wrong, and where."""
+def test_invalid_expressions_are_refused(text: str, reason: str) -> None:
+    """The error gives the reason and the position."""
     with pytest.raises(InvalidRequest, match=reason):
         holds(text)
 
@@ -168,7 +168,7 @@ _WORDS = st.sampled_from(
 
 @given(st.lists(_WORDS, max_size=20).map(" ".join) | st.lists(_WORDS, max_size=20).map("".join))
 def test_any_text_is_a_filter_or_a_clear_error(text: str) -> None:
-    """Nothing else than the one error leaves the parser, and a filter gives a truth value."""
+    """Any text gives a predicate or an InvalidRequest."""
     said = "Failed to create boolean expression evaluator: "
     value: object = None
     try:

@@ -95,7 +95,7 @@ def test_changes_by_pages_of_other_sites(host: str, origin: str, site: str, allo
 
 
 def test_refusals_name_the_setting_and_hold_no_markup() -> None:
-    """What a client sent is shown short, and can't end the quotation."""
+    """Texts of clients are shortened and can't end the quotation."""
     assert GUARD.host_refusal("Other.Example:8500") == (
         'Host "other.example" is not a name of this server: use its IP address, '
         "or add the name to http.allowed_hosts"

@@ -40,8 +40,8 @@ Routes = [
 """
 
 
-def test_blocks_and_assignments_say_the_same() -> None:
-    """What comes out is an entry; a file may be told by its first character alone."""
+def test_blocks_and_assignments_are_equal() -> None:
+    """Both give the same entry. The format of stdin is recognized by its first character."""
     (found,) = entries_in(ROUTER.encode(), "stdin")
     route = config_entry(found.body).body["Routes"][0]
     assert route["Match"]["HTTP"]["Header"] == [{"Name": "x-beta", "Present": True}]
@@ -69,8 +69,8 @@ def test_texts_of_several_lines_and_repeated_blocks() -> None:
         (" ", "x.hcl is empty"),
     ],
 )
-def test_mistakes_are_told_with_their_line(text: str, told: str) -> None:
-    """In the words of who has to find them."""
+def test_errors_contain_the_line(text: str, told: str) -> None:
+    """The text describes the error for the author of the file."""
     with pytest.raises(ConfigurationError) as refused:
         entries_in(text.encode(), "x.hcl")
     assert told in refused.value.message
@@ -90,8 +90,8 @@ def test_json_without_its_braces_is_hcl(fields: dict[str, Any]) -> None:
 
 
 @given(st.text('{}[]=,:"\\#/*<-E\n a1.', max_size=30))
-def test_whatever_is_sent_is_read_or_refused(text: str) -> None:
-    """By a ValueError, and never in another way."""
+def test_any_text_is_read_or_refused(text: str) -> None:
+    """Any text gives an object or a ValueError."""
     with contextlib.suppress(ValueError):
         assert isinstance(hcl.loads(text), dict)
 

@@ -112,7 +112,7 @@ async def test_names_that_are_known() -> None:
 
 
 def test_an_unknown_name_from_the_network_is_logged_once() -> None:
-    """An upgrade cuts off nobody behind an ingress, unless the settings say so."""
+    """Such requests are answered, unless the settings refuse them."""
     settings = ServerSettings(node="a", data_dir="unused")
     edge = edge_of(settings, HttpMeter(), lambda: 0.0)
     with capture_logs() as lines:
@@ -155,7 +155,7 @@ async def test_pages_of_other_sites_change_nothing(
 
 
 async def test_pages_of_allowed_sites_can_use_the_api() -> None:
-    """The browser is told so before it sends a PUT, and with each answer, streams included."""
+    """Preflight requests and all responses, also streams, have the CORS headers."""
     site = "https://ui.example"
     async with listening(allowed_origins=(site,)) as listener:
         asks = ("Access-Control-Request-Method: PUT", "Access-Control-Request-Headers: x-a,x-b")
@@ -192,8 +192,8 @@ async def test_redirects_to_the_shortest_path() -> None:
         assert b" 200 " in await _talk(listener.port, handed)
 
 
-async def test_the_front_page_says_what_runs_here() -> None:
-    """Health checks look at `/`."""
+async def test_the_front_page_names_the_program() -> None:
+    """Health checks of load balancers often request `/`."""
     async with listening() as listener:
         page = await _talk(listener.port, _request("GET /?x", "Host: a"))
         assert page.startswith(b"HTTP/1.1 200 ")
@@ -216,7 +216,7 @@ def test_limits_follow_from_the_number_of_files() -> None:
 
 
 def test_connections_are_counted_by_client() -> None:
-    """What is released can be had again; a Unix socket's clients have no address."""
+    """A closed connection makes room for another. Clients on a Unix socket have no address."""
     limits = ConnectionLimits(HttpLimits(connections_max=3, connections_per_client_max=1), 1024)
     assert limits.admit("a") == ""
     assert "1 are open from a" in limits.admit("a")
@@ -246,8 +246,8 @@ async def test_one_connection_too_many_gets_an_answer(fast_path: bool) -> None:
         idle[0][1].close()
 
 
-async def test_refused_connections_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Those who don't go away hold few descriptors, and not for long."""
+async def test_refused_connections_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only a few refused connections stay open, for a short time."""
     monkeypatch.setattr(listeners, "REFUSED_MAX", 2)
     async with listening(connections_max=1) as listener:
         opened = [await asyncio.open_connection("127.0.0.1", listener.port) for _ in range(6)]
@@ -278,8 +278,8 @@ async def test_the_api_on_a_unix_socket(tmp_path: Path) -> None:
     assert not path.exists()
 
 
-async def test_a_unix_socket_in_use_is_left_alone(tmp_path: Path) -> None:
-    """Neither another process's socket nor a file is taken away."""
+async def test_a_unix_socket_in_use_is_not_replaced(tmp_path: Path) -> None:
+    """The same holds for a file that is no socket."""
     path = tmp_path / "api.sock"
     async with listening(unix_socket=str(path)):
         with pytest.raises(ConfigurationError, match="another process does"):
@@ -297,7 +297,7 @@ async def test_a_unix_socket_in_use_is_left_alone(tmp_path: Path) -> None:
 
 
 async def test_each_request_has_a_line_while_debug_is_on(caplog: pytest.LogCaptureFixture) -> None:
-    """In Consul's form, also for the fast path; it is fast again afterwards."""
+    """The fast path is off meanwhile, and used again afterwards."""
     hot = _request("GET /hot?token=s3cret", "Host: a")
     async with listening() as listener:
         with capture_logs() as lines:

@@ -64,8 +64,8 @@ def test_durations_are_read_and_written_as_go_does(
         "9" * 40 + "h",
     ],
 )
-def test_bad_durations_are_refused(bad: object) -> None:
-    """Nothing else passes for a duration."""
+def test_invalid_durations_are_refused(bad: object) -> None:
+    """Other notations than Go's are an InvalidRequest."""
     with pytest.raises(InvalidRequest, match="duration"):
         parse_duration(bad)
 
@@ -106,7 +106,7 @@ def test_options_of_a_read() -> None:
 
 @pytest.mark.parametrize("wait", ["", "0s"])
 def test_no_wait_is_the_default(wait: str) -> None:
-    """Five minutes, as Consul's documentation says."""
+    """Without `wait`, or with 0, the limit is five minutes, as in Consul."""
     assert read_options(Query([("index", "1"), ("wait", wait)])).wait_s == 300.0
 
 
@@ -124,8 +124,8 @@ def test_no_wait_is_the_default(wait: str) -> None:
         [("max_stale", "x")],
     ],
 )
-def test_bad_options_are_refused(pairs: list[tuple[str, str]]) -> None:
-    """What can't be read is never taken for a default."""
+def test_invalid_options_are_refused(pairs: list[tuple[str, str]]) -> None:
+    """No invalid option is replaced by its default."""
     with pytest.raises(InvalidRequest):
         read_options(Query(pairs))
 
@@ -174,8 +174,8 @@ def test_a_service_with_checks() -> None:
         ({"Name": "w", "Checks": [{"CheckID": "c", "TTL": "1s"}] * 2}, "the same CheckID twice"),
     ],
 )
-def test_bad_services_are_refused(body: object, text: str) -> None:
-    """The text says what is wrong, in the words that clients know."""
+def test_invalid_services_are_refused(body: object, text: str) -> None:
+    """The text gives the reason in Consul's words."""
     with pytest.raises(InvalidRequest) as caught:
         service_definition(body)
     assert text in caught.value.message
@@ -208,7 +208,7 @@ _bodies = (
 
 @given(_bodies)
 def test_any_body_is_read_or_refused(body: object) -> None:
-    """Decoders give a value or say what is wrong; nothing else ever escapes."""
+    """Decoders return a value or raise InvalidRequest for any JSON."""
     for decode in (
         service_definition,
         check_definition,

@@ -30,7 +30,7 @@ from raftreg.http.paths import clean_path, location
     ],
 )
 def test_clean_paths(path: str, clean: str) -> None:
-    """As Go's path.Clean, with the final slash kept; escapes are left alone."""
+    """The results are those of Go's path.Clean with the final slash. Escapes stay unchanged."""
     assert clean_path(path) == clean
 
 
@@ -44,6 +44,6 @@ def test_a_clean_path_stays_and_names_no_host(path: str) -> None:
 
 
 def test_a_location_keeps_the_query_and_holds_ascii() -> None:
-    """What a client sent in raw bytes is escaped."""
+    """Other bytes of the request are escaped."""
     assert location("/v1/kv/a", "raw&x=//b?c") == "/v1/kv/a?raw&x=//b?c"
     assert location("/v1/kv/a%20\udcfc", 'q="\r\n') == "/v1/kv/a%20%FC?q=%22%0D%0A"

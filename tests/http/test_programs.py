@@ -101,8 +101,8 @@ PATRONI = {
 
 
 @pytest.mark.parametrize("body", [NOMAD, FABIO, REGISTRATOR, SPRING, PATRONI])
-def test_services_of_programs_are_taken(body: dict[str, Any]) -> None:
-    """Nothing is refused, and nothing is to be remarked."""
+def test_registrations_of_known_programs_are_accepted(body: dict[str, Any]) -> None:
+    """They cause neither errors nor warnings."""
     definition = service_definition(body)
     assert definition.service.port > 0
     assert service_warnings(body) == []

@@ -27,8 +27,8 @@ from raftreg.http.service_definition import ServiceBody, service_definition
         ({"Check": {"HTTP": "http://w/", "TCP": "w:80", "Interval": "1s"}}, "(http, tcp); only"),
     ],
 )
-def test_a_remark_names_what_is_not_as_it_seems(fields: dict[str, Any], warning: str) -> None:
-    """The registration itself is taken, as by Consul."""
+def test_a_warning_names_the_probable_mistake(fields: dict[str, Any], warning: str) -> None:
+    """The registration itself is accepted, as in Consul."""
     body = {"Name": "web", **fields}
     service_definition(body)
     (found,) = service_warnings(body)
@@ -36,8 +36,8 @@ def test_a_remark_names_what_is_not_as_it_seems(fields: dict[str, Any], warning:
     assert warning in found
 
 
-def test_a_usual_registration_needs_no_remark() -> None:
-    """Neither do numbers that are nanoseconds."""
+def test_a_correct_registration_has_no_warning() -> None:
+    """Durations in nanoseconds cause no warning either."""
     check = {"HTTP": "https://web/", "Interval": 10_000_000_000, "Timeout": "1s"}
     body = {"Name": "web", "Port": 80, "Check": check, "Namespace": "default", "Partition": ""}
     assert service_warnings(body) == []
@@ -57,10 +57,8 @@ _services = st.dictionaries(
 
 
 @given(_services, _checks)
-def test_whatever_is_taken_can_be_remarked_on(
-    service: dict[str, Any], check: dict[str, Any]
-) -> None:
-    """The warnings come after the registration: they must not make it look refused."""
+def test_warnings_raise_no_error(service: dict[str, Any], check: dict[str, Any]) -> None:
+    """Any registration that is accepted gives a list of warnings."""
     body = {**service, "Name": "web", "Check": {"TTL": "10s", **check}}
     try:
         service_definition(body)

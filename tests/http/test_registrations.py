@@ -89,7 +89,7 @@ def test_kinds_of_checks(fields: dict[str, Any], kind: CheckKind, timeout_s: flo
     assert (check.kind, check.timeout_s) == (kind, timeout_s)
 
 
-def test_an_h2_ping_uses_tls_unless_told_not_to() -> None:
+def test_an_h2_ping_uses_tls_by_default() -> None:
     """Clients in Go leave `false` out, so the field can only turn it off explicitly."""
     ping = {"Name": "c", "Interval": "10s", "H2PING": "x:1"}
     assert check_definition(ping).h2ping_tls
@@ -149,8 +149,8 @@ def test_a_definition_in_the_catalog_is_written_as_consul_shows_it() -> None:
             check_row(Fields({"Name": "c", "Definition": wrong}), "n")
 
 
-def test_answers_can_be_registered_again() -> None:
-    """What a program has read it can send back, with all fields of the answer."""
+def test_responses_can_be_registered_again() -> None:
+    """Programs send an object back with all fields of the response."""
     proxy = {
         "DestinationServiceName": "web",
         "Upstreams": [{"DestinationName": "db", "LocalBindPort": 1}],
@@ -194,7 +194,7 @@ def test_an_agents_check_can_be_registered_again_in_the_catalog() -> None:
     [("10", "10s"), ("10 s", "10s"), ("30 seconds", "30s"), ("1d", '10s" or "1m30s'), ([1], "10s")],
 )
 def test_a_wrong_duration_is_refused_with_the_right_spelling(wrong: Any, advice: str) -> None:
-    """In requests as in files."""
+    """The errors for requests and files are the same."""
     with pytest.raises(InvalidRequest, match=f'Timeout: time: .*; write "{advice}"'):
         check_definition({"Name": "c", "TCP": "a:1", "Interval": "10s", "Timeout": wrong})
 

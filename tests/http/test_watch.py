@@ -22,7 +22,7 @@ _waiting = st.tuples(st.sampled_from(["kv", "kv-prefix", "service", "node"]), _k
 
 
 @given(st.lists(_waiting, max_size=8), _published)
-def test_the_hub_wakes_exactly_whom_a_change_covers(waiting: list[Topic], published: Topic) -> None:
+def test_the_hub_wakes_the_covered_waiters(waiting: list[Topic], published: Topic) -> None:
     """The indexed lookup agrees with the rule `covers`, for all topics."""
 
     async def run() -> list[bool]:
@@ -43,13 +43,13 @@ def test_the_hub_wakes_exactly_whom_a_change_covers(waiting: list[Topic], publis
     assert asyncio.run(run()) == [covers(topic, published) for topic in waiting]
 
 
-async def test_a_wait_ends_with_its_time() -> None:
-    """False tells that nothing was published."""
+async def test_a_wait_ends_at_its_timeout() -> None:
+    """The result is False, since nothing was published."""
     assert await WatchHub().wait((("kv", "a"),), 0.0) is False
 
 
 async def test_a_cancelled_wait_is_forgotten() -> None:
-    """Nothing of it stays behind."""
+    """The hub has no entry for it afterwards."""
     hub = WatchHub()
     async with asyncio.TaskGroup() as tasks:
         wait = tasks.create_task(hub.wait((("kv", "a"), ("kv-prefix", "b")), 60.0))
@@ -81,7 +81,10 @@ async def _outcome(hub: WatchHub) -> object:
 
 
 def test_rendered_bytes_are_shared_and_bounded() -> None:
-    """One rendering an index; the oldest goes first; what is too large is not kept."""
+    """Each index is rendered once.
+
+    The oldest entry is dropped first, and large ones are not cached.
+    """
     cache, calls = RenderedCache(entries_max=2, bytes_max=800), []
 
     def render(body: bytes) -> bytes:

@@ -109,6 +109,10 @@ class _Template:
     """The records for a question.
 
     Attributes:
+        rings: Packets by (size limit, limit of answers, whether the client uses EDNS0).
+        answer_records: The answers; empty if the name has no records of this type.
+        shuffles: The order of the answers is random.
+        exists: The name exists and its answers can be cached.
         topics: The records are valid while none of these changes; None: the question can't be
             cached.
         changed: Index of the last change of these topics.
@@ -162,6 +166,8 @@ class _QueryForm:
 
 class PacketCache:
     """Answers by the bytes of the query, for one transport.
+
+    `TransportResponder` calls it first, and `Answerer` if it has no answer.
 
     Args:
         answerer: Collects the records for a question.
@@ -287,6 +293,7 @@ class PacketCache:
         )
 
     def _clear(self) -> None:
+        """Drop all cached answers."""
         self._forms.clear()
         self._templates.clear()
         self._bodies_bytes = 0
@@ -357,7 +364,10 @@ class PacketCache:
         return 0 if ring.work_done <= FRESH_MAX else USES * (1 + size_bytes // USES_BYTES)
 
     def _rotated_records(self, template: _Template, ring: _Ring) -> list[AnswerRecord]:
-        """Return all records, first those that have not been first for the longest time."""
+        """Return all records, first those that have not been first for the longest time.
+
+        After a full turn they are shuffled again.
+        """
         if not template.shuffles:
             return template.answer_records
         if not ring.order or ring.at >= len(ring.order):

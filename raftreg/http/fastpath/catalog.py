@@ -9,12 +9,13 @@ import re
 from collections.abc import Callable
 from typing import Final
 
+from raftreg.core.access.rights import Level, Resource
+from raftreg.http.access import UNCHECKED, Authorization
 from raftreg.http.catalog_queries import CatalogQuery, health_service_query, service_query
-from raftreg.http.discovery import CatalogSource, ReadHead, answer_head
+from raftreg.http.discovery import CatalogSource, ReadHead, answer_lines, body_for, version_for
 from raftreg.http.fastpath.reads import ReadContext, ReadRoute
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
-from raftreg.http.json import dumps
 from raftreg.http.params import ReadOptions, query_from, read_options
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, JSON, gzip_bytes
@@ -23,6 +24,9 @@ from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, JSON, gzip_bytes
 OPTIONS: Final = frozenset(
     {"passing", "stale", "consistent", "cached", "index", "wait", "tag", "dc"}
 )
+# Attributes of an enum are slow in Python 3.11.
+_SERVICES: Final = Resource.SERVICE
+_READ: Final = Level.READ
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
 _QUERY = re.compile(r"[A-Za-z0-9=&._:/-]*")
 
@@ -59,23 +63,27 @@ class CatalogRoute(ReadRoute):
         reads: Objects shared with the other routes.
         label: Path pattern.
         options: Options of the request.
+        service: The service that the query is about. Its answer has only instances of this service,
+            their checks and their nodes.
         query: The query.
         source: The catalog.
         is_available: Returns whether the source can answer now.
     """
 
-    __slots__ = ("_is_available", "_keys", "_query", "_source")
+    __slots__ = ("_is_available", "_keys", "_query", "_service", "_source")
 
     def __init__(
         self,
         reads: ReadContext,
         label: str,
         options: ReadOptions,
+        service: str,
         query: CatalogQuery,
         source: CatalogSource,
         is_available: IsAvailable,
     ) -> None:
         super().__init__(reads, label, options, query.topics)
+        self._service = service
         self._query = query
         self._source = source
         self._is_available = is_available
@@ -85,31 +93,58 @@ class CatalogRoute(ReadRoute):
         )
 
     def serve(self, caller: Caller) -> bool:
-        """See `FastRoute.serve`."""
+        """Answer now or later. Return False to leave the request to aiohttp."""
         return self._is_available(self._options) and super().serve(caller)
 
-    def index(self) -> int:
-        """See `ReadRoute.index`."""
-        return self._source.catalog().last_change(self._query.topics)
+    def require(self, access: Authorization) -> None:
+        """Do nothing: rows are left out instead; see `ReadRoute.require`."""
+
+    def index(self, access: Authorization) -> int:
+        """Return the current index of the data; see `ReadRoute.index`."""
+        if self._is_complete_for(access):
+            return self._source.catalog().last_change(self._query.topics)
+        return version_for(self._source, self._query, access.anew())
 
     def newest(self) -> int:
-        """See `ReadRoute.newest`."""
+        """Return the index of the whole state; see `ReadRoute.newest`."""
         return self._source.catalog().index
 
-    def answer(self, *, gzip: bool) -> PreparedResponse:
-        """See `ReadRoute.answer`."""
-        index, head = self.index(), self._source.head(self._options)
-        return self._source.rendered.get(
-            self._keys[gzip], (index, head), lambda: self._make(index, head, gzip=gzip)
+    def answer(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
+        """Return the current response; see `ReadRoute.answer`."""
+        if not self._is_complete_for(access):
+            return self._filtered(access.anew(), gzip=gzip)
+        source = self._source
+        index, head = source.catalog().last_change(self._query.topics), source.head(self._options)
+        response = source.rendered.get(
+            self._keys[gzip], (index, head), lambda: self._make(UNCHECKED, index, head, gzip=gzip)
+        )
+        return response, index
+
+    def _is_complete_for(self, access: Authorization) -> bool:
+        """Return whether a caller sees the whole answer. All these callers share it."""
+        if access.principal is None:
+            return True
+        rights = access.principal.rights
+        return rights.reads_catalog or (
+            rights.reads_nodes and rights.allows(_SERVICES, self._service, _READ)
         )
 
-    def _make(self, index: int, head: ReadHead, *, gzip: bool) -> PreparedResponse:
-        source, query = self._source, self._query
-        key = (query.key, self._options.pretty)
-        body = source.rendered.get(key, index, lambda: dumps(query.json(source.catalog())))
-        lines = answer_head(index, head, self._options)
+    def _filtered(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
+        """Return the response with the rows that a caller may see. Count the others as denials."""
+        version = version_for(self._source, self._query, access)
+        response = self._make(access, version, self._source.head(self._options), gzip=gzip)
+        access.count_hidden()
+        return response, version
+
+    def _make(
+        self, access: Authorization, version: int, head: ReadHead, *, gzip: bool
+    ) -> PreparedResponse:
+        """Build a response. The JSON is shared with the same query on the normal path."""
+        source = self._source
+        key, body = body_for(source, self._options, self._query, access, version)
+        lines = answer_lines(head, self._options) + access.head()
         if gzip and len(body) >= GZIP_BYTES_MIN:
-            packed = source.rendered.get((key, "gzip"), index, lambda: gzip_bytes(body))
+            packed = source.rendered.get((key, "gzip"), version, lambda: gzip_bytes(body))
             return PreparedResponse(packed, 200, JSON, lines + GZIP_HEAD)
         return PreparedResponse(body, 200, JSON, lines)
 
@@ -145,7 +180,7 @@ def catalog_endpoints(
                 return None
             query = make_query(name, options)
             if answers_here(options):
-                return CatalogRoute(reads, label, options, query, source, is_available)
+                return CatalogRoute(reads, label, options, name, query, source, is_available)
             return remote and remote(label, prefix + name, text, options, query)
 
         return FastEndpoint(b"GET", prefix.encode("ascii"), make)

@@ -22,6 +22,7 @@ from typing import Final, Protocol, cast
 import structlog
 from aiohttp.web_protocol import RequestHandler
 
+from raftreg.http.fastpath.access import SentToken
 from raftreg.http.fastpath.head import (
     HEAD_BYTES_MAX,
     HeaderFields,
@@ -39,6 +40,7 @@ REQUESTS_PER_TURN_MAX: Final = 64
 #: Bytes of a body that must arrive within `keepalive_s`, or the connection is closed.
 UPLOAD_BYTES_MIN: Final = 4096
 _HEAD_END: Final = b"\r\n\r\n"
+_NO_TOKEN: Final = SentToken()
 
 _log = structlog.get_logger(__name__)
 
@@ -108,6 +110,7 @@ class Connection(asyncio.Protocol):
         "idle_since_s",
         "on_gone",
         "progressed",
+        "token",
     )
 
     def __init__(self, owner: ConnectionOwner) -> None:
@@ -131,6 +134,7 @@ class Connection(asyncio.Protocol):
         self.busy = False
         self.client = ""  # address; set by the owner
         self.gzip = False
+        self.token = _NO_TOKEN
         self.body = b""
         self.began_s = 0.0
         self.on_gone: Callable[[], None] | None = None
@@ -209,7 +213,7 @@ class Connection(asyncio.Protocol):
     # -- called by fast routes -----------------------------------------------------------------
 
     def reply(self, answer: bytes, tail: bytes = b"") -> None:
-        """See `Caller.reply`."""
+        """Send the response, and go on with the next request; see `Caller.reply`."""
         self.busy = False
         self.on_gone = None
         self.progressed = True
@@ -226,7 +230,7 @@ class Connection(asyncio.Protocol):
             self._process()
 
     def wait(self, on_gone: Callable[[], None]) -> bool:
-        """See `Caller.wait`."""
+        """Register a callback for a client that disconnects; see `Caller.wait`."""
         if self._transport is None:
             return False
         if self._eof:
@@ -280,6 +284,7 @@ class Connection(asyncio.Protocol):
         """Start a request. Return False if aiohttp has to answer it."""
         self.busy = True
         self.gzip = fields.gzip
+        self.token = fields.token
         self.began_s = self._owner.now()
         try:
             if route.serve(self):
@@ -292,6 +297,7 @@ class Connection(asyncio.Protocol):
         return False
 
     def _receive(self, data: bytes) -> None:
+        """Pass received bytes on: to aiohttp after `_hand_over`, else to the buffer."""
         self._arrived_bytes += len(data)
         if self._handed_over:
             assert self._aiohttp is not None
@@ -324,6 +330,7 @@ class Connection(asyncio.Protocol):
             self._pause_or_resume_reading()
 
     def _resume(self) -> None:
+        """Continue after the event loop has served other clients."""
         self._yielding = False
         if self._transport is not None:
             self._process()
@@ -333,6 +340,7 @@ class Connection(asyncio.Protocol):
         return not self._yielding and (not self._closing or self._body_left_bytes > 0)
 
     def _is_idle(self) -> bool:
+        """Return whether neither the fast path nor aiohttp has a request in progress."""
         if self.busy or self._yielding:
             return False
         return self._aiohttp is None or _is_waiting(self._aiohttp)
@@ -397,6 +405,10 @@ class Connection(asyncio.Protocol):
         return True
 
     def _may_use_fast_path(self, fields: HeaderFields) -> bool:
+        """Return whether the fast path may answer now.
+
+        It must not overtake a response of aiohttp.
+        """
         aiohttp = self._aiohttp
         return (
             fields.fast
@@ -420,6 +432,10 @@ class Connection(asyncio.Protocol):
             aiohttp.data_received(data)
 
     def _aiohttp_protocol(self) -> RequestHandler:
+        """Return aiohttp's protocol for a new request, which counts as progress.
+
+        The first call makes it. It then writes to the same transport as this connection.
+        """
         self.progressed = True
         if self._aiohttp is None:
             assert self._transport is not None

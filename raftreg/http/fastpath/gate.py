@@ -67,6 +67,7 @@ class ReadGate:
         self._spawn(self._run())
 
     async def _run(self) -> None:
+        """Confirm one batch after the other, until no request waits."""
         try:
             while self._waiting:
                 await self._confirm_batch()
@@ -74,6 +75,10 @@ class ReadGate:
             self._running = False
 
     async def _confirm_batch(self) -> None:
+        """Confirm the state for all requests that wait now, and answer them.
+
+        An unexpected exception closes their connections instead.
+        """
         batch, self._waiting = self._waiting, []
         failure: RaftregError | None = None
         try:

@@ -18,6 +18,8 @@ from typing import Final
 
 import msgspec
 
+from raftreg.http.authorizer import token_in
+from raftreg.http.fastpath.access import SentToken
 from raftreg.http.reply import takes_gzip
 
 #: Longer heads are left to aiohttp, which has its own limits.
@@ -36,7 +38,7 @@ _LEFT_TO_AIOHTTP: Final = frozenset(
     {b"transfer-encoding", b"expect", b"upgrade", b"te", b"trailer", b"http2-settings"}
 )
 #: Fields that do not change the response. Requests with any other field are left to aiohttp, so
-#: that a field which gets a meaning later (a token, a condition) is not ignored here. `Origin` and
+#: that a field which gets a meaning later (a condition) is not ignored here. `Origin` and
 #: `Sec-Fetch-Site` are missing on purpose: `raftreg.http.guard` checks them.
 _WITHOUT_EFFECT: Final = frozenset(
     {
@@ -76,11 +78,13 @@ class HeaderFields(msgspec.Struct, frozen=True, gc=False):
         length_bytes: Length of the body.
         gzip: The client accepts gzip.
         fast: No field prevents a response by the fast path.
+        token: The token.
     """
 
     length_bytes: int
     gzip: bool
     fast: bool
+    token: SentToken
 
 
 def read_line(line: bytes) -> RequestLine | None:
@@ -166,10 +170,13 @@ def _interpreted(fields: dict[bytes, bytes], *, fast: bool) -> HeaderFields | No
     if fields.pop(b"connection", b"keep-alive").lower() != b"keep-alive":
         return None
     coding = fields.pop(b"accept-encoding", None)
+    sent = (b"x-consul-token", b"authorization", b"x-raftreg-token-from")
+    token = token_in(*(fields.pop(name, b"").decode("ascii") for name in sent))
     if b"event-stream" in fields.pop(b"accept", b"").lower():
         fast = False
     return HeaderFields(
         length_bytes=int(length),
         gzip=coding is not None and takes_gzip(coding.decode("ascii")),
         fast=fast and _WITHOUT_EFFECT.issuperset(fields),
+        token=SentToken(token),
     )

@@ -69,11 +69,11 @@ class ConnectionLimits:
 
 
 class RefusedConnection(asyncio.Protocol):
-    """A connection over the limit: it gets a response with status 429 and is closed.
+    """A connection that gets a last answer and is closed, such as one over the limit.
 
     Args:
         transport: The connection. This protocol replaces the one that it has.
-        reason: Text of the response.
+        answer: Bytes to send.
         on_closed: Called when the connection is closed.
     """
 
@@ -82,13 +82,13 @@ class RefusedConnection(asyncio.Protocol):
     def __init__(
         self,
         transport: asyncio.Transport,
-        reason: str,
+        answer: bytes,
         on_closed: Callable[[RefusedConnection], None],
     ) -> None:
         self._transport = transport
         self._on_closed = on_closed
         transport.set_protocol(self)
-        transport.write(_answer(reason))
+        transport.write(answer)
         if transport.can_write_eof():
             transport.write_eof()
         self._timer = asyncio.get_running_loop().call_later(LINGER_S, transport.abort)
@@ -106,11 +106,14 @@ class RefusedConnection(asyncio.Protocol):
         self._transport.abort()
 
 
-def _answer(reason: str) -> bytes:
-    """Return the response, with the status that Consul uses for too many connections.
+def last_response(status: int, text: str, error: str) -> bytes:
+    """Return a response after which the connection is closed.
 
-    `not_proposed` makes clients of raftreg try another server.
+    Args:
+        status: HTTP status.
+        text: The body.
+        error: Value of `X-Raftreg-Error`, by which clients of raftreg decide about another attempt.
     """
-    body = reason.encode()
-    head = head_bytes(429, TEXT, b"Connection: close\r\nX-Raftreg-Error: not_proposed\r\n")
-    return b"%bContent-Length: %d\r\n\r\n%b" % (head, len(body), body)
+    body = text.encode()
+    fields = f"Connection: close\r\nX-Raftreg-Error: {error}\r\n".encode()
+    return b"%bContent-Length: %d\r\n\r\n%b" % (head_bytes(status, TEXT, fields), len(body), body)

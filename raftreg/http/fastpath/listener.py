@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
+import socket
+import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -14,13 +17,16 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.web_protocol import RequestHandler
 
-from raftreg.config import HttpLimits
+from raftreg.config import HttpLimits, join_host_port
+from raftreg.config.addresses import why_not_bound
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
+from raftreg.http.certificates import certificate_files
 from raftreg.http.edge import ConnectionKind, Edge, connection_kind, edge_of
 from raftreg.http.fastpath.connection import Connection
-from raftreg.http.fastpath.limits import ConnectionLimits, RefusedConnection
+from raftreg.http.fastpath.https import HttpsConnection
+from raftreg.http.fastpath.limits import ConnectionLimits, RefusedConnection, last_response
 from raftreg.http.fastpath.router import FastRouter, HeaderCache
 from raftreg.http.fastpath.unix_socket import open_unix_socket, remove_unix_socket
 from raftreg.http.middleware import RequestMeter
@@ -33,7 +39,7 @@ SHUTDOWN_S: Final = 2.0
 _ACCEPT_TURNS: Final = 3
 #: Refused connections that may still read their response; further ones are closed at once.
 REFUSED_MAX: Final = 16
-#: Shortest time between two log lines about refused connections.
+#: Shortest time between two log lines about refused connections, or about failed handshakes.
 REFUSED_LOGGED_S: Final = 10.0
 #: Keep-alive time for aiohttp: the listener closes idle connections, as aiohttp does not see all
 #: requests.
@@ -66,16 +72,26 @@ def http_listener(
     """Make the listener of a process.
 
     Args:
-        settings: Names, limits and sockets.
+        settings: Names, limits, ports and certificates.
         app: Answers all requests that the fast path does not.
         router: Router of the fast path; not used if `http.fast_path` is off.
         meter: Counts responses that no route gives.
         now: Returns monotonic seconds.
+
+    Raises:
+        ConfigurationError: A certificate file can't be used.
     """
     http = settings.http
-    edge = edge_of(settings, meter, now)
+    secure = settings.https_port >= 0
     return HttpListener(
-        app, router if http.fast_path else None, now, http.keepalive_s, settings=http, edge=edge
+        app,
+        router if http.fast_path else None,
+        now,
+        http.keepalive_s,
+        settings=http,
+        edge=edge_of(settings, meter, now),
+        https_port=settings.https_port,
+        tls=certificate_files(settings).incoming if secure else None,
     )
 
 
@@ -89,10 +105,13 @@ class HttpListener:
         keepalive_s: Time without progress after which a connection is closed.
         settings: Limits of connections, and the Unix socket.
         edge: Checks requests before they are routed. None accepts all of them.
+        https_port: Port for HTTPS, on the same address. 0 takes any free port.
+        tls: Returns the TLS context for a new connection. None: no HTTPS.
 
     Attributes:
         router: Router of the fast path.
         fast_path: False if all requests are left to aiohttp.
+        port, https_port: Ports of the listener once it listens; -1 without one.
         server: aiohttp's low-level server; available after `setup`.
     """
 
@@ -105,6 +124,8 @@ class HttpListener:
         *,
         settings: HttpLimits | None = None,
         edge: Edge | None = None,
+        https_port: int = -1,
+        tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> None:
         self.router = router or FastRouter(())
         self.now = now
@@ -112,15 +133,20 @@ class HttpListener:
         self._keepalive_s = keepalive_s
         self._settings = settings or HttpLimits()
         self._edge = edge
+        self.port = -1
+        self.https_port = https_port
+        self._tls = tls
         self._limits = ConnectionLimits(self._settings, descriptor_limit())
         #: One cache for each kind of connection, since the accepted hosts differ.
         self._heads = {
             kind: HeaderCache(partial(self._accepts_host, kind=kind)) for kind in ConnectionKind
         }
         self._connections: set[Connection] = set()
+        self._handshakes: set[HttpsConnection] = set()
         self._refused: set[RefusedConnection] = set()
         self._refused_total = 0
         self._refused_logged_s = float("-inf")
+        self._handshake_logged_s = float("-inf")
         self._listeners: list[asyncio.Server] = []
         self._unix_socket = ""  # path; set after the socket was created
         self._sweeper: asyncio.TimerHandle | None = None
@@ -142,11 +168,6 @@ class HttpListener:
         )
 
     @property
-    def port(self) -> int:
-        """Port of the listener."""
-        return int(self._listeners[0].sockets[0].getsockname()[1])
-
-    @property
     def server(self) -> web.Server:
         """The low-level server of aiohttp. Available after `setup`."""
         server = self._runner.server
@@ -158,29 +179,72 @@ class HttpListener:
         await self._runner.setup()
 
     async def listen(self, host: str, port: int) -> None:
-        """Start to listen. Port 0 takes any free port.
+        """Start to listen, also for HTTPS and on the Unix socket if there are settings for them.
+
+        Args:
+            host: The address.
+            port: Port for plain HTTP. 0 takes any free port, -1 none.
 
         Raises:
             OSError: The address can't be used.
-            ConfigurationError: The Unix socket can't be used.
+            ConfigurationError: The HTTPS port or the Unix socket can't be used.
         """
         if self._edge is not None:
             # Outside the application, whose middleware does not see all requests.
             self.server.request_handler = self._edge.before(self.server.request_handler)
-        loop = asyncio.get_running_loop()
-        listener = await loop.create_server(
-            self.protocol,
-            host,
-            port,
-            backlog=LISTEN_BACKLOG,
-            reuse_address=True,
-        )
-        self._listeners.append(listener)
+        if port >= 0:
+            self.port = await self._listen_on(host, port, self.protocol)
+        if self._tls is not None:
+            await self._listen_on_https(host)
         if self._settings.unix_socket:
             await self._listen_on_unix_socket(self._settings.unix_socket)
         self._sweep_on()
 
+    async def connect(self) -> socket.socket:
+        """Open a connection from within this process, which needs no port and no TLS.
+
+        Returns:
+            The client's end, non-blocking.
+
+        Raises:
+            ConnectionRefusedError: The listener does not listen.
+        """
+        if not self._listeners:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "the listener is closed")
+        accepted, connected = socket.socketpair()
+        for sock in (accepted, connected):
+            sock.setblocking(False)
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(self.protocol, accepted)
+        except BaseException:
+            connected.close()
+            raise
+        return connected
+
+    async def _listen_on(
+        self, host: str, port: int, protocol: Callable[[], asyncio.Protocol]
+    ) -> int:
+        """Open a port and return its number."""
+        loop = asyncio.get_running_loop()
+        listener = await loop.create_server(
+            protocol, host, port, backlog=LISTEN_BACKLOG, reuse_address=True
+        )
+        self._listeners.append(listener)
+        return int(listener.sockets[0].getsockname()[1])
+
+    async def _listen_on_https(self, host: str) -> None:
+        try:
+            self.https_port = await self._listen_on(host, self.https_port, self.secured_protocol)
+        except OSError as error:
+            await self.stop()
+            address = join_host_port(host, self.https_port)
+            raise ConfigurationError(
+                f"can't listen on {address} for HTTPS: {why_not_bound(error)}"
+            ) from error
+        _log.info("http_listening", address=f"https://{join_host_port(host, self.https_port)}")
+
     async def _listen_on_unix_socket(self, path: str) -> None:
+        """Start to listen on the Unix socket as well. If that fails, stop the whole listener."""
         mode = int(self._settings.unix_socket_mode, 8)
         try:
             sock = open_unix_socket(path, mode)
@@ -206,6 +270,8 @@ class HttpListener:
         await self._runner.cleanup()
         for connection in list(self._connections):
             connection.abort()
+        for handshake in list(self._handshakes):
+            handshake.abort()
         for refused in list(self._refused):
             refused.abort()
         await asyncio.sleep(0)  # asyncio closes sockets in the next turn of the loop
@@ -214,6 +280,7 @@ class HttpListener:
             self._sweeper = None
 
     async def _stop_accepting(self) -> None:
+        """Accept no more connections, and close the listening sockets. Open connections stay."""
         loop = asyncio.get_running_loop()
         for listener in self._listeners:
             for sock in listener.sockets:
@@ -226,6 +293,10 @@ class HttpListener:
         self._listeners.clear()
 
     async def _all_answered(self) -> None:
+        """Wait until the fast path has no request in progress.
+
+        New ones are not started meanwhile.
+        """
         while any(connection.busy for connection in self._connections):
             self._drained.clear()
             await self._drained.wait()
@@ -234,57 +305,93 @@ class HttpListener:
         """Return the protocol of a new connection."""
         return Connection(self)
 
+    def secured_protocol(self) -> asyncio.Protocol:
+        """Return the protocol of a new connection to the HTTPS port."""
+        assert self._tls is not None
+        return HttpsConnection(self, self._tls())
+
     # -- methods of `ConnectionOwner` ----------------------------------------------------------
 
     def new_aiohttp_protocol(self) -> RequestHandler:
-        """See `ConnectionOwner.new_aiohttp_protocol`."""
+        """Return a new protocol of aiohttp."""
         return self.server()
 
     def opened(self, connection: Connection, transport: asyncio.Transport) -> HeaderCache | None:
-        """See `ConnectionOwner.opened`."""
+        """Register a connection, or refuse it above the limits; see `ConnectionOwner.opened`."""
         client = _client_of(transport)
         reason = self._limits.admit(client)
         if reason:
-            self._refuse(transport, reason)
+            self._log_refusal(reason)
+            # `not_proposed` makes clients of raftreg try another server. Consul uses this status.
+            self.dismiss(transport, last_response(429, reason, "not_proposed"))
             return None
         connection.client = client
         self._connections.add(connection)
         return self._heads[connection_kind(transport)]
 
     def closed(self, connection: Connection) -> None:
-        """See `ConnectionOwner.closed`."""
+        """Remove a connection that was closed."""
         self._connections.discard(connection)
         self._limits.release(connection.client)
         self._drained.set()
 
-    def sweep(self) -> None:
-        """Close connections without progress."""
+    # -- methods of `HandshakeOwner` -----------------------------------------------------------
+
+    def handshake_began(self, connection: HttpsConnection, transport: asyncio.Transport) -> bool:
+        """See `HandshakeOwner.handshake_began`."""
+        client = _client_of(transport)
+        reason = self._limits.admit(client)
+        if reason:
+            self._log_refusal(reason)
+            transport.abort()
+            return False
+        connection.client = client
+        self._handshakes.add(connection)
+        return True
+
+    def handshake_ended(self, connection: HttpsConnection) -> None:
+        """See `HandshakeOwner.handshake_ended`."""
+        self._handshakes.discard(connection)
+        self._limits.release(connection.client)
+
+    def handshake_failed(self, connection: HttpsConnection, reason: str) -> None:
+        """See `HandshakeOwner.handshake_failed`. Log at most every `REFUSED_LOGGED_S` seconds."""
         now_s = self.now()
-        for connection in list(self._connections):
-            connection.sweep(now_s, self._keepalive_s)
+        if now_s - self._handshake_logged_s >= REFUSED_LOGGED_S:
+            self._handshake_logged_s = now_s
+            _log.warning("tls_handshake_failed", client=connection.client, reason=reason)
 
-    # -- internal ------------------------------------------------------------------------------
-
-    def _accepts_host(self, host: str, kind: ConnectionKind) -> bool:
-        return self._edge is None or self._edge.accepts_host(host, kind)
-
-    def _refuse(self, transport: asyncio.Transport, reason: str) -> None:
-        """Refuse a connection over the limit.
-
-        This is logged at most every `REFUSED_LOGGED_S` seconds.
-        """
-        self._refused_total += 1
-        now_s = self.now()
-        if now_s - self._refused_logged_s >= REFUSED_LOGGED_S:
-            self._refused_logged_s = now_s
-            _log.warning("connection_refused", reason=reason, refused_total=self._refused_total)
-        refused = RefusedConnection(transport, reason, self._refused.discard)
+    def dismiss(self, transport: asyncio.Transport, answer: bytes) -> None:
+        """See `HandshakeOwner.dismiss`. More than `REFUSED_MAX` at a time get no answer."""
+        refused = RefusedConnection(transport, answer, self._refused.discard)
         if len(self._refused) >= REFUSED_MAX:
             refused.abort()
         else:
             self._refused.add(refused)
 
+    # -- internal ------------------------------------------------------------------------------
+
+    def sweep(self) -> None:
+        """Close connections without progress, and look for new certificates."""
+        if self._tls is not None:
+            self._tls()
+        now_s = self.now()
+        for connection in list(self._connections):
+            connection.sweep(now_s, self._keepalive_s)
+
+    def _accepts_host(self, host: str, kind: ConnectionKind) -> bool:
+        return self._edge is None or self._edge.accepts_host(host, kind)
+
+    def _log_refusal(self, reason: str) -> None:
+        """Log a refused connection over the limit, at most every `REFUSED_LOGGED_S` seconds."""
+        self._refused_total += 1
+        now_s = self.now()
+        if now_s - self._refused_logged_s >= REFUSED_LOGGED_S:
+            self._refused_logged_s = now_s
+            _log.warning("connection_refused", reason=reason, refused_total=self._refused_total)
+
     def _sweep_on(self) -> None:
+        """Call `sweep` now and regularly, until `stop`."""
         self.sweep()
         every_s = min(self._keepalive_s / _SWEEPS_PER_KEEPALIVE, _SWEEP_MAX_S)
         self._sweeper = asyncio.get_running_loop().call_later(every_s, self._sweep_on)

@@ -10,12 +10,16 @@ from typing import Final, Protocol
 import structlog
 
 from raftreg.errors import RaftregError
+from raftreg.http.access import UNCHECKED, AclNotFound, Authorization, PermissionDenied
+from raftreg.http.authorizer import TOKEN_FROM_HEADER, index_min
 from raftreg.http.discovery import blocking_index
+from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.gate import ReadGate
 from raftreg.http.fastpath.responses import DateLine, PreparedResponse, error_response
 from raftreg.http.fastpath.router import Caller
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import Consistency, ReadOptions
+from raftreg.http.reply import header
 from raftreg.http.watch import ALL, Topic, WatchHub
 
 _log = structlog.get_logger(__name__)
@@ -43,6 +47,7 @@ class ReadContext:
         meter: Counts responses.
         now: Returns monotonic seconds.
         jitter: Returns a random number in [0, 1), which spreads the ends of waits.
+        authorizer: Finds the rights of callers.
         gate: Confirms that the state is new enough. None for an agent's view, whose answers state
             their age instead.
     """
@@ -53,12 +58,14 @@ class ReadContext:
         meter: RequestMeter,
         now: Callable[[], float],
         jitter: Callable[[], float],
+        authorizer: FastAuthorizer,
         gate: ReadGate | None = None,
     ) -> None:
         self.hub = hub
         self.meter = meter
         self.now = now
         self.jitter = jitter
+        self.authorizer = authorizer
         self.gate = gate
         self.dates = DateLine()
         self._woken: list[Woken] = []
@@ -73,6 +80,7 @@ class ReadContext:
         self._woken.append(woken)
 
     def _look(self) -> None:
+        """Check the queries that were woken, but not all in one turn of the event loop."""
         woken, self._woken = self._woken, []
         rest = woken[WOKEN_PER_TURN_MAX:]
         if rest:
@@ -95,7 +103,7 @@ class ReadRoute(ABC):
         topics: Topics that the answer depends on.
     """
 
-    __slots__ = ("_label", "_options", "_reads", "topics")
+    __slots__ = ("_gate", "_label", "_options", "_reads", "topics")
 
     def __init__(
         self, reads: ReadContext, label: str, options: ReadOptions, topics: tuple[Topic, ...]
@@ -103,50 +111,93 @@ class ReadRoute(ABC):
         self._reads = reads
         self._label = label
         self._options = options
+        may_be_old = options.cached or options.consistency is Consistency.STALE
+        self._gate = None if may_be_old else reads.gate
         self.topics = (*topics, (ALL, ""))
 
     @abstractmethod
-    def index(self) -> int:
-        """Return the current index of the data that the query covers."""
+    def require(self, access: Authorization) -> None:
+        """Check the permission that the route needs besides those for rows of the response.
+
+        Raises:
+            PermissionDenied: The caller does not have it.
+        """
+
+    @abstractmethod
+    def index(self, access: Authorization) -> int:
+        """Return the current index of the data that the caller sees in the answer."""
 
     @abstractmethod
     def newest(self) -> int:
         """Return the current index of the whole state."""
 
     @abstractmethod
-    def answer(self, *, gzip: bool) -> PreparedResponse:
-        """Return the current answer."""
+    def answer(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
+        """Return the current answer for a caller, and the result of `index`."""
 
     def serve(self, caller: Caller) -> bool:
-        """See `FastRoute.serve`."""
-        gate, options = self._reads.gate, self._options
-        if gate is None or options.cached or options.consistency is Consistency.STALE:
+        """Answer now or later. Return False to leave the request to aiohttp."""
+        authorizer, token = self._reads.authorizer, caller.token
+        if token.version != authorizer.version and authorizer.find(token) is None:
+            return False
+        if self._gate is None:
             self.confirmed(caller, None)
         else:
-            gate.join(self, caller)
+            self._gate.join(self, caller)
         return True
 
     def confirmed(self, caller: Caller, error: RaftregError | None) -> None:
-        """See `Confirmed.confirmed`."""
+        """Answer the client, or let it wait for a change; see `Confirmed.confirmed`."""
         if error is not None:
             self.send_error(caller, error)
             return
+        access = caller.token.access
+        if access is not UNCHECKED or caller.token.version != self._reads.authorizer.version:
+            try:
+                if access is None or caller.token.looked_up != self._reads.authorizer.version:
+                    access = self.admit(caller)
+                else:  # `serve` has looked at default tokens and at the time
+                    self.require(access)
+            except RaftregError as refusal:
+                self.send_error(caller, refusal)
+                return
         index = self._options.index
         if index:
             index = blocking_index(index, self.newest(), self._options)
-        if index and self.index() <= index:
-            self._block(caller, index)
+        if index and max(self.index(access), access.changed_index) <= index:
+            self._block(caller, access, index)
         else:
-            self.reply(caller)
+            self.reply(caller, access, access.changed_index)
 
-    def reply(self, caller: Caller) -> None:
-        """Send the current answer."""
+    def admit(self, caller: Caller) -> Authorization:
+        """Return the present authorization of a caller. Call this after each wait.
+
+        Raises:
+            AclNotFound, PermissionDenied: The caller may not read this, or no longer.
+        """
+        authorizer = self._reads.authorizer
+        access = authorizer.find(caller.token) or authorizer.stale(caller.token)
+        if access is not UNCHECKED:
+            self.require(access)
+        return access
+
+    def reply(self, caller: Caller, access: Authorization, least: int) -> None:
+        """Send the current answer.
+
+        Args:
+            caller: The client.
+            access: Its present authorization.
+            least: Least index of the response, see `index_min`.
+        """
         try:
-            answer = self.answer(gzip=caller.gzip)
+            answer, index = self.answer(access, gzip=caller.gzip)
         except RaftregError as error:  # the age of the state is unknown
             self.send_error(caller, error)
             return
-        send_response(self._reads, self._label, caller, answer, timed=not self._options.index)
+        index = index if index > least else least  # faster than `max`
+        send_response(
+            self._reads, self._label, caller, answer, index, timed=not self._options.index
+        )
 
     def send_error(self, caller: Caller, error: RaftregError) -> None:
         """Send an error."""
@@ -159,8 +210,9 @@ class ReadRoute(ABC):
         """
         self._reads.meter.observe(self._label, "GET", 499, 0.0)
 
-    def _block(self, caller: Caller, index: int) -> None:
-        blocked = _Blocked(self._reads, self, caller, index)
+    def _block(self, caller: Caller, access: Authorization, index: int) -> None:
+        """Let the client wait for a newer index, or for the end of its `?wait`."""
+        blocked = _Blocked(self._reads, self, caller, access, index)
         try:
             self._reads.hub.join(blocked)
         except RaftregError as error:
@@ -171,7 +223,13 @@ class ReadRoute(ABC):
 
 
 def send_response(
-    reads: ReadContext, label: str, caller: Caller, answer: PreparedResponse, *, timed: bool
+    reads: ReadContext,
+    label: str,
+    caller: Caller,
+    answer: PreparedResponse,
+    index: int | None,
+    *,
+    timed: bool,
 ) -> None:
     """Send the response to a read, and count it.
 
@@ -180,10 +238,11 @@ def send_response(
         label: Path pattern.
         caller: The client.
         answer: The response.
+        index: See `PreparedResponse.at`.
         timed: Record the duration. False for blocking queries, whose waits are no latency.
     """
     now_s = reads.now()
-    caller.reply(answer.at(reads.dates.at(now_s)), answer.tail)
+    caller.reply(answer.at(reads.dates.at(now_s), index), answer.tail)
     reads.meter.observe(label, "GET", answer.status, now_s - caller.began_s if timed else 0.0)
 
 
@@ -195,7 +254,10 @@ def send_error(
     See `send_response` for the arguments.
     """
     now_s = reads.now()
-    caller.reply(error_response(error, reads.dates.at(now_s)))
+    head = b""
+    if isinstance(error, AclNotFound | PermissionDenied):
+        head = header(TOKEN_FROM_HEADER, caller.token.used.source)
+    caller.reply(error_response(error, reads.dates.at(now_s), head))
     reads.meter.observe(label, "GET", error.http_status, now_s - caller.began_s if timed else 0.0)
 
 
@@ -208,12 +270,20 @@ class _Blocked:
         "_is_done",
         "_is_woken",
         "_reads",
+        "_rights",
         "_route",
         "_timer",
         "topics",
     )
 
-    def __init__(self, reads: ReadContext, route: ReadRoute, caller: Caller, index: int) -> None:
+    def __init__(
+        self,
+        reads: ReadContext,
+        route: ReadRoute,
+        caller: Caller,
+        access: Authorization,
+        index: int,
+    ) -> None:
         self._reads = reads
         self._route = route
         self._caller = caller
@@ -221,11 +291,14 @@ class _Blocked:
         self._is_woken = False
         self._is_done = False
         self._timer: asyncio.TimerHandle | None = None
+        self._rights = access.rights
         self.topics = route.topics
+        if access.principal is not None:
+            self.topics += access.principal.topics
 
     def start(self, wait_s: float) -> None:
         """Wait for a change, for at most `wait_s`."""
-        self._timer = asyncio.get_running_loop().call_later(wait_s, self._reply)
+        self._timer = asyncio.get_running_loop().call_later(wait_s, self._time_over)
         if not self._caller.wait(self._client_gone):
             self._client_gone()
 
@@ -242,20 +315,37 @@ class _Blocked:
             self._route.send_error(self._caller, reason)
 
     def look(self) -> None:
-        """Answer if the data is newer than the client's index."""
+        """Answer if the data is newer than the client's index, or if its rights have changed."""
         self._is_woken = False
-        if not self._is_done and self._route.index() > self._index:
-            self._reply()
+        if self._is_done:
+            return
+        try:
+            access = self._route.admit(self._caller)
+        except RaftregError as refusal:
+            self.fail(refusal)
+            return
+        least = index_min(access, self._rights, self._route.newest())
+        if max(self._route.index(access), least) > self._index:
+            self._leave()
+            self._route.reply(self._caller, access, least)
 
-    def _reply(self) -> None:
+    def _time_over(self) -> None:
+        """Answer with the current data."""
         self._leave()
-        self._route.reply(self._caller)
+        try:
+            access = self._route.admit(self._caller)
+        except RaftregError as refusal:
+            self._route.send_error(self._caller, refusal)
+        else:
+            least = index_min(access, self._rights, self._route.newest())
+            self._route.reply(self._caller, access, least)
 
     def _client_gone(self) -> None:
         self._leave()
         self._route.client_gone()
 
     def _leave(self) -> None:
+        """Stop waiting. After this the query must be answered, unless its client is gone."""
         self._is_done = True
         self._caller.on_gone = None
         self._reads.hub.leave(self)

@@ -1,7 +1,8 @@
 """Complete HTTP responses as bytes, kept and sent again while they are unchanged.
 
 Two responses to the same query differ at most in the index, in the headers that describe the
-source, and in `Date`. The bytes are built again only when one of these has changed.
+source, and in `Date`. The bytes are built again only when one of these has changed. The index also
+depends on the caller's token.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import Final
 from aiohttp.helpers import rfc822_formatted_time
 
 from raftreg.errors import RaftregError
+from raftreg.http.discovery import index_line
 from raftreg.http.problems import INTERNAL_ERROR_TEXT, problem_text
 from raftreg.http.reply import TEXT, head_bytes
 
@@ -52,7 +54,7 @@ class DateLine:
 
 
 class PreparedResponse:
-    """A response that is complete except for its `Date`.
+    """A response that is complete except for `Date` and `X-Consul-Index`.
 
     `len` returns its approximate memory use in bytes.
 
@@ -66,33 +68,42 @@ class PreparedResponse:
         tail: The body if it is large, else b"". The caller sends it after `at`, without a copy.
     """
 
-    __slots__ = ("_after", "_before", "_date", "_whole", "status", "tail")
+    __slots__ = ("_after", "_before", "_date", "_index", "_whole", "status", "tail")
 
     def __init__(self, body: bytes, status: int, kind: bytes, head: bytes) -> None:
         self._before = head_bytes(status, kind, head)
         self.tail = body if len(body) >= LARGE_BYTES_MIN else b""
         self._after = b"Content-Length: %d\r\n\r\n%b" % (len(body), b"" if self.tail else body)
         self._date = self._whole = b""
+        self._index: int | None = None
         self.status = status
 
     def __len__(self) -> int:
         return 2 * len(self._after) + len(self.tail)
 
-    def at(self, date: bytes) -> bytes:
+    def at(self, date: bytes, index: int | None = None) -> bytes:
         """Return the bytes to send before `tail`.
 
         Args:
             date: The result of `DateLine.at`.
+            index: Value of `X-Consul-Index`; None leaves the field out.
         """
-        if self._date is not date:
-            self._date = date
-            self._whole = b"%b%b%b" % (self._before, date, self._after)
+        if self._date is not date or self._index != index:
+            self._date, self._index = date, index
+            line = b"" if index is None else index_line(index)
+            self._whole = b"".join((self._before, line, date, self._after))
         return self._whole
 
 
-def error_response(error: RaftregError, date: bytes) -> bytes:
-    """Return the response for an error, with the same text as `raftreg.http.problems.problem`."""
-    head = b"X-Raftreg-Error: %b\r\n" % error.code.encode("ascii")
+def error_response(error: RaftregError, date: bytes, head: bytes = b"") -> bytes:
+    """Return the response for an error, with the same text as `raftreg.http.problems.problem`.
+
+    Args:
+        error: The error.
+        date: The result of `DateLine.at`.
+        head: Further header lines, each ended by CRLF.
+    """
+    head += b"X-Raftreg-Error: %b\r\n" % error.code.encode("ascii")
     body = problem_text(error).encode()
     return PreparedResponse(body, error.http_status, TEXT, head).at(date)
 

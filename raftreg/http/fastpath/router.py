@@ -9,24 +9,26 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import msgspec
 
 from raftreg.errors import RaftregError
+from raftreg.http.fastpath.access import SentToken
 from raftreg.http.fastpath.head import HeaderFields, read_fields, read_line
 from raftreg.http.paths import clean_path
 from raftreg.http.request_log import register_fast_path, requests_are_logged
 
 LINES_KEPT_MAX: Final = 32_768
-BLOCKS_KEPT_MAX: Final = 1024
+#: Memory of a table of header blocks: about 25,000 of them, since each token makes another one.
+BLOCKS_KEPT_BYTES_MAX: Final = 16 * 1024 * 1024
+#: Memory of a parsed block, besides its bytes.
+_FIELDS_BYTES: Final = 500
 #: Longer lines and blocks are not cached, which bounds the memory of the tables.
 LINE_KEPT_BYTES_MAX: Final = 512
 BLOCK_KEPT_BYTES_MAX: Final = 2048
 #: Requests with a longer body are left to aiohttp, which reads it piece by piece.
 BODY_BYTES_MAX: Final = 64 * 1024
-
-_V = TypeVar("_V")
 
 
 class Caller(Protocol):
@@ -34,12 +36,14 @@ class Caller(Protocol):
 
     Attributes:
         gzip: The client accepts gzip.
+        token: The client's token.
         body: Body of the request.
         began_s: Time at which the request was complete, in monotonic seconds.
         on_gone: Called when the client disconnects before its response; set by `wait`.
     """
 
     gzip: bool
+    token: SentToken
     body: bytes
     began_s: float
     on_gone: Callable[[], None] | None
@@ -111,6 +115,7 @@ class HeaderCache:
         #: Parsed blocks. Connections read this table directly.
         self.known: OrderedDict[bytes, HeaderFields] = OrderedDict()
         self._accepts_host = accepts_host
+        self._bytes = 0
 
     def read(self, block: bytes) -> HeaderFields | None:
         """Parse a block of header fields. Return None if aiohttp has to read the request."""
@@ -118,8 +123,16 @@ class HeaderCache:
         if fields is None:
             fields = read_fields(block, self._accepts_host)
             if fields is not None and len(block) <= BLOCK_KEPT_BYTES_MAX:
-                _keep(self.known, block, fields, BLOCKS_KEPT_MAX)
+                self._keep(block, fields)
         return fields
+
+    def _keep(self, block: bytes, fields: HeaderFields) -> None:
+        """Add a block, and drop the oldest ones if the table is full."""
+        self.known[block] = fields
+        self._bytes += len(block) + _FIELDS_BYTES
+        while self._bytes > BLOCKS_KEPT_BYTES_MAX:
+            old, _ = self.known.popitem(last=False)
+            self._bytes -= len(old) + _FIELDS_BYTES
 
 
 class FastRouter:
@@ -127,10 +140,15 @@ class FastRouter:
 
     Args:
         endpoints: The endpoints. The first with a matching method and prefix is used.
+        is_paused: Returns whether aiohttp has to answer all requests. Call `forget_routes` when
+            this begins.
     """
 
-    def __init__(self, endpoints: Iterable[FastEndpoint]) -> None:
+    def __init__(
+        self, endpoints: Iterable[FastEndpoint], is_paused: Callable[[], bool] = lambda: False
+    ) -> None:
         self._endpoints = tuple(endpoints)
+        self._is_paused = is_paused
         #: Routes by request line. Connections read this table directly.
         self.lines: OrderedDict[bytes, FastRoute] = OrderedDict()
         register_fast_path(self)
@@ -145,17 +163,23 @@ class FastRouter:
             None if aiohttp has to answer the request. While requests are logged, these are all.
         """
         route = self.lines.get(line)
-        if route is None and not requests_are_logged():
+        if route is None and not requests_are_logged() and not self._is_paused():
             route = self._find(line)
             if route is not None and len(line) <= LINE_KEPT_BYTES_MAX:
-                _keep(self.lines, line, route, LINES_KEPT_MAX)
+                self.lines[line] = route
+                if len(self.lines) > LINES_KEPT_MAX:
+                    self.lines.popitem(last=False)
         return route
 
     def forget_routes(self) -> None:
-        """See `raftreg.http.request_log.FastPath`."""
+        """Drop the cached routes: requests are logged from now on, or no longer."""
         self.lines.clear()
 
     def _find(self, line: bytes) -> FastRoute | None:
+        """Make the route of a request line.
+
+        None leaves it to aiohttp, which also answers invalid requests.
+        """
         read = read_line(line)
         if read is None or clean_path(path := read.path.decode("ascii")) != path:
             return None
@@ -167,10 +191,3 @@ class FastRouter:
                 except RaftregError:
                     return None
         return None
-
-
-def _keep(table: OrderedDict[bytes, _V], key: bytes, value: _V, size_max: int) -> None:
-    """Add an entry to a bounded table, and drop the oldest one if the table is full."""
-    table[key] = value
-    if len(table) > size_max:
-        table.popitem(last=False)

@@ -1,0 +1,118 @@
+"""Counts requests that lacked a permission, for `raftreg acl denials`."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raftreg.core.access.principals import Principal
+from raftreg.core.access.rights import Level, Resource
+
+GROUPS_MAX: Final = 1000
+#: Denials of which the last one is older are no longer listed.
+KEPT_S: Final = 24 * 3600.0
+#: Limit for a report in JSON.
+REPORT_BYTES_MAX: Final = 4 * 1024 * 1024
+_NAME_CHARS_MAX: Final = 512
+
+
+class Missing(NamedTuple):
+    """A permission that a caller lacks.
+
+    Attributes:
+        name: Name of the object; "" for resources without names.
+        below: The permission is for all objects whose names begin with `name`.
+    """
+
+    resource: Resource
+    name: str
+    level: Level
+    below: bool = False
+
+
+class Denial(msgspec.Struct, frozen=True, kw_only=True):
+    """Denials that one rule would end, as they are reported to the leader and to users.
+
+    Attributes:
+        accessor, description: The token.
+        source: Where the token came from, see `raftreg.http.access.Token`.
+        resource, name, level, below: See `Missing`.
+        times: Number of denials since the start of the process.
+        last_ms: Time of the last one, in milliseconds since the Unix epoch.
+    """
+
+    accessor: str
+    description: str
+    source: str
+    resource: Resource
+    name: str
+    level: Level
+    below: bool = False
+    times: int
+    last_ms: int
+
+
+class _Group(NamedTuple):
+    principal: tuple[str, str]
+    source: str
+    missing: Missing
+
+
+class Denials:
+    """Bounded table of denials. The group with the oldest last denial is dropped first.
+
+    Args:
+        now_ms: Returns milliseconds since the Unix epoch.
+    """
+
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
+        #: Number of denials and time of the last one, in the order of that time.
+        self._groups: OrderedDict[_Group, tuple[int, int]] = OrderedDict()
+
+    def count(self, principal: Principal, source: str, missing: Missing) -> None:
+        """Count a denial."""
+        if len(missing.name) > _NAME_CHARS_MAX:
+            missing = missing._replace(name=missing.name[:_NAME_CHARS_MAX], below=True)
+        group = _Group((principal.accessor, principal.description), source, missing)
+        times, _ = self._groups.pop(group, (0, 0))
+        self._groups[group] = (times + 1, self._now_ms())
+        if len(self._groups) > GROUPS_MAX:
+            self._groups.popitem(last=False)
+
+    def all(self) -> list[Denial]:
+        """Return the denials of the last day, the newest last."""
+        since_ms = self._now_ms() - KEPT_S * 1000
+        return [
+            Denial(
+                accessor=group.principal[0],
+                description=group.principal[1],
+                source=group.source,
+                **group.missing._asdict(),
+                times=times,
+                last_ms=last_ms,
+            )
+            for group, (times, last_ms) in self._groups.items()
+            if last_ms > since_ms
+        ]
+
+    def report(self) -> bytes:
+        """Return the denials as the JSON that `read_report` reads."""
+        return encode_report(self.all())
+
+
+def encode_report(denials: Iterable[Denial]) -> bytes:
+    """Encode denials as JSON."""
+    return msgspec.json.encode(list(denials))
+
+
+def read_report(data: bytes) -> list[Denial]:
+    """Decode a report.
+
+    Raises:
+        msgspec.DecodeError: It is invalid.
+    """
+    return msgspec.json.decode(data, type=list[Denial])[:GROUPS_MAX]

@@ -1,0 +1,66 @@
+"""Request and response of `PUT /v1/internal/node-sync`, by which agents register.
+
+The request is the command of the log with one more field for the tokens of its rows. Servers of
+earlier versions ignore the field, and agents of earlier versions do not send it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from raftreg.core.commands import NodeSync
+from raftreg.model import Check, ServiceInstance
+
+
+class NodeSyncRequest(NodeSync, frozen=True, kw_only=True, omit_defaults=True, tag="node-sync"):
+    """A sync with the tokens of its rows. Only `command` may be written to the log.
+
+    Attributes:
+        tokens: Secrets by `service_key` or `check_key`. None from an agent of an earlier version,
+            which expects an error if a row is refused.
+    """
+
+    tokens: Mapping[str, str] | None = None
+
+    def __repr__(self) -> str:
+        """Return no token: a traceback with local variables may be logged."""
+        return f"NodeSyncRequest({self.command()!r})"
+
+    def command(self) -> NodeSync:
+        """Return the command without the tokens."""
+        return NodeSync(**{name: getattr(self, name) for name in NodeSync.__struct_fields__})
+
+
+class RefusedRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A row that was not written, since a permission is missing.
+
+    Attributes:
+        key: `service_key` or `check_key` of the row.
+        reason: Names token and permission.
+        rule: Rule that would allow it, in HCL.
+        service, check: The row that the registry has instead; both None if it has none.
+    """
+
+    key: str
+    reason: str
+    rule: str = ""
+    service: ServiceInstance | None = None
+    check: Check | None = None
+
+
+class NodeSyncReply(msgspec.Struct, frozen=True):
+    """The response if rows were refused; otherwise it is `true`."""
+
+    refused: tuple[RefusedRow, ...] = ()
+
+
+def service_key(service_id: str) -> str:
+    """Return the key of an instance among the rows of a host."""
+    return "service " + service_id
+
+
+def check_key(check_id: str) -> str:
+    """Return the key of a check among the rows of a host."""
+    return "check " + check_id

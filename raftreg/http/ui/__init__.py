@@ -1,0 +1,1 @@
+"""The web page at `/ui/`: static files that read the HTTP API from the browser."""

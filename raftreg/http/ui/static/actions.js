@@ -1,0 +1,50 @@
+// Buttons that write: one write at a time, a question before those that can't be taken back, and the outcome.
+
+import { html, useEffect, useRef, useState } from "./vendor/preact.js";
+
+/**
+ * Let a view write. Returns `[run, outcome, forget]`.
+ *
+ * `run(done, write)` calls the async function `write` unless another write runs. Then it shows the text `done`,
+ * or the reason why nothing was written: a text that `write` has returned, or its error. `outcome` is the place for
+ * this text, and `forget` removes it.
+ */
+export function useWrites() {
+  const [note, setNote] = useState({});
+  const busy = useRef(false);
+  async function run(done, write) {
+    if (busy.current) return;
+    busy.current = true;
+    setNote({});
+    try {
+      const reason = await write();
+      setNote(typeof reason === "string" && reason ? { isBad: true, text: reason } : { text: done });
+    } catch (error) {
+      const lead = error.status === 0 ? "Perhaps not written" : "Not written";
+      setNote({ isBad: true, text: `${lead}: ${error.message}` });
+    } finally {
+      busy.current = false;
+    }
+  }
+  return [run, html`<p role="status" class=${note.isBad ? "note bad" : "quiet"}>${note.text}</p>`, () => setNote({})];
+}
+
+/** A button that asks before it calls `run`. `sure` is the text of the second button. */
+export function Asking({ label, question, sure, lack = "", run }) {
+  const [isOpen, setOpen] = useState(false);
+  const group = useRef();
+  // Not on a button: a key that is held down would press it.
+  useEffect(() => {
+    if (isOpen) group.current.focus();
+  }, [isOpen]);
+  if (!isOpen) return html`<button type="button" disabled=${lack} title=${lack} onClick=${() => setOpen(true)}>${label}…</button>`;
+  const act = () => {
+    setOpen(false);
+    run();
+  };
+  return html`<span class="row asking" role="group" tabindex="-1" ref=${group} aria-label=${question}>
+    <span>${question}</span>
+    <button type="button" class="danger" onClick=${act}>${sure}</button>
+    <button type="button" onClick=${() => setOpen(false)}>Cancel</button>
+  </span>`;
+}

@@ -1,0 +1,87 @@
+// Requests to the HTTP API.
+
+// The page is at /ui/, maybe behind a proxy that adds a prefix.
+const BASE = new URL("../v1/", document.baseURI);
+const TOKEN = "raftreg-token";
+export const TIMEOUT_MS = 12_000;
+export const NO_ANSWER = "The registry does not answer";
+
+/** An answer other than 2xx. Without an answer, `status` is 0. */
+export class Refusal extends Error {
+  constructor(status, text) {
+    super(text);
+    this.status = status;
+  }
+
+  /** The registry can't answer now: no contact, no leader, or too many requests. */
+  get isOutage() {
+    return this.status === 0 || this.status === 429 || this.status >= 500;
+  }
+
+  get isDenial() {
+    return this.status === 401 || this.status === 403;
+  }
+}
+
+export const token = {
+  get: () => sessionStorage.getItem(TOKEN) ?? "",
+  set(secret) {
+    if (secret) sessionStorage.setItem(TOKEN, secret);
+    else sessionStorage.removeItem(TOKEN);
+    dispatchEvent(new Event("token"));
+  },
+};
+
+/** Make a path below /v1/ of a template: each value is escaped. */
+export function path(parts, ...values) {
+  return String.raw({ raw: parts }, ...values.map(encodeURIComponent));
+}
+
+/**
+ * Send a request and return the response.
+ *
+ * Options: those of `fetch`, and `accept` (statuses other than 2xx with a body to show). Throws a Refusal for other
+ * statuses.
+ */
+export async function send(target, { accept = [], headers, ...options }) {
+  const secret = token.get();
+  const response = await fetch(new URL(target, BASE), {
+    cache: "no-store", ...options, headers: { ...headers, ...(secret && { "X-Consul-Token": secret }) },
+  });
+  if (response.ok || accept.includes(response.status)) return response;
+  throw new Refusal(response.status, (await response.text()).trim() || `HTTP status ${response.status}`);
+}
+
+/** Return the fields of a response's head that pages need. */
+export function headOf({ headers }) {
+  return {
+    index: Number(headers.get("X-Consul-Index") ?? 0),
+    ageMs: Number(headers.get("X-Consul-LastContact") ?? 0),
+    isFiltered: headers.get("X-Consul-Results-Filtered-By-ACLs") === "true",
+  };
+}
+
+/** Parse JSON. Large flags of keys become texts: a lock of Consul has some that are no exact number here. */
+const parse = (text) => JSON.parse(text.replace(/"Flags": ?(\d{16,})/g, '"Flags":"$1"'));
+
+const signed = async (...write) => (await import("./author.js")).signature(...write);
+
+/**
+ * Send a request and return the body as `data` (parsed if it is JSON), with the result of `headOf`.
+ *
+ * Options: `method`, `body`, `signal`, `accept` (see `send`), and `reason`, which the history of changes shows. The
+ * first write that has a history asks the user for a name. Throws a Refusal, also without an answer.
+ */
+export async function ask(target, { method = "GET", signal, reason, ...options } = {}) {
+  const headers = method === "GET" ? {} : await signed(target, Boolean(token.get()), reason);
+  const signals = [AbortSignal.timeout(TIMEOUT_MS), ...(signal ? [signal] : [])];
+  try {
+    const response = await send(target, { ...options, method, headers, signal: AbortSignal.any(signals) });
+    const isJson = response.headers.get("Content-Type")?.startsWith("application/json");
+    const text = await response.text();
+    return { data: isJson ? parse(text) : text, ...headOf(response) };
+  } catch (error) {
+    if (error instanceof Refusal || signal?.aborted) throw error;
+    throw new Refusal(0, NO_ANSWER);
+  }
+}

@@ -1,0 +1,66 @@
+// The name under which the registry records changes. With a token, the registry takes the token's name.
+
+import { html, render, useEffect, useRef } from "./vendor/preact.js";
+
+const NAME = "raftreg-author";
+const NAME_CHARS_MAX = 128;
+/** Routes whose writes have an author. */
+const RECORDED = /^(config|connect\/intentions|mesh)\b/;
+const DRY_RUN = /[?&]dry-run\b/;
+/** Writes that end harm: they do not wait for an answer. */
+const URGENT = /^mesh\/(chaos\/[^/]+\/stop|rollouts\/[^/]+\/undo)$/;
+let question = null; // the answer to an open dialog
+
+/** The user's name; null: never asked. "": the user wants none. */
+export const author = {
+  get: () => localStorage.getItem(NAME),
+  /** Ask for the name, and keep it. Throws an Error if the user cancels. */
+  ask: () => (question ??= answered().finally(() => (question = null))),
+};
+
+/** Return the header fields for the author of a write, and its reason. Ask for a name before the first write that can wait. */
+export async function signature(target, hasToken, reason) {
+  if (!RECORDED.test(target) || DRY_RUN.test(target)) return {};
+  const name = hasToken ? "" : (author.get() ?? (URGENT.test(target) ? "" : await author.ask()));
+  return {
+    ...(name && { "X-Raftreg-Author": encodeURIComponent(name) }),
+    ...(reason && { "X-Raftreg-Message": encodeURIComponent(reason) }),
+  };
+}
+
+async function answered() {
+  const place = document.body.appendChild(document.createElement("div"));
+  try {
+    const name = await new Promise((resolve, reject) => {
+      render(html`<${Question} resolve=${resolve} cancel=${() => reject(new Error("You have cancelled it"))} />`, place);
+    });
+    localStorage.setItem(NAME, name);
+    return name;
+  } finally {
+    render(null, place);
+    place.remove();
+  }
+}
+
+function Question({ resolve, cancel }) {
+  const dialog = useRef();
+  const field = useRef();
+  useEffect(() => dialog.current.showModal(), []);
+  const end = (settle, name) => {
+    dialog.current.close(); // gives the focus back
+    settle(name);
+  };
+  const submit = (event) => {
+    event.preventDefault();
+    end(resolve, field.current.value.trim());
+  };
+  return html`<dialog ref=${dialog} onCancel=${() => end(cancel)} aria-labelledby="author-question">
+    <form class="editor" onSubmit=${submit}>
+      <h2 id="author-question">Who makes this change?</h2>
+      <p>Colleagues see the name in the history. This browser keeps it.</p>
+      <input ref=${field} name="author" aria-label="Your name" defaultValue=${author.get()} maxlength=${NAME_CHARS_MAX}
+        required pattern=".*\\S.*" autocomplete="username" autocapitalize="off" spellcheck="false" />
+      <div class="row"><button class="main">Go on</button><button type="button" onClick=${() => end(resolve, "")}>Go on without a name</button></div>
+    </form>
+  </dialog>`;
+}

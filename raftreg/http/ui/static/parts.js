@@ -1,0 +1,284 @@
+// Components and hooks that several views use.
+
+import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
+import { Refusal, ask, token } from "./api.js";
+import { follow } from "./live.js";
+
+const ANNOUNCE_MS = 10_000;
+const LOADING_MS = 200;
+const TYPING_MS = 150;
+const ROWS_STEP = 10;
+const ROW_PX = 58; // until it is measured
+const CLOSED = "raftreg-question-closed";
+const NOTHING_YET = { answers: null, at: 0, outage: null };
+const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
+const numbers = new Intl.NumberFormat("en");
+
+/** Return a number with its unit: "1 node", "1,200 nodes". */
+export function count(number, unit, units = `${unit}s`) {
+  return `${numbers.format(number)} ${number === 1 ? unit : units}`;
+}
+
+/**
+ * Follow reads while the view is shown; see `follow`. Changed reads keep the old answers until the new ones
+ * are there. `isFiltered`: the user may not see all rows. `refresh()` reads at once, for the time after a write.
+ */
+export function useLive(...reads) {
+  const [state, setState] = useState(NOTHING_YET);
+  const [turn, setTurn] = useState(0);
+  const secret = useToken();
+  const isLimited = useLimited(secret);
+  const publish = (changes) => setState((old) => ({ ...old, ...changes }));
+  useLayoutEffect(() => follow(reads, publish), [JSON.stringify(reads), secret, turn]);
+  const isFiltered = isLimited || Boolean(state.answers?.some((answer) => answer.isFiltered));
+  return { ...state, isFiltered, refresh: () => setTurn((old) => old + 1) };
+}
+
+/**
+ * Tell whether access control limits a user without a token. The registry tells only users with a token that
+ * it has hidden rows, so this asks for something that needs a permission.
+ */
+function useLimited(secret) {
+  const [isLimited, setLimited] = useState(false);
+  useEffect(() => {
+    setLimited(false);
+    if (!secret) ask("operator/autopilot/configuration").catch((error) => setLimited(error.isDenial));
+  }, [secret]);
+  return isLimited;
+}
+
+function useToken() {
+  const [secret, setSecret] = useState(token.get());
+  useEffect(() => {
+    const changed = () => setSecret(token.get());
+    addEventListener("token", changed);
+    return () => removeEventListener("token", changed);
+  }, []);
+  return secret;
+}
+
+/**
+ * Frame of a view: heading, age of the data, and what stands in the way of showing them.
+ *
+ * `live` is the result of `useLive`, `what` names its data ("services"). `children` is a function of the
+ * answers. It is called if the first read was answered.
+ */
+export function Page({ title, what, live, children }) {
+  const [first] = live.answers ?? [];
+  const shown = first && !(first instanceof Refusal);
+  useEffect(() => {
+    if (shown) performance.mark("shown"); // `make bench` reads the time
+  }, [shown]);
+  return html`
+    <div class="top">${title || html`<h1 tabindex="-1">${what}</h1>`}<${Age} live=${live} /></div>
+    <${Outage} live=${live} what=${what} />
+    ${!live.answers && !live.outage && html`<${Loading} what=${what} />`}
+    ${first instanceof Refusal && html`<${Refused} refusal=${first} what=${what} />`}
+    ${shown && live.isFiltered && html`<${Hidden} what=${what} />`}
+    ${shown && children(live.answers)}
+  `;
+}
+
+function Age({ live }) {
+  if (!live.answers) return null;
+  return live.outage
+    ? html`<span class="age old">Old data</span>`
+    : html`<span class="age" title="Changes appear by themselves">Live</span>`;
+}
+
+function Outage({ live, what }) {
+  if (!live.outage) return null;
+  const lead = !live.answers
+    ? `${what} can't be read.`
+    : `${live.outage.status ? "The registry can't confirm its data" : "No contact with the registry"} since ${clock.format(live.at)}.`;
+  return html`<div class="note bad" role="alert">
+    <strong>${lead}</strong> ${live.answers && "You see the data from then."} ${live.outage.message}. The page tries again by itself.
+  </div>`;
+}
+
+function Loading({ what }) {
+  const [isSlow, setSlow] = useState(false);
+  useEffect(() => {
+    const timer = setTimeout(() => setSlow(true), LOADING_MS);
+    return () => clearTimeout(timer);
+  }, []);
+  return isSlow && html`<p class="quiet" role="status">Loading ${what.toLowerCase()}…</p>`;
+}
+
+export function Refused({ refusal, what }) {
+  if (!refusal.isDenial) return html`<div class="note bad" role="alert">${refusal.message}</div>`;
+  return html`<div class="note" role="alert">
+    <strong>${token.get() ? "This token" : "A request without a token"} may not read ${what.toLowerCase()}.</strong>
+    <p>${refusal.message}</p>
+    <${TokenForm} />
+  </div>`;
+}
+
+/** Ask for a token. Once the user has closed the question, it stays closed in this tab. */
+function Hidden({ what }) {
+  const keep = (event) => sessionStorage.setItem(CLOSED, event.target.open ? "" : "yes");
+  return html`<details class="note" open=${!token.get() && !sessionStorage.getItem(CLOSED)} onToggle=${keep}>
+    <summary>${token.get() ? `This token may not read all ${what.toLowerCase()}.` : `Without a token, some ${what.toLowerCase()} may be hidden.`}</summary>
+    <${TokenForm} />
+  </details>`;
+}
+
+/** Ask for the secret of a token. This tab keeps it until it is closed. */
+export function TokenForm() {
+  const field = useRef();
+  const use = (event) => {
+    event.preventDefault();
+    token.set(field.current.value.trim());
+  };
+  return html`<form class="row" onSubmit=${use}>
+    <label>Token <input ref=${field} type="password" autocomplete="off" required /></label>
+    <button>Use</button>
+    ${token.get() && html`<button type="button" onClick=${() => token.set("")}>Forget the present one</button>`}
+  </form>`;
+}
+
+const SHAPES = {
+  passing: html`<path d="M4.5 8.4 7 10.8l4.6-5.2" />`,
+  warning: html`<path d="M8 4.2v4.6M8 11.4v.2" />`,
+  critical: html`<path d="m5.4 5.4 5.2 5.2m0-5.2-5.2 5.2" />`,
+  unknown: html`<path d="M4.8 8h6.4" />`,
+  running: html`<path d="m6.4 4.9 4.7 3.1-4.7 3.1z" />`,
+};
+
+/** A status with a shape and a word, so that it does not depend on colour. */
+export function State({ status, word = status }) {
+  return html`<span class="state ${status}"><${Mark} status=${status} />${word}</span>`;
+}
+
+export function Mark({ status }) {
+  return html`<svg class="mark ${status}" viewBox="0 0 16 16" aria-hidden="true"><circle cx="8" cy="8" r="8" />${SHAPES[status]}</svg>`;
+}
+
+/** Heading that answers the question of a view, with a status. */
+export function Verdict({ status, text, about }) {
+  useEffect(() => {
+    document.title = `${text} · raftreg`;
+  }, [text]);
+  return html`<div class="verdict">
+    <${Mark} status=${status} />
+    <div><h1 tabindex="-1">${text}</h1>${about && html`<p class="quiet">${about}</p>`}</div>
+    <${Announcement} text=${[text, about].filter(Boolean).join(", ")} />
+  </div>`;
+}
+
+/** Field for a search. `change` gets the text when the user pauses. The key "/" leads here. */
+export function Search({ text, change, what, hint, title }) {
+  const [typed, setTyped] = useState(text);
+  useEffect(() => {
+    const timer = setTimeout(() => typed !== text && change(typed), TYPING_MS);
+    return () => clearTimeout(timer);
+  }, [typed]);
+  return html`<label class="search">
+    <span class="unseen">Search ${what}</span>
+    <input type="search" id="search" value=${typed} placeholder=${hint} title=${title} aria-keyshortcuts="/"
+      autocapitalize="off" spellcheck="false" onInput=${(event) => setTyped(event.target.value)} />
+    <kbd aria-hidden="true">/</kbd>
+  </label>`;
+}
+
+/** Rows of a long list: the first ones, and a button for more. */
+export function Some({ rows, children, step = 100 }) {
+  const [size, setSize] = useState(step);
+  return html`${children(rows.slice(0, size))}
+    ${rows.length > size && html`<p><button onClick=${() => setSize(size + step)}>Show ${Math.min(step, rows.length - size)} more of ${rows.length}</button></p>`}`;
+}
+
+/**
+ * Body of a table with many rows of the same height. Only rows near the visible part of the page exist.
+ *
+ * `children` makes a row of an object and its `aria-rowindex`. The table needs the class "long".
+ */
+export function LongBody({ rows, children }) {
+  const body = useRef();
+  const [{ from, to, height }, setPart] = useState({ from: 0, to: 2 * ROWS_STEP, height: ROW_PX });
+  useEffect(() => {
+    const look = () => {
+      const drawn = [...body.current.querySelectorAll("tr:not(.gap)")].map((row) => row.getBoundingClientRect());
+      const one = (drawn.at(-1).bottom - drawn[0].top) / drawn.length;
+      const { top } = body.current.getBoundingClientRect();
+      const step = (y) => ROWS_STEP * Math.floor((y - top) / one / ROWS_STEP);
+      const part = { from: Math.max(0, step(0) - ROWS_STEP), to: Math.max(ROWS_STEP, step(innerHeight) + 2 * ROWS_STEP), height: one };
+      setPart((old) => (Object.keys(part).every((name) => part[name] === old[name]) ? old : part));
+    };
+    const observer = new ResizeObserver(look); // also when something above the table changes
+    observer.observe(document.body);
+    addEventListener("scroll", look, { passive: true });
+    return () => {
+      observer.disconnect();
+      removeEventListener("scroll", look);
+    };
+  }, []);
+  const start = Math.min(from, Math.max(0, rows.length - ROWS_STEP));
+  const gap = (count) => count > 0 && html`<tr class="gap" aria-hidden="true"><td style=${{ height: count * height }}></td></tr>`;
+  return html`<tbody ref=${body}>
+    ${gap(start)}${rows.slice(start, to).map((row, at) => children(row, start + at + 2))}${gap(rows.length - to)}
+  </tbody>`;
+}
+
+/** Checks of an instance or node: failing ones with their output; the others can be opened. */
+export function CheckList({ checks }) {
+  const failing = checks.filter((check) => check.Status !== "passing");
+  const passing = checks.filter((check) => check.Status === "passing");
+  return html`
+    ${failing.map((check) => html`<${Check} key=${check.CheckID} check=${check} />`)}
+    ${passing.length > 0 && html`<details>
+      <summary>${count(passing.length, "check passes", "checks pass")}</summary>
+      ${passing.map((check) => html`<${Check} key=${check.CheckID} check=${check} />`)}
+    </details>`}
+    ${!checks.length && html`<span class="quiet">No checks</span>`}`;
+}
+
+function Check({ check }) {
+  return html`<div class="check"><${Mark} status=${check.Status} />
+    <div><span class="unseen">${check.Status}: </span>${check.Name || check.CheckID}${check.Output && html`<pre>${check.Output.trim()}</pre>`}</div>
+  </div>`;
+}
+
+const ORDER = ["critical", "warning", "passing"];
+
+/** Return the worst status of checks. Without checks, all is well. */
+export const worst = (checks) => ORDER.find((status) => checks.some((check) => check.Status === status)) ?? "passing";
+
+/** Compare two objects with a `status`: the worst first. */
+export const worstFirst = (a, b) => ORDER.indexOf(a.status) - ORDER.indexOf(b.status);
+
+/** Return a name as a word of a shell command. */
+export const shellWord = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+
+/** Return name and filter of a subset for the instances of a version. Names of subsets are parts of DNS names. */
+export const subsetOf = (version) => ({
+  name: version.toLowerCase().replace(/[^a-z0-9]+/g, "-").replace(/^-|-$/g, "").slice(0, 63),
+  filter: `Service.Meta.version == ${JSON.stringify(version)}`,
+});
+
+/** Return host:port, with brackets around an IPv6 address. */
+export const address = (host, port) => `${host.includes(":") ? `[${host}]` : host}:${port}`;
+
+/** Tags or versions, at most `most` of them. */
+export function Labels({ values: given, most = 4 }) {
+  const values = [...new Set(given)];
+  const more = values.length - most;
+  return html`<span class="labels">
+    ${values.slice(0, most).map((value) => html`<span class="label" key=${value}>${value}</span>`)}
+    ${more > 0 && html`<span class="quiet" title=${values.slice(most, 40).join(", ")}>${more} more</span>`}
+  </span>`;
+}
+
+/** Tell screen readers a text when it changes, at most every ten seconds. */
+export function Announcement({ text }) {
+  const [told, setTold] = useState("");
+  const last = useRef(0);
+  useEffect(() => {
+    const timer = setTimeout(() => {
+      last.current = Date.now();
+      setTold(text);
+    }, Math.max(0, last.current + ANNOUNCE_MS - Date.now()));
+    return () => clearTimeout(timer);
+  }, [text]);
+  return html`<p class="unseen" role="status">${told}</p>`;
+}

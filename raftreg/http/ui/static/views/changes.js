@@ -1,0 +1,135 @@
+// Changes of configuration and intentions: who changed what, the values before and after, and back again.
+
+import { html, useState } from "../vendor/preact.js";
+import { useWrites } from "../actions.js";
+import { ask, path, token } from "../api.js";
+import { author } from "../author.js";
+import { Overlap, difference, entryOf, settings, undone } from "../difference.js";
+import { ago, moment } from "../figures.js";
+import { Page, Refused, Search, Some, useLive } from "../parts.js";
+import { Lack, needOf, useLack } from "../rights.js";
+
+const FIELDS_SHOWN = 3;
+
+export function Changes() {
+  const live = useLive("mesh/config/versions");
+  const [text, setText] = useState("");
+  const word = text.toLowerCase();
+  const texts = ({ Kind, Name, Author, Message, Fields }) => [Kind, Name, Author, Message, ...Fields];
+  const rows = (live.answers?.[0].data ?? []).filter((row) => texts(row).some((value) => value.toLowerCase().includes(word)));
+  return html`<${Page} what="Changes" live=${live} title=${html`<h1 tabindex="-1">What changed lately?</h1>`}>
+    ${() => html`<section>
+      <div class="row spread"><p class="quiet">Configuration and intentions</p>
+        <${Search} text=${text} change=${setText} what="changes" hint="Service, author or field" /></div>
+      ${rows.length
+        ? html`<${Some} rows=${rows}>${(shown) => html`<${Table} rows=${shown} total=${rows.length} />`}<//>`
+        : html`<p class="empty">${text ? "No change matches this search." : live.isFiltered ? "No change is visible." : "Nothing was changed yet."}</p>`}
+      <${You} />
+    </section>`}
+  <//>`;
+}
+
+/** `present`: the revision that the view is about, if all changes are of one entry. */
+function Table({ rows, total, present }) {
+  return html`<table class="changes" aria-rowcount=${total + 1}>
+    <thead><tr>${!present && html`<th>Entry</th>`}<th>Change</th><th>Who</th></tr></thead>
+    <tbody>${rows.map((row) => html`<tr key="${row.Revision}/${row.Kind}/${row.Name}" aria-current=${row.Revision === present ? "true" : null}>
+      ${!present && html`<th scope="row"><a href=${address(row)}>${row.Name}</a><div class="quiet">${row.Kind}</div></th>`}
+      <td>${present && row.Revision !== present ? html`<a href=${address(row)}>${summary(row)}</a>` : summary(row)}
+        ${row.Message && html`<div class="quiet">${row.Message}</div>`}</td>
+      <td>${who(row)}<div class="quiet" title=${moment(row.Time)}>${row.Time && ago(row.Time)}</div></td>
+    </tr>`)}</tbody>
+  </table>`;
+}
+
+const address = ({ Kind, Name, Revision }) => path`#/changes/${Kind}/${Name}/${Revision}`;
+export const who = ({ Author, Address }) => Author || Address || "unknown";
+
+export function summary({ Change: change, Fields, RestoredFrom }) {
+  const names = [...new Set(Fields.map((field) => field.replace(/\[.*/s, "")))]; // lists without their items
+  const fields = `${names.slice(0, FIELDS_SHOWN).join(", ")}${names.length > FIELDS_SHOWN ? " and more" : ""}`;
+  return [RestoredFrom === undefined ? change : "restored", fields].filter(Boolean).join(" ");
+}
+
+/** The name under which the user's changes are recorded. With a token it is that of the token. */
+function You() {
+  const [name, setName] = useState(author.get());
+  const rename = () => author.ask().then(setName, () => {});
+  return name && !token.get() && html`<p class="hint">Your changes are recorded as ${name}. <button class="link" onClick=${rename}>Another name</button></p>`;
+}
+
+/** One change: its address is the kind, the name and the revision of the entry. */
+export function Change({ name: place }) {
+  const [, Kind, Name, revision] = /^([^/]*)\/(.*)\/(\d+)$/s.exec(place) ?? ["", "", place, "0"];
+  const Revision = Number(revision);
+  const versions = path`mesh/config/${Kind}/${Name}/versions`;
+  const ifAny = (target) => ({ path: target, accept: [404] });
+  const live = useLive(versions, `${versions}/${Revision}`, ifAny(`${versions}/${Revision - 1}`), ifAny(path`config/${Kind}/${Name}`));
+  const [history, version, before, present] = live.answers ?? [];
+  const row = version?.data;
+  const about = row ? `${Kind}, ${summary({ ...row, Fields: [] })} by ${[who(row), moment(row.Time)].filter(Boolean).join(", ")}` : Kind;
+  return html`
+    <p class="path"><a href="#/changes">Changes</a></p>
+    <${Page} what="Changes" live=${live} title=${html`<div><h1 tabindex="-1">${Name}</h1><p class="quiet">${about}</p></div>`}>
+      ${() => html`
+        ${row
+          ? html`<${Details} key=${Revision} version=${{ ...row, Kind, Name }} before=${before.data?.Entry} present=${present.data?.Kind ? present.data : null} />`
+          : html`<${Refused} refusal=${version} what="Changes" />`}
+        <section><h2>All changes of this entry</h2>
+          <${Some} rows=${history.data}>${(rows) => html`<${Table} present=${Revision} rows=${rows.map((each) => ({ ...each, Kind, Name }))} total=${history.data.length} />`}<//>
+        </section>`}
+    <//>`;
+}
+
+function Details({ version, before, present }) {
+  const { Kind, Name, Change: change, Message, Entry } = version;
+  const [run, outcome] = useWrites();
+  const lack = useLack(...needOf(Kind, Name));
+  const rows = difference(settings(before), settings(Entry));
+  // The version before may no longer be kept.
+  const plan = before || change === "created" ? planOf(version, before, present) : { reason: "The version before is no longer kept." };
+  return html`<section>
+    ${Message && html`<p>${Message}</p>`}
+    <table class="difference">
+      <thead><tr><th>Field</th><th>Before</th><th>After</th></tr></thead>
+      <tbody>${rows.map(({ field, before: old, after }) => html`<tr key=${field}>
+        <th scope="row">${field}</th><td><${Value} value=${old} /></td><td><${Value} value=${after} /></td>
+      </tr>`)}</tbody>
+    </table>
+    <div class="row">
+      <button disabled=${!plan.write || lack} title=${lack} onClick=${() => run("Undone", plan.write)}>Undo this change</button>
+      ${plan.reason ? html`<span class="quiet">${plan.reason}</span>` : html`<${Lack} text=${lack} />`}
+    </div>
+    ${outcome}
+  </section>`;
+}
+
+function Value({ value }) {
+  if (value === undefined) return html`<span class="quiet">not set</span>`;
+  return html`<code>${typeof value === "string" ? value : JSON.stringify(value, null, 1)}</code>`;
+}
+
+/**
+ * Return how a change can be undone, as `{write}`, or the reason why it can't be. Later changes of other fields stay.
+ * The write names the version that the plan is based on, so that it replaces no newer one.
+ */
+function planOf({ Kind, Name, Revision, Change, Entry }, before, present) {
+  const target = path`config/${Kind}/${Name}`;
+  const cas = present?.ModifyIndex ?? 0;
+  const isNewest = Change === "deleted" ? !present : present?.ModifyIndex === Revision;
+  const send = (to, options) => async () => {
+    const { data } = await ask(to, { reason: `Undo of revision ${Revision}`, ...options });
+    return data === false ? "Not undone: somebody has changed the entry meanwhile. Please look again." : "";
+  };
+  if (isNewest && before) return { write: send(`mesh/${target}/restore?revision=${Revision - 1}&cas=${cas}`, { method: "PUT" }) };
+  try {
+    const wanted = entryOf(Kind, Name, undone(settings(before), settings(Entry), settings(present)));
+    if (!wanted) return { write: send(`${target}?cas=${cas}`, { method: "DELETE" }) };
+    if (wanted.PrivateKey) throw new Overlap(); // the registry does not show private keys
+    if (!difference(settings(wanted), settings(present)).length) return { reason: "It was undone already." };
+    return { write: send(`config?cas=${cas}`, { method: "PUT", body: JSON.stringify(wanted) }) };
+  } catch (error) {
+    if (!(error instanceof Overlap)) throw error;
+    return { reason: "The same fields were changed again. Undo the later changes first." };
+  }
+}

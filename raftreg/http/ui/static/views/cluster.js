@@ -1,0 +1,62 @@
+// The servers of the registry: are they healthy, may one stop, and is there space on their disks?
+
+import { html } from "../vendor/preact.js";
+import { Page, State, Verdict, count, useLive } from "../parts.js";
+
+// 429 says that a server is unhealthy. Its body is the same.
+const HEALTH = { path: "operator/autopilot/health", accept: [429] };
+const FREE_MIN = 0.1; // below this share, a disk is nearly full
+const SLOW_SYNC_MS = 100; // each write waits for a sync
+const size = new Intl.NumberFormat("en", { style: "unit", unit: "gigabyte", maximumSignificantDigits: 3 });
+
+export function Cluster() {
+  const live = useLive(HEALTH);
+  const health = live.answers?.[0].data;
+  return html`<${Page} what="Servers" live=${live} title=${health && html`<${Verdict} ...${verdictOf(health)} />`}>
+    ${() => html`<${Servers} servers=${health.Servers} />`}
+  <//>`;
+}
+
+function verdictOf({ Healthy, FailureTolerance, Servers }) {
+  const bad = Servers.filter((server) => !server.Healthy).length;
+  const full = Servers.filter(isNearlyFull).map((server) => server.Name);
+  const text = bad
+    ? `${count(bad, "server")} of ${Servers.length} unhealthy`
+    : full.length ? `The disk of ${full.join(" and ")} is nearly full` : "The registry is healthy";
+  const about = FailureTolerance
+    ? `${count(FailureTolerance, "server")} may stop without harm`
+    : Servers.length === 1 ? "One server: the registry stops with it" : "No other server may stop: the registry would stop";
+  const status = Healthy && !full.length ? "passing" : FailureTolerance || Healthy ? "warning" : "critical";
+  return { status, text, about };
+}
+
+const isNearlyFull = (server) => server.DiskFreeBytes < FREE_MIN * server.DiskTotalBytes;
+
+function Servers({ servers }) {
+  const newest = Math.max(...servers.map((server) => server.LastIndex));
+  const areOnDisk = servers.some((server) => server.DiskTotalBytes); // not with `raftreg dev`
+  return html`<section><h2>Servers</h2><table class="numbers">
+    <thead><tr><th>Server</th><th class="left">Status</th><th class="left">Role</th><th class="wide">Last contact</th><th class="wide">Behind</th>
+      ${areOnDisk && html`<th>Disk free</th><th class="wide" title="99 of 100 syncs of the log in the last minute took at most this long">Log sync, p99</th>`}</tr></thead>
+    <tbody>${servers.map((server) => html`<tr key=${server.ID}>
+      <th scope="row">${server.Name}<div class="quiet">${server.Address}</div></th>
+      <td class="left"><${State} status=${server.Healthy ? "passing" : "critical"} word=${server.Healthy ? "healthy" : "unhealthy"} /></td>
+      <td class="left">${server.Leader ? "leader" : server.Voter ? "voter" : "no vote yet"}</td>
+      <td class="wide">${server.Leader ? "" : contact(server.LastContact)}</td>
+      <td class="wide">${count(newest - server.LastIndex, "entry", "entries")}</td>
+      ${areOnDisk && html`<td class=${isNearlyFull(server) ? "critical" : ""}>${disk(server)}</td>
+        <td class="wide ${server.FsyncP99Ms > SLOW_SYNC_MS ? "warning" : ""}">${server.FsyncP99Ms ? `≤ ${server.FsyncP99Ms} ms` : "–"}</td>`}
+    </tr>`)}</tbody>
+  </table></section>`;
+}
+
+function disk({ DiskFreeBytes: free, DiskTotalBytes: total }) {
+  return total ? html`${size.format(free / 1e9)}<span class="wide"> of ${size.format(total / 1e9)}</span>` : "unknown";
+}
+
+/** Make "1 ms ago" of "1.234ms". */
+function contact(text) {
+  const ms = parseFloat(text);
+  if (Number.isNaN(ms)) return text;
+  return ms < 1_000 ? `${ms.toFixed(0)} ms ago` : `${(ms / 1_000).toFixed(0)} s ago`;
+}

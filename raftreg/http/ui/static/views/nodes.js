@@ -1,0 +1,96 @@
+// The hosts of the catalog, and what runs on one of them.
+
+import { html, useState } from "../vendor/preact.js";
+import { path } from "../api.js";
+import {
+  CheckList, Labels, LongBody, Page, Search, Some, State, Verdict, address, count, shellWord, useLive, worst,
+  worstFirst,
+} from "../parts.js";
+
+/** "critical": a check of the host itself fails, so none of its services can be used. */
+const statusOf = (checks) => {
+  const status = worst(checks.filter((check) => !check.ServiceID));
+  return status === "critical" ? status : worst(checks) === "passing" ? "passing" : "warning";
+};
+const WORDS = { critical: "down", warning: "failing checks", passing: "healthy" };
+const meta = (node) => Object.entries(node.Meta ?? {}).filter(([, value]) => value).map(([key, value]) => `${key}=${value}`);
+
+export function Nodes() {
+  const [text, setText] = useState("");
+  const live = useLive("health/state/critical", "health/state/warning", "catalog/nodes");
+  const [critical, warning, listed] = live.answers ?? [];
+  const failing = Map.groupBy([...(critical?.data ?? []), ...(warning?.data ?? [])], (check) => check.Node);
+  const nodes = (listed?.data ?? [])
+    .map((node) => ({ ...node, status: statusOf(failing.get(node.Node) ?? []) }))
+    .sort(worstFirst);
+  const word = text.toLowerCase();
+  const shown = nodes.filter((node) => [node.Node, node.Address, ...meta(node)].some((value) => value.toLowerCase().includes(word)));
+  return html`<${Page} what="Nodes" live=${live} title=${listed?.data && html`<${Verdict} ...${verdictOf(nodes)} />`}>
+    ${() => html`<section>
+      <div class="row spread"><h2>All nodes</h2><${Search} text=${text} change=${setText} what="nodes" hint="Name, address or metadata" /></div>
+      ${shown.length
+        ? html`<${Table} rows=${shown} />`
+        : html`<p class="empty">${nodes.length ? "No node matches this search." : "No node is registered or visible."}</p>`}
+    </section>`}
+  <//>`;
+}
+
+function verdictOf(nodes) {
+  const number = (status) => nodes.filter((node) => node.status === status).length;
+  const [down, failing] = [number("critical"), number("warning")];
+  const about = count(nodes.length, "node");
+  if (down) return { status: "critical", text: `${count(down, "node")} down`, about };
+  if (failing) return { status: "warning", text: `${count(failing, "node")} with failing checks`, about };
+  return { status: "passing", text: "All nodes are healthy", about };
+}
+
+function Table({ rows }) {
+  return html`<table class="services long" aria-rowcount=${rows.length + 1}>
+    <thead><tr><th>Node</th><th>Status</th><th>Address</th><th class="wide">Metadata</th></tr></thead>
+    <${LongBody} rows=${rows}>${(node, at) => html`<tr key=${node.Node} aria-rowindex=${at}>
+      <th scope="row"><a href=${path`#/nodes/${node.Node}`} title=${node.Node}>${node.Node}</a></th>
+      <td><${State} status=${node.status} word=${WORDS[node.status]} /></td>
+      <td>${node.Address}</td>
+      <td class="wide"><${Labels} values=${meta(node)} /></td>
+    </tr>`}<//>
+  </table>`;
+}
+
+export function Node({ name }) {
+  const live = useLive(path`health/node/${name}`, path`catalog/node-services/${name}`);
+  const [health, listed] = live.answers ?? [];
+  const checks = health?.data ?? [];
+  const node = listed?.data?.Node;
+  const services = (listed?.data?.Services ?? [])
+    .map((service) => ({ ...service, checks: checks.filter((check) => check.ServiceID === service.ID) }))
+    .map((service) => ({ ...service, status: worst(service.checks) }))
+    .sort(worstFirst);
+  const status = node ? statusOf(checks) : "unknown";
+  const isSilent = checks.some((check) => check.CheckID === "serfHealth" && check.Status === "critical");
+  const about = node ? `${WORDS[status]}, ${count(services.length, "instance")}, ${node.Address}` : listed && "not registered";
+  return html`
+    <p class="path"><a href="#/nodes">Nodes</a></p>
+    <${Page} what="Node" live=${live} title=${html`<${Verdict} status=${status} text=${name} about=${about} />`}>
+      ${() => node && html`
+        ${meta(node).length > 0 && html`<section><${Labels} values=${meta(node)} most=${20} /></section>`}
+        ${isSilent && html`<p class="note">If this host is gone for good, remove it with its services: <code>raftreg forget ${shellWord(name)}</code></p>`}
+        <section><h2>Checks of the host</h2><div class="card"><${CheckList} checks=${checks.filter((check) => !check.ServiceID)} /></div></section>
+        <section><h2>Instances</h2>
+          ${services.length
+            ? html`<${Some} rows=${services}>${(rows) => html`<${Instances} rows=${rows} node=${node} total=${services.length} />`}<//>`
+            : html`<p class="empty">No service runs on this node.</p>`}
+        </section>`}
+    <//>`;
+}
+
+function Instances({ rows, node, total }) {
+  return html`<table class="checks" aria-rowcount=${total + 1}>
+    <thead><tr><th>Service</th><th>Status</th><th>Checks</th></tr></thead>
+    <tbody>${rows.map((service) => html`<tr key=${service.ID}>
+      <th scope="row"><a href=${path`#/services/${service.Service}`}>${service.Service}</a>
+        <div class="quiet">${address(service.Address || node.Address, service.Port)}</div></th>
+      <td><${State} status=${service.status} /></td>
+      <td><${CheckList} checks=${service.checks} /></td>
+    </tr>`)}</tbody>
+  </table>`;
+}

@@ -1,0 +1,75 @@
+// Tables of calls between services, for the views of a service and of the map.
+
+import { html } from "../vendor/preact.js";
+import { duration, percent, rate } from "../figures.js";
+import { severity } from "../layout.js";
+import { count } from "../parts.js";
+
+const CLASSES = ["", "warning", "critical"];
+
+/** Colour of a share of errors, as a class. */
+export const errorClass = (part) => CLASSES[severity(part)];
+
+/** Small rows are one row under this name. */
+export const isOthers = (service) => service === "*";
+
+/** A service of the traffic as text: those without a name are calls from outside of the mesh. */
+export const nameOf = (service) => (isOthers(service) ? "others" : service || "unknown");
+
+/** A link to a service in another view; names that stand for several services are text. */
+export const ServiceLink = ({ view, name }) => (name && !isOthers(name)
+  ? html`<a href="${view}/${encodeURIComponent(name)}">${name}</a>` : nameOf(name));
+
+/** Compare two rows: the worst first, then by name. In the order of their calls, rows would change places all the time. */
+const byErrors = (a, b) => severity(b.ErrorShare) - severity(a.ErrorShare) || isOthers(a.Source) - isOthers(b.Source)
+  || a.Source.localeCompare(b.Source) || a.Destination.localeCompare(b.Destination);
+
+/**
+ * Rows of /v1/mesh/traffic. `ends` are the columns with services, by field; `view` is where their links lead.
+ * `breakers` are the `Edges` of /v1/mesh/breakers.
+ */
+export function CallTable({ edges, ends, view = "#/services", breakers = [] }) {
+  const wide = Object.keys(ends).length > 1 ? "wide" : "";
+  return html`<table class="numbers" aria-rowcount=${edges.length + 1}>
+    <thead><tr>
+      ${Object.entries(ends).map(([end, title]) => html`<th key=${end} class="left">${title}</th>`)}
+      <th>Calls</th><th>Errors</th><th class=${wide}>Median</th><th class=${wide} title="99 of 100 calls are faster">p99</th><th class="wide">Retries</th>
+    </tr></thead>
+    <tbody>${edges.toSorted(byErrors).map((edge) => html`<tr key="${edge.Source}\n${edge.Destination}">
+      ${Object.keys(ends).map((end, at) => (at
+        ? html`<td key=${end} class="left"><${ServiceLink} view=${view} name=${edge[end]} /></td>`
+        : html`<th key=${end} scope="row"><${ServiceLink} view=${view} name=${edge[end]} /><${Breaker} edge=${edge} breakers=${breakers} /></th>`))}
+      <td>${rate(edge.PerSecond)}</td>
+      <td class=${errorClass(edge.ErrorShare)}>${percent(edge.ErrorShare)}</td>
+      <td class=${wide}>${duration(edge.P50Ms)}</td><td class=${wide}>${duration(edge.P99Ms)}</td>
+      <td class="wide">${rate((edge.Retries * edge.PerSecond) / edge.Count)}</td>
+    </tr>`)}</tbody>
+  </table>`;
+}
+
+/** Say how many breakers of the callers' sidecars are open; nothing if all are closed. A sidecar has one for each version. */
+function Breaker({ edge, breakers }) {
+  const found = breakers.filter((each) => each.Source === edge.Source && each.Destination === edge.Destination);
+  const number = (state) => found.reduce((total, each) => total + each[state], 0);
+  const open = number("Open");
+  if (!open) return null;
+  const all = open + number("HalfOpen") + number("Closed");
+  return html`<div><a class="bad" href="#/breakers">${open} of ${count(all, "breaker")} open</a></div>`;
+}
+
+/** What stands in place of the calls if there are none. */
+export const NoCalls = ({ command }) =>
+  html`<p class="empty">No calls in 20 seconds. Sidecars report them: <code>${command}</code></p>`;
+
+/** Calls per second of several rows together, with their share of errors. */
+export function sum(rows) {
+  const PerSecond = rows.reduce((total, row) => total + row.PerSecond, 0);
+  const errors = rows.reduce((total, row) => total + row.PerSecond * row.ErrorShare, 0);
+  return { PerSecond, ErrorShare: PerSecond ? errors / PerSecond : 0 };
+}
+
+/** Rate and errors of rows of the traffic in a few words: "12/s, 0.1 % errors". */
+export function Rate({ rows }) {
+  const { PerSecond, ErrorShare } = sum(rows);
+  return html`${rate(PerSecond)}, <span class=${errorClass(ErrorShare)}>${percent(ErrorShare)} errors</span>`;
+}

@@ -1,0 +1,106 @@
+"""Frames from which agents build their views: a msgpack map behind its length (big-endian u32).
+
+Servers stream them (`raftreg.server.viewfeed`), and agents save their view in the same form.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
+from typing import Any
+
+import msgspec
+
+from raftreg.core.access.feed import AclDelta, all_rows, encode_delta
+from raftreg.core.access.table import AclTable
+from raftreg.core.catalog import Catalog
+from raftreg.core.config.entries import OF_THE_MESH
+from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.delta import CatalogDelta, ConfigDelta, encode_config, encode_deltas
+from raftreg.model import Check, Node, ServiceInstance
+
+#: Query parameter of agents that decide by the tables of access control.
+DECIDES = "acl"
+ROWS_PER_FRAME = 256
+#: A frame of configuration entries or ACL rows ends with the row that reaches this size.
+ENTRIES_BYTES = 256 * 1024
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def frame(fields: Mapping[str, Any]) -> bytes:
+    """Encode one frame."""
+    payload = _encode(fields)
+    return len(payload).to_bytes(4, "big") + payload
+
+
+def reset_frame(index: int, epoch: str) -> bytes:
+    """Encode the frame before the whole content."""
+    return frame({"kind": "reset", "index": index, "epoch": epoch, "config": True, "acl": True})
+
+
+def deltas_frame(index: int, deltas: Iterable[CatalogDelta]) -> bytes:
+    """Encode catalog rows as one frame."""
+    raw = msgspec.Raw(encode_deltas(deltas))
+    return frame({"kind": "deltas", "index": index, "deltas": raw})
+
+
+def config_frames(index: int, deltas: Iterable[ConfigDelta]) -> Iterator[bytes]:
+    """Encode configuration entries as frames of limited size."""
+    return _frames("config", index, map(encode_config, deltas))
+
+
+def acl_frames(index: int, deltas: Iterable[AclDelta]) -> Iterator[bytes]:
+    """Encode rows of access control as frames of limited size."""
+    return _frames("acl", index, map(encode_delta, deltas))
+
+
+def content_frames(
+    index: int, catalog: Catalog, config: ConfigTable, acl: AclTable
+) -> Iterator[bytes]:
+    """Encode a whole content.
+
+    The rows are listed at once, since the tables change. They are encoded as the result is read.
+    """
+    rows = _catalog_rows(
+        list(catalog.nodes.values()), list(catalog.all_services()), list(catalog.all_checks())
+    )
+    entries = [ConfigDelta(e.kind, e.name, e) for kind in OF_THE_MESH for e in config.of_kind(kind)]
+    return _encoded_content(index, rows, entries, all_rows(acl))
+
+
+def _catalog_rows(
+    nodes: list[Node], services: list[ServiceInstance], checks: list[Check]
+) -> Iterator[CatalogDelta]:
+    for node in nodes:
+        yield CatalogDelta(kind="node", node=node.name, row=node, index=node.modify_index)
+    for service in services:
+        index = service.modify_index
+        yield CatalogDelta(
+            kind="service", node=service.node, id=service.id, row=service, index=index
+        )
+    for check in checks:
+        index = check.modify_index
+        yield CatalogDelta(kind="check", node=check.node, id=check.check_id, row=check, index=index)
+
+
+def _encoded_content(
+    index: int, rows: Iterator[CatalogDelta], entries: list[ConfigDelta], acl: list[AclDelta]
+) -> Iterator[bytes]:
+    yield from acl_frames(index, acl)
+    while batch := list(islice(rows, ROWS_PER_FRAME)):
+        yield deltas_frame(index, batch)
+    yield from config_frames(index, entries)
+
+
+def _frames(kind: str, index: int, entries: Iterable[msgspec.Raw]) -> Iterator[bytes]:
+    batch: list[msgspec.Raw] = []
+    size_bytes = 0
+    for entry in entries:
+        batch.append(entry)
+        size_bytes += len(memoryview(entry))
+        if size_bytes >= ENTRIES_BYTES:
+            yield frame({"kind": kind, "index": index, "entries": batch})
+            batch, size_bytes = [], 0
+    if batch:
+        yield frame({"kind": kind, "index": index, "entries": batch})
