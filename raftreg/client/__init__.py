@@ -18,6 +18,7 @@ from raftreg.client.requester import ANY_STATUS, REQUEST_ID_HEADER
 from raftreg.client.retry import Backoff
 from raftreg.client.semaphore import SEMAPHORE_FLAGS, Semaphore
 from raftreg.client.stream import Stream
+from raftreg.client.tls import TlsOptions
 from raftreg.client.watch import Change
 
 __all__ = [
@@ -43,6 +44,7 @@ __all__ = [
     "Semaphore",
     "ServiceSummary",
     "Stream",
+    "TlsOptions",
     "TxnOutcome",
     "kv_op",
 ]

@@ -141,6 +141,7 @@ class AgentAPI:
         tolerate_missing: bool = False,
         query: Params | None = None,
     ) -> None:
+        """Send a change to the agent. `tolerate_missing`: status 404 is no error."""
         await self._client.request(
             "PUT",
             f"/v1/agent/{path}",

@@ -11,18 +11,21 @@ from typing import Any, Self
 
 import aiohttp
 
+from raftreg.client.acl import AclAPI
 from raftreg.client.agent import AgentAPI
 from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
-from raftreg.client.http import TOKEN_HEADER, HttpTransport
+from raftreg.client.http import TOKEN_HEADER, Dial, HttpTransport
 from raftreg.client.kv import KVAPI
 from raftreg.client.lock import Lock, LockOptions
 from raftreg.client.prepared_queries import QueryAPI
 from raftreg.client.registration import registered
 from raftreg.client.requester import Requester
-from raftreg.client.retry import AddressPool, Backoff
+from raftreg.client.retry import DEFAULT_HTTPS_PORT, DEFAULT_PORT, AddressPool, Backoff
 from raftreg.client.semaphore import Semaphore
 from raftreg.client.sessions import SessionAPI
+from raftreg.client.tls import ClientTls, TlsOptions, client_tls
+from raftreg.client.tokens import token_from_environment
 from raftreg.clock import Clock, SystemClock
 from raftreg.model import Status
 
@@ -31,9 +34,10 @@ class RegistryClient(Requester):
     """A client of servers or agents; an async context manager.
 
     Args:
-        addresses: "host:port" (port 8500 when left out), "http(s)://host:port" or "unix:///path",
-            1 to 64.
-        token: Sent as `X-Consul-Token`.
+        addresses: "host:port", "http(s)://host:port" or "unix:///path", 1 to 64. The port is 8500
+            when left out. It is 8501 if `tls` is a `TlsOptions`, or if the environment sets TLS.
+        token: Sent as `X-Consul-Token`; "" for none. None: as set by the environment, see
+            `token_from_environment`.
         timeout_s: Deadline of a call that names none, in seconds, for all its attempts together.
         attempt_timeout_s: Time limit of one attempt before the next server is tried, in seconds.
             It holds for calls that may be repeated, and only when there is another server. None: 3
@@ -41,10 +45,13 @@ class RegistryClient(Requester):
         connect_timeout_s: Time limit for a connection, in seconds.
         connections_max: Connections in total; each watch occupies one.
         backoff: Waits between rounds over all servers.
-        tls: Certificates for https; addresses without a scheme then mean https.
+        tls: Certificates for https; addresses without a scheme then mean https. None: as set by the
+            environment, see `TlsOptions.from_environment`.
         clock: Source of time.
         rng: Source of jitter and of the order of servers.
         session: An aiohttp session to use; it is not closed.
+        dial: Returns a connected socket, for a server in this process. None: connect to the
+            addresses.
         may_be_empty: Accept an empty list of addresses. Requests wait until `add` is called.
 
     Raises:
@@ -61,21 +68,32 @@ class RegistryClient(Requester):
         connect_timeout_s: float = 1.0,
         connections_max: int = 1024,
         backoff: Backoff | None = None,
-        tls: SSLContext | None = None,
+        tls: SSLContext | TlsOptions | ClientTls | None = None,
         clock: Clock | None = None,
         rng: Random | None = None,
         session: aiohttp.ClientSession | None = None,
+        dial: Dial | None = None,
         may_be_empty: bool = False,
     ) -> None:
         rng = rng or SystemRandom()
+        token = token_from_environment() if token is None else token
+        secured = client_tls(tls)
+        https = secured.enabled and not isinstance(tls, SSLContext)
         super().__init__(
             transport=HttpTransport(
                 connect_timeout_s=connect_timeout_s,
                 connections_max=connections_max,
-                tls=tls,
+                tls=secured,
                 session=session,
+                dial=dial,
             ),
-            pool=AddressPool(addresses, rng, tls=tls is not None, may_be_empty=may_be_empty),
+            pool=AddressPool(
+                addresses,
+                rng,
+                tls=secured.enabled,
+                https_port=DEFAULT_HTTPS_PORT if https else DEFAULT_PORT,
+                may_be_empty=may_be_empty,
+            ),
             headers={TOKEN_HEADER: token} if token else {},
             clock=clock or SystemClock(),
             rng=rng,
@@ -94,8 +112,10 @@ class RegistryClient(Requester):
         self.status = StatusAPI(self)
         self.operator = OperatorAPI(self)
         self.snapshot = SnapshotAPI(self)
+        self.acl = AclAPI(self)
 
     async def __aenter__(self) -> Self:
+        self._transport.reopen()
         return self
 
     async def __aexit__(

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from raftreg.client import records
-from raftreg.client.options import DEFAULT_READ, Read
+from raftreg.client.options import DEFAULT_READ, Read, flag
 from raftreg.client.records import TxnOutcome
 from raftreg.client.requester import Requester
 from raftreg.client.stream import Stream
@@ -127,7 +127,11 @@ class OperatorAPI:
         )
 
     async def transfer_leader(self, server_id: str = "") -> dict[str, Any]:
-        """Transfer leadership to this server; "": to the one with the most complete log."""
+        """Transfer leadership to this server; "": to the one with the most complete log.
+
+        Returns:
+            A JSON object with the new leader in the field `Leader`.
+        """
         response = await self._client.request(
             "PUT",
             "/v1/operator/raft/transfer-leader",
@@ -181,9 +185,25 @@ class SnapshotAPI:
             yield stream
 
     async def restore(
-        self, data: bytes | AsyncIterable[bytes], *, deadline_s: float = 600.0
+        self,
+        data: bytes | AsyncIterable[bytes],
+        *,
+        keep_tokens: bool = False,
+        deadline_s: float = 600.0,
     ) -> None:
-        """Replace the whole registry with the content of a snapshot. The client does not retry."""
+        """Replace the whole registry with the content of a snapshot. The client does not retry.
+
+        Args:
+            data: The snapshot.
+            keep_tokens: Keep the present tokens, policies and roles instead of those of the
+                snapshot.
+            deadline_s: Time limit in seconds.
+        """
         await self._client.request(
-            "PUT", "/v1/snapshot", data=data, idempotent=False, deadline_s=deadline_s
+            "PUT",
+            "/v1/snapshot",
+            params={"keep-tokens": flag(keep_tokens)},
+            data=data,
+            idempotent=False,
+            deadline_s=deadline_s,
         )

@@ -17,6 +17,7 @@ import msgspec
 from raftreg.client.failures import BadAnswer, transient
 from raftreg.client.options import Params
 from raftreg.client.requester import Requester
+from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConnectionLost, InvalidRequest, RaftregError
 
 T = TypeVar("T")
@@ -55,6 +56,8 @@ class Event(msgspec.Struct, frozen=True):
 class EventReader:
     """Parser of server-sent events. Pure; ignores comments and unknown fields.
 
+    `deltas` passes the bytes of a stream to it.
+
     Args:
         event_bytes_max: Size limit of an event.
     """
@@ -89,6 +92,7 @@ class EventReader:
         return events
 
     def _line(self, line: bytes) -> Event | None:
+        """Process a line. An empty line ends an event, which is returned; otherwise None."""
         if not line:
             return self._dispatch()
         self._size_bytes += len(line)
@@ -106,6 +110,7 @@ class EventReader:
         return None
 
     def _dispatch(self) -> Event | None:
+        """End an event and return it; None if it has no data."""
         event = None
         if self._data:
             event = Event(self._kind, b"\n".join(self._data), self._id)
@@ -126,8 +131,13 @@ class _EventData(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     removed: tuple[Any, ...] = ()
 
 
+_decoder = JsonDecoder[_EventData](_EventData)
+
+
 class Table(Generic[T]):
     """The rows of a read, built from events. Pure.
+
+    `deltas` passes the events of a stream to it.
 
     Args:
         read: Converts a JSON row.
@@ -163,9 +173,9 @@ class Table(Generic[T]):
         if event.kind not in {"snapshot", "delta"}:
             return None
         try:
-            data = msgspec.json.decode(event.data, type=_EventData)
+            data = _decoder.decode(event.data)
             rows = self._snapshot(data) if event.kind == "snapshot" else self._delta(data)
-        except (msgspec.DecodeError, KeyError) as error:
+        except (msgspec.DecodeError, KeyError, TypeError) as error:
             raise BadAnswer(f"an event can't be read: {error!r}") from error
         if rows is None:
             return None
@@ -175,7 +185,11 @@ class Table(Generic[T]):
         return delta if first or delta.added or delta.changed or delta.removed else None
 
     def _snapshot(self, data: _EventData) -> dict[Hashable, T | None] | None:
-        """Return the new rows by key (None: removed); None while the snapshot is incomplete."""
+        """Return the new rows by key (None: removed); None while the snapshot is incomplete.
+
+        Raises:
+            BadAnswer: The snapshot has more than `ROWS_MAX` rows.
+        """
         self._parts |= self._keyed(data.rows)
         if len(self._parts) > ROWS_MAX:
             raise BadAnswer(f"a snapshot of more than {ROWS_MAX} rows")
@@ -185,10 +199,12 @@ class Table(Generic[T]):
         return dict.fromkeys(self._rows) | whole
 
     def _delta(self, data: _EventData) -> dict[Hashable, T | None]:
+        """Return the rows that an event changes, by key (None: removed)."""
         gone: dict[Hashable, T | None] = dict.fromkeys(self._keyed(data.removed))
         return gone | self._keyed(data.added) | self._keyed(c["New"] for c in data.changed)
 
     def _keyed(self, rows: Any) -> dict[Hashable, T]:
+        """Convert JSON rows and return them by key."""
         values = (self._read(row) for row in rows)
         return {self._identity(value): value for value in values}
 
@@ -276,6 +292,7 @@ async def _events(
 
 
 def _text(value: bytes) -> str:
+    """Decode a text field. Raises `BadAnswer` if it is not UTF-8."""
     try:
         return value.decode()
     except UnicodeDecodeError as error:

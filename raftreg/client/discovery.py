@@ -56,12 +56,18 @@ class CatalogAPI:
         return records.catalog_services(response)
 
     async def register(self, registration: dict[str, Any]) -> bool:
-        """Register a node, optionally with a service and checks (Consul's JSON object)."""
+        """Register a node, optionally with a service and checks (Consul's JSON object).
+
+        The result is True; failures raise an error.
+        """
         response = await self._client.request("PUT", "/v1/catalog/register", json=registration)
         return bool(response.json(bool))
 
     async def deregister(self, node: str, *, service_id: str = "", check_id: str = "") -> bool:
-        """Remove an instance or a check; if neither is given, the node with all its services."""
+        """Remove an instance or a check; if neither is given, the node with all its services.
+
+        The result is True, also if there was nothing to remove.
+        """
         body = {"Node": node, "ServiceID": service_id, "CheckID": check_id}
         response = await self._client.request(
             "PUT", "/v1/catalog/deregister", json={k: v for k, v in body.items() if v}

@@ -29,7 +29,6 @@ from raftreg.errors import (
 )
 
 ERROR_HEADER: Final = "X-Raftreg-Error"
-NO_LEADER_TEXT: Final = "No cluster leader"
 BODY_IN_MESSAGE_MAX: Final = 500
 #: A longer JSON body is data, not an error text.
 _BODY_BYTES_MAX: Final = 16 * 1024
@@ -42,7 +41,6 @@ class BadAnswer(RaftregError):
     """The response does not follow this API: another program has the port, or a proxy is broken."""
 
     code = "bad_answer"
-    http_status = 502
     definite = False
     exit_code = 8
 
@@ -104,7 +102,7 @@ def classify(status: int, body: bytes, headers: Mapping[str, str]) -> RaftregErr
     named = _BY_CODE.get(headers.get(ERROR_HEADER, ""))
     if named is not None:
         return named(message)
-    if NO_LEADER_TEXT in text:
+    if NoLeader.TEXT in text:
         return NoLeader(message)
     if status in _BY_STATUS:
         return _BY_STATUS[status](message)

@@ -9,12 +9,10 @@ each, because a server may be about to close an idle one.
 from __future__ import annotations
 
 import asyncio
-import functools
 import os
 import socket
-import ssl
-from collections.abc import AsyncIterable, AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from ssl import SSLContext
 from typing import Any
 
@@ -23,9 +21,13 @@ import msgspec
 from yarl import URL
 
 from raftreg.client.failures import BadAnswer, repeatable
+from raftreg.client.forks import forks
 from raftreg.client.retry import socket_path
+from raftreg.client.tls import ClientTls, TlsOptions, tls_failure
 from raftreg.errors import ConnectionLost, InvalidRequest, RaftregError, TooLarge, Unreachable
 
+#: A response has it if rows are left out that the token may not read.
+FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 INDEX_HEADER = "X-Consul-Index"
 TOKEN_HEADER = "X-Consul-Token"
 SAFE_METHODS = frozenset({"GET", "HEAD"})
@@ -118,32 +120,59 @@ def _keepalive_socket(info: tuple[Any, ...]) -> socket.socket:
     return sock
 
 
-@functools.cache
 def default_tls() -> SSLContext:
-    """Return a TLS context with the system's certificate authorities and those of SSL_CERT_FILE.
-
-    Since Python 3.13 the default context refuses authorities without the extension keyUsage
-    (`VERIFY_X509_STRICT`), such as those of `openssl req -x509`. This context accepts them.
-    """
-    context = ssl.create_default_context()
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return context
+    """Return a TLS context with the system's certificate authorities and those of SSL_CERT_FILE."""
+    return TlsOptions().context()
 
 
 class SendOnce:
     """aiohttp middleware for one request that prevents aiohttp from sending it again."""
 
     def __init__(self) -> None:
-        self._sent = False
+        self._failure: Exception | None = None
 
     async def __call__(
         self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
     ) -> aiohttp.ClientResponse:
-        """Send the request; raise `ServerDisconnectedError` the second time."""
-        if self._sent:
-            raise aiohttp.ServerDisconnectedError("the server closed the connection")
-        self._sent = True
-        return await send(request)
+        """Send the request; the second time, raise the error of the first time."""
+        if self._failure is not None:
+            raise self._failure
+        try:
+            return await send(request)
+        except Exception as error:
+            self._failure = error
+            raise
+
+
+#: Returns a connected socket, for a server in this process.
+Dial = Callable[[], Awaitable[socket.socket]]
+
+
+class DialConnector(aiohttp.BaseConnector):
+    """Connector of aiohttp that gets its sockets from a function, whatever the URL says.
+
+    Args:
+        dial: The function.
+        options: Arguments of `aiohttp.BaseConnector`.
+    """
+
+    def __init__(self, dial: Dial, **options: Any) -> None:
+        super().__init__(**options)
+        self._dial = dial
+
+    async def _create_connection(
+        self,
+        req: aiohttp.ClientRequest,
+        traces: list[Any],
+        timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109 - aiohttp's signature
+    ) -> Any:
+        try:
+            _, protocol = await self._loop.create_unix_connection(
+                self._factory, sock=await self._dial()
+            )
+        except OSError as error:
+            raise aiohttp.ClientConnectorError(req.connection_key, error) from error
+        return protocol
 
 
 class HttpTransport:
@@ -152,8 +181,9 @@ class HttpTransport:
     Args:
         connect_timeout_s: Time limit for name look-up and connect, in seconds.
         connections_max: Connections in total; each blocking query occupies one.
-        tls: Certificates for https addresses; None: the system's.
+        tls: Certificates for https addresses.
         session: A session to use for TCP; `close` leaves it open. None: create sessions.
+        dial: Opens all connections; None: they go to the address in the URL.
     """
 
     def __init__(
@@ -161,23 +191,44 @@ class HttpTransport:
         *,
         connect_timeout_s: float,
         connections_max: int,
-        tls: SSLContext | None,
+        tls: ClientTls,
         session: aiohttp.ClientSession | None,
+        dial: Dial | None = None,
     ) -> None:
         self._connect_timeout_s = connect_timeout_s
         self._connections_max = connections_max
         self._tls = tls
         self._given = session
+        self._dial = dial
         #: By path of the Unix socket (None: TCP), and whether connections are reused.
         self._sessions: dict[tuple[str | None, bool], aiohttp.ClientSession] = {}
+        self._forks = forks()
+        self._inherited: list[object] = []
+        self._closed = False
+        self._running = 0  # requests
+
+    def reopen(self) -> None:
+        """Keep connections between requests again, as before `close`."""
+        self._closed = False
 
     async def close(self) -> None:
-        """Close all connections."""
+        """Close all connections. Later requests work, and the last one closes them again."""
+        self._closed = True
+        self._leave_inherited()
         sessions, self._sessions = self._sessions, {}
-        for session in sessions.values():
-            await session.close()
+        async with AsyncExitStack() as stack:  # closes all, also if this task is cancelled
+            for session in sessions.values():
+                stack.push_async_callback(session.close)
+
+    def _leave_inherited(self) -> None:
+        """After a fork, leave the parent's connections open and open new ones."""
+        if self._forks != forks():
+            self._inherited.append(self._sessions)  # garbage collection would close them
+            self._sessions, self._forks = {}, forks()
 
     def _session(self, base: str, *, idempotent: bool) -> aiohttp.ClientSession:
+        """Return the session for a server. Requests that must not be sent twice get their own."""
+        self._leave_inherited()
         path = socket_path(base)
         if path is None and idempotent and self._given is not None:
             return self._given
@@ -188,8 +239,18 @@ class HttpTransport:
         return session
 
     def _open(self, path: str | None, *, force_close: bool) -> aiohttp.ClientSession:
+        """Create a session.
+
+        Args:
+            path: Path of a Unix socket; None for TCP.
+            force_close: Use a new connection for each request.
+        """
         connector: aiohttp.BaseConnector
-        if path is None:
+        if self._dial is not None:
+            connector = DialConnector(
+                self._dial, limit=self._connections_max, force_close=force_close
+            )
+        elif path is None:
             connector = aiohttp.TCPConnector(
                 limit=self._connections_max,
                 force_close=force_close,
@@ -220,7 +281,7 @@ class HttpTransport:
             try:
                 body = await _read(response, request.body_bytes_max)
             except (aiohttp.ClientError, OSError) as error:
-                raise failure_of(error, base) from error
+                raise failure_of(error, base, self._tls) from error
             return Response(
                 status=response.status, headers=response.headers, body=body, address=base
             )
@@ -236,32 +297,43 @@ class HttpTransport:
             request: The request.
             silence_s: Longest wait for the next bytes, in seconds; None: no limit.
         """
+        self._running += 1
+        try:
+            # Closes the connection, unless the whole body was read: then it is in the pool again.
+            with closing(await self._request(base, request, silence_s)) as response:
+                yield response
+        finally:
+            self._running -= 1
+            if self._closed and not self._running:
+                await self.close()
+
+    async def _request(
+        self, base: str, request: Request, silence_s: float | None
+    ) -> aiohttp.ClientResponse:
+        """Send a request, and return when the head of its response has arrived; see `open`."""
         session = self._session(base, idempotent=request.idempotent)
         own = base.startswith("https:") and session is not self._given
         timeout = aiohttp.ClientTimeout(
             total=None, sock_connect=self._connect_timeout_s, sock_read=silence_s
         )
         try:
-            response = await session.request(
+            return await session.request(
                 request.method,
                 request.url(base),
                 headers=request.headers,
                 data=request.body,
                 allow_redirects=False,
                 timeout=timeout,
-                ssl=(self._tls or default_tls()) if own else True,  # True: as the session has it
+                ssl=self._tls.context() if own else True,  # True: as the session has it
+                server_hostname=(self._tls.server_name or None) if own else None,
                 middlewares=() if request.method in SAFE_METHODS else (SendOnce(),),
             )
         except (aiohttp.ClientError, OSError, ValueError) as error:
-            raise failure_of(error, base) from error
-        try:
-            yield response
-        finally:
-            # Closes the connection, unless the whole body was read: then it is in the pool again.
-            response.close()
+            raise failure_of(error, base, self._tls) from error
 
 
 async def _read(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
+    """Read a whole body. Raises `TooLarge` if it is over the limit."""
     length = response.content_length or 0
     if length > bytes_max:
         raise TooLarge(f"the response has {length} bytes, the limit is {bytes_max}")
@@ -273,8 +345,18 @@ async def _read(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
     return bytes(body)
 
 
-def failure_of(error: Exception, base: str) -> RaftregError:
-    """Convert an error of aiohttp. The class of the result says whether anything was sent."""
+def failure_of(error: Exception, base: str, tls: ClientTls | None = None) -> RaftregError:
+    """Convert an error of aiohttp. The class of the result says whether anything was sent.
+
+    Args:
+        error: The error.
+        base: URL of the server.
+        tls: TLS of the client, for errors of connections that it has opened.
+    """
+    if tls is not None and base.startswith("https:"):
+        cause, connected = _cause(error)
+        if (failed := tls_failure(cause, base, tls, connected=connected)) is not None:
+            return failed
     if isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
         return Unreachable(f"{base}: {_reason(error)}")
     if isinstance(error, ValueError):
@@ -284,11 +366,17 @@ def failure_of(error: Exception, base: str) -> RaftregError:
     return ConnectionLost(f"{base}: the connection broke: {_reason(error)}")
 
 
-def _reason(error: Exception) -> str:
+def _cause(error: Exception) -> tuple[Exception, bool]:
+    """Return the error below one of aiohttp, and whether there was a connection."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
-        return f"invalid certificate: {error.certificate_error}"
-    if isinstance(error, aiohttp.ClientSSLError):
-        return "the server does not use TLS; write http:// instead of https://"
+        return error.certificate_error, False
+    if isinstance(error, aiohttp.ClientConnectorError):
+        return error.os_error, False
+    return error, True
+
+
+def _reason(error: Exception) -> str:
+    """Return the reason of a failed request as text for people."""
     if isinstance(error, aiohttp.ClientConnectorError):
         number = error.os_error.errno
         return os.strerror(number).lower() if number else str(error.os_error)

@@ -64,7 +64,7 @@ class KVAPI:
     async def put(
         self, key: str, value: bytes, *, flags: int = 0, ttl_s: float | None = None
     ) -> bool:
-        """Set a value unconditionally.
+        """Set a value unconditionally. The result is True.
 
         Args:
             key: The key.
@@ -126,7 +126,7 @@ class KVAPI:
         return await self._write("DELETE", key, None, cas=cas)
 
     async def delete_tree(self, prefix: str) -> bool:
-        """Delete all keys under a prefix."""
+        """Delete all keys under a prefix. The result is True, also if there are none."""
         return await self._write("DELETE", prefix, None, recurse="")
 
     async def _write(self, method: str, key: str, value: bytes | None, **query: ParamValue) -> bool:

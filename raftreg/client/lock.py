@@ -70,6 +70,8 @@ class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
 class BaseLock(ABC):
     """A lock or semaphore permit that is held while an `async with` block runs; for one use.
 
+    `Lock` and `Semaphore` implement the abstract methods.
+
     Args:
         client: Where to send requests.
         description: For messages and the session's name: `lock 'jobs/nightly'`.
@@ -78,6 +80,7 @@ class BaseLock(ABC):
     Attributes:
         session: Id of the session that holds the lock; "" before.
         fencing_token: Registry index at which the lock was acquired; grows from holder to holder.
+        lost: True once the lock or its session was lost.
     """
 
     def __init__(self, client: Requester, description: str, options: LockOptions) -> None:
@@ -88,13 +91,17 @@ class BaseLock(ABC):
         self._options = options
         self._group = asyncio.TaskGroup()
         self._guards: list[asyncio.Task[None]] = []
-        self._lost = False
+        self.lost = False
         self.session = ""
         self.fencing_token = 0
 
     @abstractmethod
     async def _try_acquire(self) -> bool:
-        """Wait until the lock is free, then try to acquire it and set `fencing_token`."""
+        """Wait until the lock is free, then try to acquire it and set `fencing_token`.
+
+        Returns:
+            False if another client was faster; the caller tries again.
+        """
 
     @abstractmethod
     async def _watch_holder(self) -> None:
@@ -150,16 +157,22 @@ class BaseLock(ABC):
         except BaseExceptionGroup as group:
             lost, _ = group.split(LockLost)
             if lost is not None:
-                self._lost = True
                 raise LockLost(_first(lost).message) from group
             # The group holds only the body's own exception, which propagates unchanged.
         finally:
             await self._clean_up()
 
     def _guard(self, guard: Coroutine[None, None, None]) -> None:
+        """Run a coroutine that cancels the body when it raises an error."""
         self._guards.append(self._group.create_task(guard))
 
+    def _loss(self, message: str) -> LockLost:
+        """Mark the lock as lost; return the error to raise."""
+        self.lost = True
+        return LockLost(message)
+
     async def _acquire(self) -> None:
+        """Wait until the lock is acquired. Raises `Conflict` after `wait_s`."""
         try:
             async with asyncio.timeout(self._options.wait_s or None):
                 round_number = 0
@@ -172,6 +185,7 @@ class BaseLock(ABC):
             raise Conflict(f"{self._description} was not free within {waited_s:g} s") from None
 
     async def _try_acquire_once(self) -> bool:
+        """Try to acquire the lock; False if it is not free, or no server could be reached."""
         try:
             return await self._try_acquire()
         except RaftregError as error:
@@ -198,28 +212,30 @@ class BaseLock(ABC):
             sent_at = self._client.clock.monotonic()
             left_s = renewed_at + ttl_s - sent_at
             if left_s <= 0:
-                raise LockLost(f"session {self.session} could not be renewed for {ttl_s:g} s")
+                raise self._loss(f"session {self.session} could not be renewed for {ttl_s:g} s")
             try:
                 found = await self._sessions.renew(self.session, deadline_s=left_s)
             except RaftregError:
-                pause_s = min(left_s, ttl_s / 20)
+                left_s = renewed_at + ttl_s - self._client.clock.monotonic()
+                pause_s = max(0.0, min(left_s, ttl_s / 20))
                 continue
             if found is None:
-                raise LockLost(f"session {self.session} has ended")
+                raise self._loss(f"session {self.session} has ended")
             renewed_at, pause_s = sent_at, ttl_s / 2
 
     async def _raise_when_lost(self) -> None:
+        """Watch the lock while the body runs. Always ends with `LockLost`."""
         try:
             await self._watch_holder()
         except RaftregError as error:
-            raise LockLost(f"{self._description} can't be watched: {error.message}") from error
-        raise LockLost(f"{self._description} is no longer held by this session")
+            raise self._loss(f"{self._description} can't be watched: {error.message}") from error
+        raise self._loss(f"{self._description} is no longer held by this session")
 
     async def _clean_up(self) -> None:
         """Release the lock and end the session. After a failure the session's TTL does both."""
         try:
-            async with asyncio.timeout(_LOST_TIMEOUT_S if self._lost else _RELEASE_TIMEOUT_S):
-                if not self._lost:
+            async with asyncio.timeout(_LOST_TIMEOUT_S if self.lost else _RELEASE_TIMEOUT_S):
+                if not self.lost:
                     await self._release()
                 await self._sessions.destroy(self.session)
         except (RaftregError, TimeoutError):
@@ -227,6 +243,7 @@ class BaseLock(ABC):
 
 
 def _first(group: BaseExceptionGroup[LockLost]) -> LockLost:
+    """Return the first error in a group, at any depth."""
     for error in group.exceptions:
         return _first(error) if isinstance(error, BaseExceptionGroup) else error
     raise AssertionError("a group is never empty")
@@ -249,6 +266,14 @@ class Lock(BaseLock):
         self.lock_index = 0
 
     async def _try_acquire(self) -> bool:
+        """Wait until the key is free, and try to lock it.
+
+        Returns:
+            False if another client was faster, or during a lock delay.
+
+        Raises:
+            Conflict: The key is locked and `wait_s` is 0, or it holds other data.
+        """
         options = self._options
         await self._wait_until_free()
         acquired = await self._kv.acquire(
@@ -264,6 +289,7 @@ class Lock(BaseLock):
         return False  # in its lock delay, or another client was faster
 
     async def _wait_until_free(self) -> None:
+        """Wait until no other session holds the key. Raises `Conflict` as `_try_acquire` does."""
         async with aclosing(self._kv.watch(self.key)) as changes:
             async for change in changes:
                 entry = change.value
@@ -277,6 +303,7 @@ class Lock(BaseLock):
                     raise Conflict(f"{self._description} is held by session {entry.session}")
 
     async def _watch_holder(self) -> None:
+        """Return when the key is deleted, or held by another session or none."""
         watch = self._kv.watch(self.key, patience_s=self._options.monitor_patience_s)
         async with aclosing(watch) as changes:
             async for change in changes:
@@ -284,6 +311,7 @@ class Lock(BaseLock):
                     return
 
     async def _release(self) -> None:
+        """Unlock the key, if it was acquired."""
         if self.fencing_token:
             options = self._options
             await self._kv.release(self.key, options.value, self.session, flags=options.flags)

@@ -126,7 +126,11 @@ _R = TypeVar("_R", bound="_Wire")
 
 
 class _Wire(msgspec.Struct, frozen=True, rename="pascal"):
-    """Base class of the JSON objects. Names are CamelCase, and unknown fields are ignored."""
+    """Base class of the JSON objects. Names are CamelCase, and unknown fields are ignored.
+
+    The method `row` of a subclass returns the object as its type in `raftreg.model`, or as one of
+    the types above.
+    """
 
     def values(self) -> dict[str, Any]:
         """Return the fields that are not null, by name."""
@@ -412,6 +416,7 @@ def health_entry(row: Any) -> HealthEntry:
 
 
 def _converted(row: Any, kind: type[_R]) -> _R:
+    """Convert a JSON row to its struct. Raises `BadAnswer` if it does not match."""
     try:
         return msgspec.convert(row, kind)
     except msgspec.ValidationError as error:

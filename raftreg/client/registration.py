@@ -30,7 +30,12 @@ async def registered(
     *,
     health: Callable[[], Status] | None = None,
 ) -> AsyncIterator[str]:
-    """Implement `RegistryClient.registered`."""
+    """Implement `RegistryClient.registered`.
+
+    Raises:
+        InvalidRequest: The definition has no name, or the TTL of a check is invalid.
+        RaftregError: The agent refuses the service, or can't be reached.
+    """
     body = dict(definition)
     name = str(_field(body, "name") or "")
     if not name:
@@ -38,7 +43,12 @@ async def registered(
     service_id = str(_field(body, "id") or name)
     ttl_checks = _ttl_checks(body, service_id)
     agent = AgentAPI(client)
-    await agent.register_service(body)
+    try:
+        await agent.register_service(body)
+    except BaseException as error:
+        if not isinstance(error, RaftregError) or error.may_have_taken_effect:
+            await _deregister(client, service_id, error)
+        raise
     failure: BaseException | None = None
     try:
         updates = [
@@ -71,6 +81,14 @@ async def _running(coroutines: Sequence[Coroutine[None, None, None]]) -> AsyncIt
 
 
 async def _deregister(client: Requester, service_id: str, failure: BaseException | None) -> None:
+    """Remove the service from the agent.
+
+    Args:
+        client: Where to send the request.
+        service_id: Id of the instance.
+        failure: Error of the block; None if it succeeded. An error of this request is then added to
+            it as a note, and not raised.
+    """
     try:
         await client.request(
             "PUT",
@@ -103,6 +121,7 @@ async def _keep_updating(
 
 
 async def _register_again(agent: AgentAPI, definition: dict[str, Any]) -> None:
+    """Register the service again; a failure is ignored."""
     try:
         await agent.register_service(definition)
     except RaftregError:
@@ -125,6 +144,7 @@ def _ttl_checks(definition: Mapping[str, Any], service_id: str) -> list[tuple[st
 
 
 def _ttl_s(text: str) -> float:
+    """Parse the TTL of a check. Raises `InvalidRequest` if it is not a positive duration."""
     try:
         ttl_s = seconds(text)
     except BadAnswer as error:

@@ -27,7 +27,15 @@ from typing import Any, TypeVar
 import msgspec
 
 from raftreg.client.failures import classify, transient
-from raftreg.client.http import SAFE_METHODS, Body, HttpTransport, Request, Response
+from raftreg.client.forks import forks
+from raftreg.client.http import (
+    FILTERED_HEADER,
+    SAFE_METHODS,
+    Body,
+    HttpTransport,
+    Request,
+    Response,
+)
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
 from raftreg.client.retry import AddressPool, Backoff
@@ -70,26 +78,36 @@ class RequestIds:
     each id also holds the lowest number whose outcome is still awaited. Servers forget the outcomes
     below it.
 
+    A forked process gets a new client id. With that of its parent, both would give one id to
+    different writes, and servers would take the second write for a repetition of the first.
+
     Args:
         client_id: Random id of this client, at most 64 characters.
     """
 
     def __init__(self, client_id: str) -> None:
+        self._begin(client_id)
+
+    def _begin(self, client_id: str) -> None:
+        """Number the writes of this process from 1."""
         self._client_id = client_id
         self._last = 0
         # A dict keeps insertion order, and numbers only grow: its first key is the lowest.
         self._awaited: dict[int, None] = {}
+        self._forks = forks()
 
     @contextmanager
     def next(self) -> Iterator[str]:
         """Give the id of a new write. Its outcome counts as awaited until the block ends."""
+        if self._forks != forks():
+            self._begin(new_id())
         self._last += 1
-        number = self._last
-        self._awaited[number] = None
+        number, awaited = self._last, self._awaited
+        awaited[number] = None
         try:
-            yield f"{self._client_id}/{number}/{next(iter(self._awaited))}"
+            yield f"{self._client_id}/{number}/{next(iter(awaited))}"
         finally:
-            del self._awaited[number]
+            del awaited[number]
 
 
 class _Attempts:
@@ -177,6 +195,9 @@ class Requester:
         backoff: Waits between rounds over all servers.
         timeout_s: Deadline of a request that names none, in seconds.
         attempt_timeout_s: Time limit of one attempt, in seconds; None: 3 for reads, 5 for writes.
+
+    Attributes:
+        was_filtered: True once a response has lacked rows that the token may not read.
     """
 
     def __init__(
@@ -199,6 +220,7 @@ class Requester:
         self._transport = transport
         self._pool = pool
         self._headers = headers
+        self.was_filtered = False
         self._ids = RequestIds(new_id(rng))
 
     async def close(self) -> None:
@@ -217,6 +239,10 @@ class Requester:
             ConfigurationError: The address is malformed, or there are too many.
         """
         self._pool.add(address)
+
+    def use_headers(self, headers: Mapping[str, str]) -> None:
+        """Replace the headers, with the token, that all later requests have."""
+        self._headers = headers
 
     def distrust(self, address: str) -> None:
         """Try this server (a URL as in `Response.address`) after the others for a while."""
@@ -290,10 +316,13 @@ class Requester:
     async def _send(
         self, request: Request, attempts: _Attempts, accept: Container[int]
     ) -> Response:
+        """Send a request until a server returns one of the accepted statuses."""
+
         async def send(server: str) -> Response:
             limited = request.idempotent and len(self._pool) > 1
             sent = self._transport.send(server, request)
             response = await _within(attempts.attempt_s if limited else None, server, sent)
+            self.was_filtered |= FILTERED_HEADER in response.headers
             if response.status not in _SUCCESS:
                 error = classify(response.status, response.body, response.headers)
                 if response.status not in accept or (
@@ -345,6 +374,7 @@ class Requester:
             raise attempts.final_error() from error
 
     def _attempt_s(self, *, reads: bool) -> float:
+        """Return the time limit of one attempt."""
         if self._attempt_timeout_s is not None:
             return self._attempt_timeout_s
         return _READ_ATTEMPT_S if reads else _WRITE_ATTEMPT_S

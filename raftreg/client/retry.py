@@ -7,6 +7,7 @@ Architecture Blog, 2015), so that clients that lost the same leader do not all r
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from random import Random
 from urllib.parse import urlsplit
 
@@ -15,6 +16,7 @@ import msgspec
 from raftreg.errors import ConfigurationError
 
 DEFAULT_PORT = 8500
+DEFAULT_HTTPS_PORT = 8501
 UNIX_SCHEME = "unix://"
 ADDRESSES_MAX = 64
 
@@ -44,8 +46,13 @@ class Backoff(msgspec.Struct, frozen=True, kw_only=True):
         return rng.uniform(bound / 10, bound)
 
 
-def base_url(address: str, *, tls: bool = False) -> str:
+def base_url(address: str, *, tls: bool = False, https_port: int = DEFAULT_HTTPS_PORT) -> str:
     """Convert "host", "host:port", "[::1]:port", "http(s)://…" or "unix://PATH" to a URL.
+
+    Args:
+        address: The address.
+        tls: An address without a scheme means https.
+        https_port: Port of https if the address has none.
 
     Raises:
         ConfigurationError: The address has none of these forms.
@@ -67,7 +74,9 @@ def base_url(address: str, *, tls: bool = False) -> str:
     if parts.path.strip("/") or parts.query or parts.fragment or parts.username:
         raise ConfigurationError(f"address {address!r} holds more than scheme, host and port")
     shown = f"[{host}]" if ":" in host else host
-    return f"{parts.scheme}://{shown}:{DEFAULT_PORT if port is None else port}"
+    if port is None:
+        port = https_port if parts.scheme == "https" else DEFAULT_PORT
+    return f"{parts.scheme}://{shown}:{port}"
 
 
 def socket_path(url: str) -> str | None:
@@ -80,12 +89,13 @@ class AddressPool:
 
     Servers that did not respond in time come after those that refused a request. A refusal costs
     no time, and a server without a leader still answers stale reads, while a server behind a
-    network partition would use up the caller's deadline.
+    network partition would use up the caller's deadline. `Requester` calls `order` before each
+    round.
 
     Args:
         addresses: Addresses of servers or agents, see `base_url`.
         rng: Shuffles the addresses, to spread clients over servers.
-        tls: Use https for addresses without a scheme.
+        tls, https_port: See `base_url`.
         cooldown_s: Seconds for which a server that failed is tried only after the others.
         may_be_empty: Accept an empty list; `add` brings the first address.
 
@@ -99,16 +109,17 @@ class AddressPool:
         rng: Random,
         *,
         tls: bool = False,
+        https_port: int = DEFAULT_HTTPS_PORT,
         cooldown_s: float = 5.0,
         may_be_empty: bool = False,
     ) -> None:
         if isinstance(addresses, str):
             raise ConfigurationError("addresses is a list of texts, not one text")
-        urls = list(dict.fromkeys(base_url(address, tls=tls) for address in addresses))
+        self._url = partial(base_url, tls=tls, https_port=https_port)
+        urls = list(dict.fromkeys(map(self._url, addresses)))
         if not (urls or may_be_empty) or len(urls) > ADDRESSES_MAX:
             raise ConfigurationError(f"a client takes 1 to {ADDRESSES_MAX} server addresses")
         rng.shuffle(urls)
-        self._tls = tls
         self._urls = urls
         self._cooldown_s = cooldown_s
         self._failed_at: dict[str, float] = {}
@@ -129,7 +140,7 @@ class AddressPool:
         Raises:
             ConfigurationError: The address is malformed, or there are 64 already.
         """
-        url = base_url(address, tls=self._tls)
+        url = self._url(address)
         if url in self._urls:
             return
         if len(self._urls) >= ADDRESSES_MAX:
@@ -145,6 +156,7 @@ class AddressPool:
         return sorted(self._urls, key=lambda url: self._rank(url, now))
 
     def _rank(self, url: str, now: float) -> tuple[int, float]:
+        """Return the sort key of a server: last good, others, recently failed, recently silent."""
         if url == self._good:
             return (0, 0.0)
         failed_at = self._failed_at.get(url)

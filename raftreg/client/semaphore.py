@@ -17,6 +17,7 @@ import msgspec
 from raftreg.client.kv import KVAPI
 from raftreg.client.lock import BaseLock, LockOptions
 from raftreg.client.requester import Requester
+from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict, InvalidRequest
 from raftreg.model import KVEntry, SessionBehavior
 
@@ -67,8 +68,8 @@ class Permits(msgspec.Struct, frozen=True):
             Conflict: The value is not that of a semaphore.
         """
         try:
-            found = msgspec.json.decode(value, type=_PermitsJson)
-        except msgspec.MsgspecError as error:
+            found = _decoder.decode(value)
+        except msgspec.DecodeError as error:
             raise Conflict(f"the key holds no semaphore: {error}") from error
         holders = frozenset(session for session, held in (found.holders or {}).items() if held)
         return cls(found.limit, holders)
@@ -77,6 +78,9 @@ class Permits(msgspec.Struct, frozen=True):
 class _PermitsJson(msgspec.Struct, frozen=True, rename="pascal"):
     limit: Annotated[int, msgspec.Meta(ge=1)]
     holders: Annotated[dict[str, bool], msgspec.Meta(max_length=HOLDERS_MAX)] | None = None
+
+
+_decoder = JsonDecoder[_PermitsJson](_PermitsJson)
 
 
 class Semaphore(BaseLock):
@@ -118,6 +122,11 @@ class Semaphore(BaseLock):
         return f"{self.prefix}/{self.session}"
 
     async def _try_acquire(self) -> bool:
+        """Enter the contenders, and wait until a permit is free; True once this session holds it.
+
+        Raises:
+            Conflict: No permit is free and `wait_s` is 0, or a key holds other data.
+        """
         options = self._options
         if not self._contending:
             self._contending = await self._kv.acquire(
@@ -134,7 +143,11 @@ class Semaphore(BaseLock):
         return False
 
     async def _take(self, permits: Permits, index: int) -> bool:
-        """Try to become a holder; False: no permit is free, or another client was faster."""
+        """Try to become a holder, and set `fencing_token` on success.
+
+        Returns:
+            False if no permit is free, or another client was faster.
+        """
         wanted = permits.acquired_by(self.session)
         if wanted is None:
             return False
@@ -161,6 +174,7 @@ class Semaphore(BaseLock):
         return Permits(self._limit), 0
 
     def _permits(self, entry: KVEntry) -> Permits:
+        """Decode the permits. Raises `Conflict` for other data, and for another limit."""
         if entry.flags != SEMAPHORE_FLAGS:
             raise Conflict(f"key {entry.key!r} exists and is not a semaphore")
         found = Permits.decode(entry.value)
@@ -169,6 +183,7 @@ class Semaphore(BaseLock):
         return found
 
     async def _watch_holder(self) -> None:
+        """Return when this session is no longer among the holders."""
         watch = self._kv.watch_tree(f"{self.prefix}/", patience_s=self._options.monitor_patience_s)
         async with aclosing(watch) as changes:
             async for change in changes:
@@ -177,6 +192,11 @@ class Semaphore(BaseLock):
                     return
 
     async def _release(self) -> None:
+        """Leave the holders and the contenders.
+
+        If other clients change the holders too often, the permit is free once the own key is
+        deleted.
+        """
         for _ in range(_RELEASE_ATTEMPTS_MAX):
             entry = await self._kv.get(self.key)
             if entry is None or entry.flags != SEMAPHORE_FLAGS:

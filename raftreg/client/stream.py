@@ -90,7 +90,11 @@ class Stream:
             raise ConnectionLost(f"{self.address}: the stream ended within a frame")
 
     def _frame_end(self, buffer: bytearray, start: int, frame_bytes_max: int) -> int | None:
-        """Return the end of the frame at `start`; None while it is incomplete."""
+        """Return the end of the frame at `start`; None while it is incomplete.
+
+        Raises:
+            BadAnswer: The frame is over the limit.
+        """
         if len(buffer) - start < _LENGTH_BYTES:
             return None
         length = int.from_bytes(buffer[start : start + _LENGTH_BYTES], "big")

@@ -5,7 +5,8 @@
     with RegistryClient("127.0.0.1:8500") as registry:
         registry.kv.put("config/limit", b"100")
 
-It runs the async client on an event loop in a background thread. Threads may share a client.
+It runs the async client on an event loop in a background thread. Threads may share a client, and
+forked processes may go on using it.
 """
 
 from __future__ import annotations
@@ -23,15 +24,18 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
+from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager
 from ssl import SSLContext
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
+from raftreg.client.acl import AclAPI
 from raftreg.client.agent import AgentAPI
 from raftreg.client.api import RegistryClient as AsyncClient
 from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
+from raftreg.client.forks import forks
 from raftreg.client.kv import KVAPI
 from raftreg.client.lock import Lock, LockOptions
 from raftreg.client.options import DEFAULT_READ, Read
@@ -39,29 +43,105 @@ from raftreg.client.prepared_queries import QueryAPI
 from raftreg.client.retry import Backoff
 from raftreg.client.semaphore import Semaphore
 from raftreg.client.sessions import SessionAPI
+from raftreg.client.tls import TlsOptions
 from raftreg.model import Status
 
 _API = TypeVar("_API")
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 _END = object()
+_CLOSED = "this client is closed"
+
+
+class _Thread:
+    """An event loop in a background thread.
+
+    Args:
+        client: Closed at the end of the thread.
+    """
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+        self._loop = asyncio.new_event_loop()
+        self._submitting = threading.Lock()
+        self._open = True
+        self._thread = threading.Thread(target=self._run, name="raftreg-client", daemon=True)
+
+    def start(self) -> None:
+        """Start the thread."""
+        self._thread.start()
+
+    def submit(self, coroutine: Coroutine[Any, Any, _T]) -> Future[_T] | None:
+        """Start a coroutine on the loop; return None after `close`."""
+        with self._submitting:
+            if not self._open:
+                return None
+            return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+
+    def close(self) -> None:
+        """Cancel all calls, close the client, and wait for the thread."""
+        with self._submitting:
+            if self._open:
+                self._open = False
+                self._loop.call_soon_threadsafe(self._loop.stop)
+        if threading.current_thread() is not self._thread:  # where garbage may be collected
+            self._thread.join()
+
+    def _run(self) -> None:
+        loop = self._loop
+        loop.run_forever()
+        loop.run_until_complete(self._end())
+        loop.run_until_complete(loop.shutdown_asyncgens())
+        loop.close()
+
+    async def _end(self) -> None:
+        calls = asyncio.all_tasks() - {asyncio.current_task()}
+        for call in calls:
+            call.cancel()
+        await asyncio.gather(*calls, return_exceptions=True)
+        await self._client.close()
 
 
 class _Loop:
-    """An event loop in a background thread."""
+    """The event loop of a client. A forked process gets its own one at its first call.
 
-    def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(
-            target=self._loop.run_forever, name="raftreg-client", daemon=True
-        )
-        self._thread.start()
+    Args:
+        client: The client whose calls run there.
+    """
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+        self._threads: dict[int, _Thread] = {}
+        self._closed = False
+        self._present()
+
+    def _present(self) -> _Thread:
+        """Return the thread of this process."""
+        number = forks()
+        found = self._threads.get(number)
+        if found is None:
+            new = _Thread(self._client)
+            found = self._threads.setdefault(number, new)  # another thread may have been faster
+            if found is new:
+                new.start()
+        return found
 
     def run(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
-        """Run a coroutine on the loop and return its result. An interrupt (Ctrl-C) cancels it."""
-        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        """Run a coroutine on the loop and return its result. An interrupt (Ctrl-C) cancels it.
+
+        Raises:
+            RuntimeError: The client is closed, or was closed meanwhile.
+        """
+        future = None if self._closed else self._present().submit(coroutine)
+        if future is None:
+            coroutine.close()
+            raise RuntimeError(_CLOSED)
         try:
             return future.result()
+        except CancelledError:
+            if self._closed:
+                raise RuntimeError(_CLOSED) from None
+            raise
         except BaseException:
             future.cancel()
             raise
@@ -72,7 +152,8 @@ class _Loop:
             while (value := self.run(_next(values))) is not _END:
                 yield value
         finally:
-            if (close := getattr(values, "aclose", None)) is not None:
+            close = getattr(values, "aclose", None)
+            if close is not None and not self._closed:
                 self.run(close())
 
     @contextmanager
@@ -85,16 +166,17 @@ class _Loop:
         manager cancels it, as a lock does when it is lost. The manager's error is raised at the
         end of the block.
         """
-        entered: asyncio.Future[_T] = self._loop.create_future()
         leave = asyncio.Event()
 
-        async def hold() -> None:
+        async def hold(entered: asyncio.Future[_T]) -> None:
             async with manager as value:
                 entered.set_result(value)
                 await leave.wait()
 
         async def begin() -> tuple[asyncio.Task[None], _T]:
-            task = self._loop.create_task(hold())
+            loop = asyncio.get_running_loop()
+            entered: asyncio.Future[_T] = loop.create_future()
+            task = loop.create_task(hold(entered))
             try:
                 await asyncio.wait((task, entered), return_when=asyncio.FIRST_COMPLETED)
             except asyncio.CancelledError:
@@ -115,11 +197,10 @@ class _Loop:
             self.run(end(task))
 
     def close(self) -> None:
-        """Stop the loop and wait for the thread. Does nothing the second time."""
-        if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._loop.stop)
-            self._thread.join()
-            self._loop.close()
+        """Cancel all calls and close the client. Does nothing in a forked process without calls."""
+        self._closed = True
+        if (thread := self._threads.get(forks())) is not None:
+            thread.close()
 
 
 async def _next(values: AsyncIterator[Any]) -> Any:
@@ -281,6 +362,31 @@ class Operator(_BlockingAPI[OperatorAPI]):
     autopilot_health = _call(OperatorAPI.autopilot_health)
 
 
+class Acl(_BlockingAPI[AclAPI]):
+    """Tokens, policies and roles."""
+
+    bootstrap = _call(AclAPI.bootstrap)
+    tokens = _call(AclAPI.tokens)
+    token = _call(AclAPI.token)
+    own_token = _call(AclAPI.own_token)
+    create_token = _call(AclAPI.create_token)
+    update_token = _call(AclAPI.update_token)
+    clone_token = _call(AclAPI.clone_token)
+    delete_token = _call(AclAPI.delete_token)
+    policies = _call(AclAPI.policies)
+    policy = _call(AclAPI.policy)
+    policy_named = _call(AclAPI.policy_named)
+    create_policy = _call(AclAPI.create_policy)
+    update_policy = _call(AclAPI.update_policy)
+    delete_policy = _call(AclAPI.delete_policy)
+    roles = _call(AclAPI.roles)
+    role = _call(AclAPI.role)
+    role_named = _call(AclAPI.role_named)
+    create_role = _call(AclAPI.create_role)
+    update_role = _call(AclAPI.update_role)
+    delete_role = _call(AclAPI.delete_role)
+
+
 class Snapshots(_BlockingAPI[SnapshotAPI]):
     """Snapshots of the whole registry."""
 
@@ -308,12 +414,13 @@ class Held:
         self.key = lock.key
         self.session = lock.session
         self.fencing_token = lock.fencing_token
+        self._lock = lock
         self._task = task
 
     @property
     def lost(self) -> bool:
         """True once the lock was lost. Check it before each protected step: no error is raised."""
-        return self._task.done()
+        return self._lock.lost or self._task.done()
 
 
 class RegistryClient:
@@ -323,13 +430,13 @@ class RegistryClient:
 
     Args:
         addresses: One address or several, as for the async client.
-        token: Sent as `X-Consul-Token`.
+        token: As for the async client.
         timeout_s: Deadline of a call that names none, in seconds.
         attempt_timeout_s: Time limit of one attempt before the next server is tried, in seconds.
         connect_timeout_s: Time limit for a connection, in seconds.
         connections_max: Connections in total; each watch occupies one.
         backoff: Waits between rounds over all servers.
-        tls: Certificates for https.
+        tls: As for the async client.
 
     Raises:
         ConfigurationError: An address is malformed, or their number is out of range.
@@ -337,7 +444,7 @@ class RegistryClient:
 
     def __init__(
         self,
-        addresses: str | Sequence[str] = "127.0.0.1:8500",
+        addresses: str | Sequence[str] = "127.0.0.1",
         *,
         token: str | None = None,
         timeout_s: float = 10.0,
@@ -345,7 +452,7 @@ class RegistryClient:
         connect_timeout_s: float = 1.0,
         connections_max: int = 1024,
         backoff: Backoff | None = None,
-        tls: SSLContext | None = None,
+        tls: SSLContext | TlsOptions | None = None,
     ) -> None:
         client = self._client = AsyncClient(
             [addresses] if isinstance(addresses, str) else addresses,
@@ -357,9 +464,9 @@ class RegistryClient:
             backoff=backoff,
             tls=tls,
         )
-        loop = self._loop = _Loop()
+        loop = self._loop = _Loop(client)
         # Closes a forgotten client when it is garbage collected, or when the program exits.
-        self._finalizer = weakref.finalize(self, _close, loop, client)
+        self._finalizer = weakref.finalize(self, loop.close)
         self.kv = KV(loop, client.kv)
         self.catalog = Catalog(loop, client.catalog)
         self.health = Health(loop, client.health)
@@ -371,6 +478,7 @@ class RegistryClient:
         self.status = StatusCalls(loop, client.status)
         self.operator = Operator(loop, client.operator)
         self.snapshot = Snapshots(loop, client.snapshot)
+        self.acl = Acl(loop, client.acl)
 
     def __enter__(self) -> Self:
         return self
@@ -384,7 +492,10 @@ class RegistryClient:
         self.close()
 
     def close(self) -> None:
-        """Close all connections. Later calls fail."""
+        """Close all connections.
+
+        Calls of other threads, and later ones, raise a RuntimeError.
+        """
         self._finalizer()
 
     @contextmanager
@@ -414,8 +525,3 @@ class RegistryClient:
         """
         with self._loop.enter(self._client.registered(definition, health=health)) as (found, _):
             yield found
-
-
-def _close(loop: _Loop, client: AsyncClient) -> None:
-    loop.run(client.close())
-    loop.close()

@@ -276,7 +276,7 @@ async def test_json_of_another_shape() -> None:
             await client.kv.list("")
         with pytest.raises(BadAnswer):
             await client.health.service("web")
-    response = Response(status=200, headers={}, body=b"[" * 9000 + b"]" * 9000)
+    response = Response(status=200, headers={}, body=b"[" * 200_000 + b"]" * 200_000)
     with pytest.raises(BadAnswer):
         response.json()
 

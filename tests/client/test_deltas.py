@@ -57,7 +57,11 @@ def test_an_event_without_end_is_refused(line: bytes) -> None:
         ("snapshot", b'{"Index": 1, "Rows": [{}]}'),
         ("delta", b'{"Index": 1, "Changed": [{"Old": 1}]}'),
         ("delta", b"\xff"),
+        ("delta", b'{"Index": 1, "Added": ["\xff"]}'),
+        ("delta", b'{"Index": 1, "Added": ' + b"[" * 100_000),
+        ("snapshot", b'{"Index": 1, "Rows": [5]}'),
     ],
+    ids=range(7),
 )
 def test_what_can_not_be_applied_is_refused(kind: str, data: bytes) -> None:
     """A server that tells nonsense ends the stream with an error that says so."""

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 
 from raftreg.client import LockLost, LockOptions, RegistryClient
-from raftreg.errors import Conflict, InvalidRequest
+from raftreg.errors import Conflict, DeadlineExceeded, InvalidRequest
 from raftreg.model import Status
 from tests.client.rigs import Registry, client_of, hangs, listening
 
@@ -187,6 +187,20 @@ async def test_a_registration_ends_with_the_bodys_error(
     with pytest.raises(KeyError, match="mine"):
         async with client.registered({"name": "web", "checks": [{"ttl": "1s"}, {"ttl": "2s"}]}):
             raise KeyError("mine")
+    assert not registry.services
+
+
+async def test_a_registration_of_unknown_outcome_is_removed(registry: Registry) -> None:
+    """An agent that took the service, but did not answer, does not keep it."""
+
+    async def handle(request: web.Request) -> web.StreamResponse:
+        response = await registry.handle(request)
+        return await hangs(request) if request.path.endswith("/register") else response
+
+    async with listening(handle) as address, client_of(address, timeout_s=0.2) as client:
+        with pytest.raises(DeadlineExceeded):
+            async with client.registered({"Name": "web"}):
+                pytest.fail("the agent did not answer")
     assert not registry.services
 
 

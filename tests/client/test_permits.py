@@ -66,7 +66,18 @@ def test_taking_is_repeatable_and_giving_back_undoes_it(
 
 
 @pytest.mark.parametrize(
-    "value", [b"", b"5", b"{}", b'{"Limit":0}', b'{"Limit":1,"Holders":[]}', b"\xff"]
+    "value",
+    [
+        b"",
+        b"5",
+        b"{}",
+        b'{"Limit":0}',
+        b'{"Limit":1,"Holders":[]}',
+        b"\xff",
+        b'{"Limit":1,"Holders":{"\xff":true}}',
+        b'{"Limit":1,"x":' + b"[" * 100_000,
+    ],
+    ids=range(8),
 )
 def test_what_is_no_semaphore_is_refused(value: bytes) -> None:
     """A key with other data is a conflict, not a crash."""

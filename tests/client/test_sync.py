@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 import threading
 
 import pytest
@@ -119,3 +120,53 @@ def test_a_client_can_be_closed_twice():
     client = sync.RegistryClient()
     client.close()
     client.close()
+
+
+@called
+def test_closing_ends_the_calls_of_other_threads(url):
+    """A thread that follows a watch does not wait for ever."""
+    client = sync.RegistryClient(url)
+    seen, errors = threading.Event(), []
+
+    def follow():
+        try:
+            for _ in client.kv.watch("k"):
+                seen.set()
+        except RuntimeError as error:
+            errors.append(str(error))
+
+    follower = threading.Thread(target=follow, daemon=True)
+    follower.start()
+    assert seen.wait(30)
+    client.close()
+    follower.join(30)
+    assert errors == ["this client is closed"]
+    with pytest.raises(RuntimeError, match="this client is closed"):
+        client.kv.get("k")
+
+
+FORKING = """
+import asyncio, os, sys
+from raftreg.client import RegistryClient, sync
+
+blocking, client = sync.RegistryClient(sys.argv[1]), RegistryClient([sys.argv[1]])
+blocking.kv.put("parent", b"")
+for number in range(3):
+    if not os.fork():
+        if number:  # the first one exits without a call
+            blocking.kv.put(f"blocking-{number}", b"")
+            asyncio.run(client.kv.put(f"async-{number}", b""))
+        sys.exit()
+assert [os.wait()[1] for _ in range(3)] == [0, 0, 0]
+blocking.kv.put("parent-again", b"")
+"""
+
+
+async def test_forked_processes_can_use_a_client():
+    """Every write takes effect: the ids of requests differ between the processes."""
+    async with running(SystemClock()) as server, AsyncClient([server.url]) as client:
+        command = (sys.executable, "-W", "ignore", "-c", FORKING, server.url)
+        program = await asyncio.create_subprocess_exec(*command)
+        assert await program.wait() == 0
+        written = [f"{kind}-{number}" for kind in ("async", "blocking") for number in (1, 2)]
+        assert await client.kv.keys() == [*written, "parent", "parent-again"]
