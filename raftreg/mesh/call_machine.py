@@ -37,6 +37,7 @@ from raftreg.mesh.events import (
     NotRepeated,
     Repeated,
     Result,
+    VersionCalled,
 )
 from raftreg.mesh.resilience.adaptive import Sample
 from raftreg.mesh.resilience.bulkhead import Stage as PlaceStage
@@ -45,6 +46,7 @@ from raftreg.mesh.resilience.fault import Injection
 from raftreg.mesh.resilience.last_good import Answer, LastGood
 from raftreg.mesh.resilience.retry import Again, GiveUp, Settled, Tries
 from raftreg.mesh.resilience.retry_on import NOT_BEGUN, UNBEGUN_HEADER
+from raftreg.mesh.route import Routed
 from raftreg.mesh.steps import STATUSES, Done, Refusal, Send, Step, Substitute, Wait, WaitFor
 from raftreg.mesh.target import Assignment, TargetState
 from raftreg.mesh.types import Call, Failure, Outcome, Reason
@@ -128,6 +130,7 @@ class CallMachine:
         "_timeouts",
         "_tried",
         "_tries",
+        "_uncounted",
         "_upstream",
         "_wake",
         "attempts",
@@ -155,6 +158,8 @@ class CallMachine:
         self._began_s = now_s
         self._stage = _HELD
         self._leg: Leg | None = None
+        #: Route to a service in a rollout, until the first result of the call is reported.
+        self._uncounted: Routed | None = None
         self._timeouts = upstream.settings.timeouts
         self._tries: Tries | None = None
         self._tried: set[str] = {upstream.name}
@@ -231,6 +236,8 @@ class CallMachine:
             outcome = msgspec.structs.replace(outcome, unbegun=True)
         state.learn(assignment, outcome, now_s)
         self._report_attempt(state, assignment, outcome)
+        if self._uncounted is not None:
+            self._report_version(outcome)
         self._sent = self._sent or not (outcome.unbegun or outcome.failure in NOT_BEGUN)
         self._replayable = replayable
         verdict = tries.ended(outcome, now_s, headers=headers, replayable=replayable)
@@ -278,6 +285,7 @@ class CallMachine:
         if self._stage is _SENT and state is not None and assignment is not None:
             state.release(assignment)
             self._report_attempt(state, assignment, None)
+            self._report_version(outcome)
         self._release(outcome, now_s, ignored=True)
         if self._tries is not None:
             self._tries.abandoned()
@@ -319,6 +327,8 @@ class CallMachine:
                 return self._refuse(Reason.NO_ROUTE, now_s)
             leg = upstream.leg(routed)
         self._leg = leg
+        if leg.routed.version is not None and upstream.name == self._name:  # not a fallback
+            self._uncounted = leg.routed
         timeouts = leg.timeouts
         if upstream.config.peer_timeouts is not None and call.source:
             timeouts = upstream.config.peer_timeouts
@@ -347,6 +357,10 @@ class CallMachine:
         if injection.blackhole is not None:
             return self._blackhole(now_s, injection.blackhole)
         self._injection = None
+        self._sent = self._sent or injection.begun
+        if injection.outage is not None:
+            reason, detail = injection.outage.value
+            return self._fail(reason, now_s, detail=detail)
         if injection.abort is not None:
             return self._refuse(Reason.FAULT, now_s, status=injection.abort.status)
         self._bandwidth = injection.bandwidth
@@ -379,6 +393,8 @@ class CallMachine:
             if last is None:
                 return self._fail_unavailable(states, now_s)
             state = last
+        if self._uncounted is not None and state is not states[0]:
+            self._report_version(None, refused=states[0].is_shut(now_s))
         self._state = state
         self._place = place = state.bulkhead.enter(now_s, self.deadline_s)
         if place.stage is _ADMITTED:
@@ -397,11 +413,12 @@ class CallMachine:
         if place.stage is PlaceStage.WAITING:
             if now_s < place.until_s:
                 return self.step
-            state.bulkhead.give_up(place)
+            state.give_up(place)
         if place.stage is not _ADMITTED:
             self.step = self._fail_overloaded(now_s)
         elif now_s >= self.deadline_s:
             self._leave_bulkhead(Sample.IGNORED, now_s)
+            self._report_version(None)
             self.step = self._fail(Reason.DEADLINE, now_s)
         else:
             self.step = self._send(state, now_s)
@@ -477,6 +494,8 @@ class CallMachine:
 
     def _fail_unavailable(self, states: Sequence[TargetState], now_s: float) -> Step:
         """Fail because no target can be called: breakers are open, or there are no instances."""
+        if self._uncounted is not None:
+            self._report_version(None, refused=states[0].is_shut(now_s))
         waits_s = [state.retry_after_s(now_s) for state in states if state.has_instances]
         targets = [state.target for state in states[:_NAMED_MAX]]
         if waits_s:
@@ -486,6 +505,7 @@ class CallMachine:
 
     def _fail_overloaded(self, now_s: float) -> Step:
         """Fail because there is no place in the bulkhead and its queue."""
+        self._report_version(None)
         place, self._place = self._place, None
         if now_s >= self.deadline_s:
             return self._fail(Reason.DEADLINE, now_s)
@@ -540,7 +560,7 @@ class CallMachine:
             return Substitute(found, reason)
         if self._tries is not None:
             self._tries.abandoned()
-        self._upstream = found
+        self._upstream, self._uncounted = found, None
         return self._route(now_s) or self._attempt(now_s)
 
     def _refuse(
@@ -583,6 +603,19 @@ class CallMachine:
     ) -> None:
         self._environment.sink(
             AttemptEnded(self._upstream.name, state.target.id, assignment.instance.key, outcome)
+        )
+
+    def _report_version(self, outcome: Outcome | None, *, refused: bool = False) -> None:
+        """Report the first result of a call to a service in a rollout. Later ones are ignored."""
+        routed, self._uncounted = self._uncounted, None
+        if routed is None or routed.version is None:
+            return
+        call, service = self._call, routed.destination.targets[0].service
+        sticky = self._upstream.config.routes.sticky_number(call, self._environment.rng)
+        self._environment.sink(
+            VersionCalled(
+                service, routed.route, call.source, routed.version, outcome, refused, sticky
+            )
         )
 
     def _release(self, outcome: Outcome, now_s: float, *, ignored: bool = False) -> None:

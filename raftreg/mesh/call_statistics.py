@@ -6,15 +6,21 @@ seconds; meanwhile proxies keep the plans that they have.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, Generic, TypeVar
 
 import msgspec
 
 from raftreg.core.config.entries.mesh_settings import LearnSettings
+from raftreg.mesh.breaker_table import BreakerTable
+from raftreg.mesh.breaker_view import BreakersJson, breakers_json
+from raftreg.mesh.instance_view import InstanceCallsView
 from raftreg.mesh.report import SERVICES_MAX, MeshPlans, MeshReport
 from raftreg.mesh.resilience.retry_planner import Plan, RetryPlanner
+from raftreg.mesh.rollout.leg_view import LegView
+from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.settings import ServiceSettings
+from raftreg.mesh.traffic import Report
 from raftreg.mesh.traffic_json import LearnedJson, TrafficJson
 from raftreg.mesh.traffic_view import TrafficSettings, TrafficView
 
@@ -22,8 +28,32 @@ from raftreg.mesh.traffic_view import TrafficSettings, TrafficView
 TRAFFIC: Final = TrafficSettings(slot_s=5.0, slots=4)
 #: Greatest number of rows of each kind in a response.
 ROWS_MAX: Final = 500
-#: Requests for the traffic within this time get the same response.
+#: Limit for the breakers of all proxies together.
+BREAKERS_MAX: Final = 20_000
+#: Requests of a kind within this time get the same response.
 SHARED_S: Final = 0.5
+
+LegsListener = Callable[[str, Sequence[LegRow]], None]
+TrafficListener = Callable[[Report], None]
+
+
+_T = TypeVar("_T")
+
+
+class _Shared(Generic[_T]):
+    """Responses that equal requests within `SHARED_S` share."""
+
+    __slots__ = ("_made",)
+
+    def __init__(self) -> None:
+        self._made: dict[str, tuple[float, _T]] = {}
+
+    def get(self, request: str, now_s: float, make: Callable[[], _T]) -> _T:
+        """Return the last response to a request; make a new one if it is too old."""
+        self._made = {key: made for key, made in self._made.items() if now_s - made[0] <= SHARED_S}
+        if request not in self._made:
+            self._made[request] = now_s, make()
+        return self._made[request][1]
 
 
 class _ServiceRetries(msgspec.Struct):
@@ -40,30 +70,77 @@ class CallStatistics:
 
     Args:
         now_s: Monotonic time in seconds, as in all methods.
+        on_legs: Called for each new report with its reporter and the calls to both versions of
+            services in a rollout, if there are any. It must be quick.
+        on_traffic: Called for each new report with its traffic, likewise.
     """
 
-    def __init__(self, now_s: float) -> None:
+    def __init__(
+        self,
+        now_s: float,
+        on_legs: LegsListener | None = None,
+        on_traffic: TrafficListener | None = None,
+    ) -> None:
         self._began_s = now_s
+        self._on_legs = on_legs
+        self._on_traffic = on_traffic
         self._traffic = TrafficView(TRAFFIC)
+        self._legs = LegView(TRAFFIC.slot_s, TRAFFIC.slots)
+        self._instances = InstanceCallsView(TRAFFIC.slot_s, TRAFFIC.slots)
+        self._breakers = BreakerTable(BREAKERS_MAX)
         self._retries: dict[str, _ServiceRetries] = {}
-        self._shown: tuple[float, TrafficJson] | None = None
+        self._shown_traffic = _Shared[TrafficJson]()
+        self._shown_breakers = _Shared[BreakersJson]()
 
-    def take(self, report: MeshReport, now_s: float) -> MeshPlans:
-        """Add a report, unless it was added before. Return the plans that it asks for."""
+    def take(self, report: MeshReport, now_s: float, node: str = "") -> MeshPlans:
+        """Add a report, unless it was added before. Return the plans that it asks for.
+
+        Args:
+            report: The report of an agent.
+            now_s: Monotonic time in seconds.
+            node: Node of the agent; "": unknown.
+        """
         if self._traffic.add(report.reporter, report.traffic, now_s):
             for service, seen in report.learned():
                 self._of(service, now_s).planner.merge(seen)
+            self._instances.add(report.instances, now_s)
+            self._breakers.put(node or report.reporter, report.breakers, now_s, node)
+            if report.legs:
+                self._legs.add(report.legs, now_s)
+                if self._on_legs is not None:
+                    self._on_legs(report.reporter, report.legs)
+            if self._on_traffic is not None:
+                self._on_traffic(report.traffic)
         return self._plans(report.wanted, now_s)
 
-    def traffic(self, now_s: float) -> TrafficJson:
-        """Return the traffic between services in the last seconds."""
-        if self._shown is None or now_s - self._shown[0] > SHARED_S:
-            found = TrafficJson(
-                Edges=self._traffic.edges(now_s, ROWS_MAX),
-                Rows=self._traffic.recent(now_s, ROWS_MAX),
-            )
-            self._shown = now_s, found
-        return self._shown[1]
+    def traffic(self, now_s: float, service: str = "") -> TrafficJson:
+        """Return the traffic between services in the last seconds.
+
+        Args:
+            now_s: Monotonic time in seconds.
+            service: Only calls from and to this service; "": all.
+        """
+        return self._shown_traffic.get(
+            service,
+            now_s,
+            lambda: TrafficJson(
+                Edges=self._traffic.edges(now_s, ROWS_MAX, service),
+                Rows=self._traffic.recent(now_s, ROWS_MAX, service),
+                Legs=self._legs.recent(now_s, ROWS_MAX, service),
+                Instances=self._instances.recent(now_s, ROWS_MAX, service),
+            ),
+        )
+
+    def breakers(self, now_s: float, unix_s: float) -> BreakersJson:
+        """Return the present states of breakers and bulkheads.
+
+        Args:
+            now_s: Monotonic time in seconds.
+            unix_s: The same time in seconds since the Unix epoch.
+        """
+        return self._shown_breakers.get(
+            "", now_s, lambda: breakers_json(self._breakers.rows(now_s), unix_s - now_s, ROWS_MAX)
+        )
 
     # -- plans for retries -----------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ import msgspec
 from raftreg.mesh.resilience.breaker import Transition
 from raftreg.mesh.resilience.outlier import Ejection
 from raftreg.mesh.resilience.retry import Stop
+from raftreg.mesh.rollout.legs import Leg
 from raftreg.mesh.types import Outcome, Reason
 
 
@@ -77,6 +78,34 @@ class CallEnded(msgspec.Struct, frozen=True):
     duration_s: float
 
 
+class VersionCalled(msgspec.Struct, frozen=True):
+    """The first result of a call to a service in a rollout. Each call has at most one such event.
+
+    Retries, failovers and fallbacks hide failures of a version, so they change nothing here. Calls
+    that were refused before the version mattered, such as by a rate limit, have no such event.
+
+    Attributes:
+        service: The service in the rollout.
+        route: Name of the route.
+        source: Calling service.
+        version: Version that the split chose.
+        outcome: Result of the first attempt; None: the version could not take the call, as it had
+            no instance, an open breaker or a full bulkhead. If the caller left during the first
+            attempt, it has only a duration.
+        refused: Whether the version could not take the call because of breakers or ejections.
+        sticky: Number of the sticky value that has chosen the version; see
+            `RoutingTable.sticky_number`.
+    """
+
+    service: str
+    route: str
+    source: str
+    version: Leg
+    outcome: Outcome | None
+    refused: bool = False
+    sticky: int | None = None
+
+
 class BreakerChanged(msgspec.Struct, frozen=True):
     """A breaker changed its state. The name of the breaker is in the transition."""
 
@@ -107,6 +136,7 @@ Event = (
     | Repeated
     | NotRepeated
     | CallEnded
+    | VersionCalled
     | BreakerChanged
     | Ejected
     | Returned

@@ -8,16 +8,22 @@ proxies and sends one report to a server, which passes it to the leader. The res
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
+from msgspec import Meta as Limits
 
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.mesh import traffic
+from raftreg.mesh.breaker_rows import AGENT_ROWS_MAX, BreakerRow
+from raftreg.mesh.instance_calls import AGENT_KEYS_MAX, ROWS_MAX, InstanceCalls, InstanceRow
 from raftreg.mesh.resilience import recovery
 from raftreg.mesh.resilience.recovery import Recoveries, WireRecoveries
 from raftreg.mesh.resilience.retry_planner import Plan
+from raftreg.mesh.rollout import legs
+from raftreg.mesh.rollout.leg_counts import LegCounts
+from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.traffic import NAME_CHARS_MAX, WINDOW_S_MAX, Key, Report, Sums, Traffic
 
 REPORT_PATH: Final = "/v1/agent/mesh/report"
@@ -39,6 +45,9 @@ class MeshReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
         wanted: Services for which a plan is requested.
         service: Service of the proxy; "" for an agent.
         admin: Address of the proxy's admin port, "host:port"; "": none.
+        legs: Calls to both versions of services in a rollout.
+        breakers: Present states of breakers and bulkheads.
+        instances: Calls by instance.
     """
 
     reporter: str
@@ -47,6 +56,9 @@ class MeshReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
     wanted: tuple[str, ...] = ()
     service: str = ""
     admin: str = ""
+    legs: tuple[LegRow, ...] = ()
+    breakers: Annotated[tuple[BreakerRow, ...], Limits(max_length=AGENT_ROWS_MAX)] = ()
+    instances: Annotated[tuple[InstanceRow, ...], Limits(max_length=ROWS_MAX)] = ()
 
     def encode(self) -> bytes:
         """Encode as JSON."""
@@ -67,12 +79,20 @@ class _Window(msgspec.Struct):
 
     since_s: float
     traffic: Traffic
-    recoveries: dict[str, Recoveries]
+    recoveries: dict[str, Recoveries] = msgspec.field(default_factory=dict)
+    legs: LegCounts = msgspec.field(default_factory=LegCounts)
+    instances: InstanceCalls = msgspec.field(default_factory=lambda: InstanceCalls(AGENT_KEYS_MAX))
 
     def add(
-        self, calls: Iterable[tuple[Key, Sums]], recoveries: Iterable[tuple[str, Recoveries]]
+        self,
+        calls: Iterable[tuple[Key, Sums]],
+        recoveries: Iterable[tuple[str, Recoveries]],
+        legs: Iterable[LegRow],
+        instances: Iterable[InstanceRow],
     ) -> None:
         self.traffic.merge(calls)
+        self.legs.merge(legs)
+        self.instances.merge(instances)
         for service, seen in recoveries:
             if service in self.recoveries or len(self.recoveries) < SERVICES_MAX:
                 self.recoveries.setdefault(service, Recoveries()).merge(seen)
@@ -91,20 +111,38 @@ class ReportBuffer:
         self._reporter = reporter
         self._keys_max = keys_max
         self._sequence = 0
-        self._window = _Window(now_s, Traffic(keys_max), {})
+        self._window = _Window(now_s, Traffic(keys_max))
         self._sent: _Window | None = None
 
     def __bool__(self) -> bool:
-        return bool(len(self._window.traffic) or self._window.recoveries)
+        window = self._window
+        return bool(len(window.traffic) or window.recoveries or window.legs or window.instances)
 
     def add(
-        self, calls: Iterable[tuple[Key, Sums]], recoveries: Iterable[tuple[str, Recoveries]]
+        self,
+        calls: Iterable[tuple[Key, Sums]],
+        recoveries: Iterable[tuple[str, Recoveries]],
+        legs: Iterable[LegRow] = (),
+        instances: Iterable[InstanceRow] = (),
     ) -> None:
-        """Add calls. Failures of more services than a report can hold are dropped."""
-        self._window.add(calls, recoveries)
+        """Add calls. Failures of more services than a report can hold are dropped.
+
+        Args:
+            calls: Counts of all calls.
+            recoveries: Durations of failures, by service.
+            legs: Calls to both versions of services in a rollout.
+            instances: Calls by instance.
+        """
+        self._window.add(calls, recoveries, legs, instances)
 
     def report(
-        self, now_s: float, wanted: Iterable[str], *, service: str = "", admin: str = ""
+        self,
+        now_s: float,
+        wanted: Iterable[str],
+        *,
+        service: str = "",
+        admin: str = "",
+        breakers: tuple[BreakerRow, ...] = (),
     ) -> MeshReport:
         """Return a report of the collected calls, and begin the next window.
 
@@ -115,9 +153,10 @@ class ReportBuffer:
             wanted: Services for which a retry plan is requested.
             service: Service of the proxy; "" for an agent.
             admin: Address of its admin port, "host:port"; "": none.
+            breakers: Present states of breakers and bulkheads.
         """
         window = self._sent = self._window
-        self._window = _Window(now_s, Traffic(self._keys_max), {})
+        self._window = _Window(now_s, Traffic(self._keys_max))
         self._sequence += 1
         lasted_s = min(max(now_s - window.since_s, 0.001), WINDOW_S_MAX)
         return MeshReport(
@@ -127,6 +166,9 @@ class ReportBuffer:
             wanted=tuple(wanted)[:SERVICES_MAX],
             service=service,
             admin=admin,
+            legs=window.legs.rows(),
+            breakers=breakers,
+            instances=window.instances.rows(),
         )
 
     def failed(self, error: RaftregError, now_s: float) -> None:
@@ -137,7 +179,8 @@ class ReportBuffer:
         """
         sent, self._sent = self._sent, None
         if sent is not None and error.definite and now_s - sent.since_s <= STALE_S:
-            sent.add(self._window.traffic, self._window.recoveries.items())
+            new = self._window
+            sent.add(new.traffic, new.recoveries.items(), new.legs.rows(), new.instances.rows())
             self._window = sent
 
 
@@ -180,6 +223,7 @@ def decode_report(data: bytes) -> MeshReport:
     traffic.check(report.traffic)
     for plain in report.recoveries.values():
         recovery.from_wire(plain)
+    legs.check(report.legs)
     return report
 
 

@@ -23,6 +23,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.mesh.balance.hashing import HashPolicy, check_policies, hash_call
 from raftreg.mesh.header_changes import HeaderChanges, Rewrite, header_changes
 from raftreg.mesh.match import Condition, all_of, always, from_sources, http_condition
+from raftreg.mesh.rollout.legs import STICKY_NUMBERS, Leg
 from raftreg.mesh.types import Call, Instance, Randomness
 
 #: Default time limit of a connection to an instance.
@@ -111,6 +112,7 @@ class Routed(msgspec.Struct, frozen=True, kw_only=True):
         timeout_s: Time limit of the whole call; 0: no limit; None: not set.
         idle_timeout_s: Time limit without any data; 0: no limit; None: not set.
         retry: Retry settings of the route; None: none.
+        version: Version that a rollout compares by these calls; None: there is no rollout.
         unchanged: Whether there are no changes. Computed from the fields above.
     """
 
@@ -122,6 +124,7 @@ class Routed(msgspec.Struct, frozen=True, kw_only=True):
     timeout_s: float | None = None
     idle_timeout_s: float | None = None
     retry: RouteRetry | None = None
+    version: Leg | None = None
     unchanged: bool = True
 
     def __post_init__(self) -> None:
@@ -206,6 +209,18 @@ class RoutingTable:
         For Envoy, which routes by itself. Rules are in the order in which they are checked.
         """
         return [rule.shares() for rule in self._rules]
+
+    def sticky_number(self, call: Call, rng: Randomness) -> int | None:
+        """Return a number for the part of a call by which its leg is chosen.
+
+        A rollout must know which calls depend on each other. A call without this part gets a random
+        number. None: the split is not sticky.
+        """
+        if not self._sticky:
+            return None
+        hashed = hash_call(call, self._sticky)
+        # `_position` depends on the highest bits of a product, so this number tells nothing of it.
+        return int(rng.random() * STICKY_NUMBERS) if hashed is None else hashed % STICKY_NUMBERS
 
     def _position(self, call: Call, rng: Randomness) -> float:
         """Return the position of a call among the legs, in [0, 1).
@@ -328,12 +343,14 @@ class _Compiler:
         destination = self._destination(key)
         given = split["Definition"] if split else {}
         timeout_s = base.timeout_s
+        version = given.get("Raftreg", {}).get("Leg")
         return msgspec.structs.replace(
             base,
             destination=destination,
             request=header_changes(given.get("RequestHeaders")).then(base.request),
             response=header_changes(given.get("ResponseHeaders")).then(base.response),
             timeout_s=destination.request_timeout_s if timeout_s is None else timeout_s,
+            version=Leg(version) if version else None,
         )
 
     def _destination(self, key: str) -> Destination:

@@ -158,7 +158,7 @@ def _settings(block: Block) -> ServiceSettings:
             _fault(each, f"{BLOCK}.Faults[{at}]") for at, each in enumerate(block.get("Faults", ()))
         ),
         sticky=tuple(
-            _read(HashPolicy, each, f"{BLOCK}.Sticky[{at}]")
+            read_settings(HashPolicy, each, f"{BLOCK}.Sticky[{at}]")
             for at, each in enumerate(block.get("Sticky", ()))
         ),
     )
@@ -173,7 +173,7 @@ def _group(struct: type[S], block: Block, name: str, default: S | None = None) -
     found = block.get(name)
     if found is None:
         return default
-    return _read(struct, found, f"{BLOCK}.{name}") if found.get("Enabled", True) else None
+    return read_settings(struct, found, f"{BLOCK}.{name}") if found.get("Enabled", True) else None
 
 
 def _pool(block: Block) -> PoolSettings:
@@ -183,8 +183,8 @@ def _pool(block: Block) -> PoolSettings:
         policy=_policy(block, where),
         slow_start=None
         if slow_start is None
-        else _read(SlowStart, slow_start, f"{where}.SlowStart"),
-        locality=_read(Locality, block, where, zones=()),
+        else read_settings(SlowStart, slow_start, f"{where}.SlowStart"),
+        locality=read_settings(Locality, block, where, zones=()),
         panic_threshold=block.get("PanicThreshold", DEFAULTS.pool.panic_threshold),
     )
 
@@ -196,7 +196,7 @@ def _policy(block: Block, where: str) -> Policy:
         case "random":
             return RandomChoiceSettings()
         case "peak_ewma":
-            return _read(PeakEwmaSettings, block.get("PeakEwma", {}), f"{where}.PeakEwma")
+            return read_settings(PeakEwmaSettings, block.get("PeakEwma", {}), f"{where}.PeakEwma")
         case "least_request":
             return LeastRequestSettings()
         case other:
@@ -210,10 +210,10 @@ def _rate_limit(block: Block) -> RateLimitSettings | None:
         return None
     where = f"{BLOCK}.RateLimit"
     rates = {
-        name: _read(Rate, rate, f"{where}.Rates[{name!r}]")
+        name: read_settings(Rate, rate, f"{where}.Rates[{name!r}]")
         for name, rate in group.get("Rates", {}).items()
     }
-    return _read(RateLimitSettings, group, where, rates=rates)
+    return read_settings(RateLimitSettings, group, where, rates=rates)
 
 
 def _fallback(block: Block) -> FallbackSettings | None:
@@ -226,7 +226,7 @@ def _fallback(block: Block) -> FallbackSettings | None:
         _fallback_step(each, f"{where}.Steps[{at}]")
         for at, each in enumerate(group.get("Steps", ()))
     )
-    return _read(FallbackSettings, group, where, steps=steps)
+    return read_settings(FallbackSettings, group, where, steps=steps)
 
 
 def _fallback_step(step: Block, where: str) -> FallbackStep:
@@ -234,26 +234,26 @@ def _fallback_step(step: Block, where: str) -> FallbackStep:
     found, place = step[kind], f"{where}.{kind}"
     match kind:
         case "Service":
-            return _read(OtherService, found, place)
+            return read_settings(OtherService, found, place)
         case "LastGood":
-            return _read(LastGoodSettings, found, place)
+            return read_settings(LastGoodSettings, found, place)
         case _:
             answer = Answer(
                 status=found.get("Status", 200),
                 headers=tuple(found.get("Headers", {}).items()),
                 body=found.get("Body", "").encode(),
             )
-            return _read(FixedAnswer, {}, place, answer=answer)
+            return read_settings(FixedAnswer, {}, place, answer=answer)
 
 
 def _fault(block: Block, where: str) -> FaultRule:
     kind = _only(block, FAULT_KINDS, where)
-    fault: Fault = _read(_FAULTS[kind], block[kind], f"{where}.{kind}")
+    fault: Fault = read_settings(_FAULTS[kind], block[kind], f"{where}.{kind}")
     try:
         until_s = until_unix_s(block.get("Until", ""))
     except (ValueError, OverflowError) as error:
         raise MeshConfigError(f"{where}.Until: {error}") from error
-    return _read(FaultRule, block, where, fault=fault, until_unix_s=until_s)
+    return read_settings(FaultRule, block, where, fault=fault, until_unix_s=until_s)
 
 
 def _only(item: Block, kinds: Sequence[str], where: str) -> str:
@@ -271,7 +271,7 @@ def _only(item: Block, kinds: Sequence[str], where: str) -> str:
 # -- any group -------------------------------------------------------------------------------------
 
 
-def _read(struct: type[S], block: Block, where: str, **made: Any) -> S:
+def read_settings(struct: type[S], block: Block, where: str, **made: Any) -> S:
     """Convert a group of fields to its class.
 
     Args:
@@ -309,7 +309,7 @@ def _fields(struct: type[msgspec.Struct]) -> tuple[tuple[str, str, Any], ...]:
 def _value(wanted: Any, value: Any, where: str) -> Any:
     """Convert a JSON value to the type of its field. Texts such as "1.5s" become seconds."""
     if isinstance(wanted, type) and issubclass(wanted, Settings):
-        return _read(wanted, value, where)
+        return read_settings(wanted, value, where)
     if wanted is float and isinstance(value, str):
         return _seconds(value, where)
     try:

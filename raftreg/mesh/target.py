@@ -76,6 +76,7 @@ class TargetState:
     Attributes:
         bulkhead: Limits on its concurrent calls.
         in_flight: Calls that are open on its instances.
+        closed_s: Time at which its breaker closed or, if it is not closed, stopped being closed.
         has_healthy: Whether an instance is healthy.
         has_instances: Whether calls can be sent to an instance. In panic it need not be healthy.
     """
@@ -96,6 +97,7 @@ class TargetState:
         self.pool_settings = pool
         self.bulkhead = Bulkhead(settings.bulkhead)
         self.in_flight = 0
+        self.closed_s = now_s
         self._sink = sink
         self._pool = Pool(pool, rng)
         self._instances: Sequence[Instance] = ()
@@ -202,8 +204,7 @@ class TargetState:
         Updates `has_healthy` and `has_instances`.
         """
         self._stale = False
-        ejected = self._outlier.ejected if self._outlier is not None else frozenset[str]()
-        unfit = self._critical | ejected | self._breaker_open_until_s.keys()
+        unfit = self._critical.union(self.barred())
         self._pool.update(self._instances, now_s, unfit)
         self.has_instances = any(load > 0.0 for load in self._pool.spread.loads)
         self.has_healthy = self.has_instances and any(
@@ -220,6 +221,14 @@ class TargetState:
     def retry_after_s(self, now_s: float) -> float:
         """Return the seconds until the target's breaker can admit a call; 0 if it can now."""
         return 0.0 if self._breaker is None else self._breaker.retry_after_s(now_s)
+
+    def is_shut(self, now_s: float) -> bool:
+        """Return whether breakers or ejections keep calls away from a target that can't take any.
+
+        False if it has no instances, or if only their checks fail.
+        """
+        passing = any(each.key not in self._critical for each in self._instances)
+        return passing or (bool(self._instances) and not self.would_admit(now_s))
 
     def take(self, call: Call, now_s: float, avoid: Collection[str] = ()) -> Assignment | None:
         """Choose an instance for a call, and take permits of the breakers that admit it.
@@ -348,7 +357,9 @@ class TargetState:
     def response_broke(self, assignment: Assignment, now_s: float) -> None:
         """Count a response that broke off after `learn` had counted its head as a success."""
         own = assignment.own[0] if assignment.own is not None else None
-        whole = self._breaker if self._counts_for_target(assignment, _RESET) else None
+        whole = self._breaker
+        if whole is not None and not self._counts_for_target(assignment, _RESET):
+            whole = None
         for breaker in (whole, own):
             # While half-open, the trial of this call has ended, and it must not take another one.
             if breaker is not None and breaker.state is State.CLOSED:
@@ -384,6 +395,11 @@ class TargetState:
         if wake is not None:
             self._wakes[ticket] = wake
 
+    def give_up(self, ticket: Ticket) -> None:
+        """End the wait of a ticket for a place in the bulkhead, as its time is over."""
+        self._wakes.pop(ticket, None)
+        self.bulkhead.give_up(ticket)
+
     def leave(self, ticket: Ticket, sample: Sample, now_s: float) -> None:
         """Give back a place in the bulkhead, and wake the calls that no longer wait."""
         if self._wakes:
@@ -404,6 +420,11 @@ class TargetState:
             breaker=None if self._breaker is None else self._breaker.state,
         )
 
+    def barred(self) -> Collection[str]:
+        """Return the keys of the instances that are ejected or have open breakers of their own."""
+        ejected = self._outlier.ejected if self._outlier is not None else frozenset[str]()
+        return ejected | self._breaker_open_until_s.keys()
+
     # -- events --------------------------------------------------------------------------------
 
     def _detect_outlier(
@@ -422,6 +443,8 @@ class TargetState:
             # All instances may have recovered, so none is excluded from the trials.
             self._failing.clear()
             self._return_ejected()
+        if _CLOSED in {transition.before, transition.after}:
+            self.closed_s = transition.at_s
         self._sink(BreakerChanged(self.upstream, self.target.id, transition))
 
     def _on_instance_breaker(self, transition: Transition) -> None:

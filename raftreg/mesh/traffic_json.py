@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 
 class TrafficRowJson(TypedDict):
@@ -25,11 +25,56 @@ class TrafficRowJson(TypedDict):
     P99Ms: float
 
 
+class LegJson(TypedDict):
+    """Recent calls to one version of a service in a rollout, by caller and route.
+
+    `Leg` is the version that the split chose, whatever happened to the call afterwards.
+    `ErrorShare` counts calls whose first attempt had no response or a 5xx, and those that the
+    version could not take; `Refused` is the number of those that an open breaker kept away from it.
+    `ClientErrorShare` counts 4xx. The durations are those of all other calls.
+    """
+
+    Source: str
+    Destination: str
+    Route: str
+    Leg: Literal["new", "old"]
+    PerSecond: float
+    Count: int
+    ErrorShare: float
+    ClientErrorShare: float
+    Refused: int
+    P50Ms: float
+    P90Ms: float
+
+
+class InstanceCallsJson(TypedDict):
+    """Recent calls to one instance by all callers; each attempt counts.
+
+    `Target` is the target that a route, split or failover has chosen. `Instance` is its node and
+    id, "node/id"; `*` stands for several instances, or for those on nodes that are not readable.
+    `MeanMs` is the mean time until the response began.
+    """
+
+    Destination: str
+    Target: str
+    Instance: str
+    PerSecond: float
+    Count: int
+    ErrorShare: float
+    MeanMs: float
+
+
 class TrafficJson(TypedDict):
-    """Traffic between services: `Edges` by pair, and `Rows` also by route and status."""
+    """Traffic between services: `Edges` by pair, and `Rows` also by route and status.
+
+    `Legs` are the calls to both versions of services in a rollout, and `Instances` all calls by
+    instance. An older leader does not send them.
+    """
 
     Edges: list[TrafficRowJson]
     Rows: list[TrafficRowJson]
+    Legs: NotRequired[list[LegJson]]
+    Instances: NotRequired[list[InstanceCallsJson]]
 
 
 class PlanJson(TypedDict):

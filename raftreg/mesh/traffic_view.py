@@ -6,13 +6,13 @@ arrived, by the clock of the registry.
 
 from __future__ import annotations
 
-import math
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from typing import Annotated, Final
 
 from msgspec import Meta as Limits
 
 from raftreg.core.config.entries.settings import Settings
+from raftreg.mesh.time_slots import TimeSlots
 from raftreg.mesh.traffic import KEYS_MAX, Report, Sums, Traffic
 from raftreg.mesh.traffic_json import TrafficRowJson, milliseconds
 
@@ -45,7 +45,7 @@ class TrafficView:
 
     def __init__(self, settings: TrafficSettings) -> None:
         self._settings = settings
-        self._slots: deque[tuple[int, Traffic]] = deque()
+        self._slots = TimeSlots(settings.slot_s, settings.slots, lambda: Traffic(settings.keys_max))
         self._last: OrderedDict[str, int] = OrderedDict()
 
     def add(self, reporter: str, report: Report, now_s: float) -> bool:
@@ -66,67 +66,52 @@ class TrafficView:
         self._last.move_to_end(reporter)
         if len(self._last) > REPORTERS_MAX:
             self._last.popitem(last=False)
-        self._slot(now_s).merge(report.sums())
+        self._slots.present(now_s).merge(report.sums())
         return True
 
-    def recent(self, now_s: float, rows_max: int = KEYS_MAX) -> list[TrafficRowJson]:
+    def recent(
+        self, now_s: float, rows_max: int = KEYS_MAX, service: str = ""
+    ) -> list[TrafficRowJson]:
         """Return the traffic of all slots, the keys with the most calls first.
 
         Args:
             now_s: Monotonic time in seconds.
             rows_max: Greatest number of rows.
+            service: Only calls from and to this service; "": all.
         """
-        total = self._total(now_s)
-        span_s = self._span_s(now_s)
+        total = self._total(now_s, service)
+        span_s = self._slots.span_s(now_s)
         return [
             _row((key.source, key.destination, key.route, key.code.value), sums, span_s)
             for key, sums in total.largest(rows_max)
         ]
 
-    def edges(self, now_s: float, rows_max: int = KEYS_MAX) -> list[TrafficRowJson]:
+    def edges(
+        self, now_s: float, rows_max: int = KEYS_MAX, service: str = ""
+    ) -> list[TrafficRowJson]:
         """Return the traffic by pairs of services, with all routes and codes in one row.
 
         Args:
             now_s: Monotonic time in seconds.
             rows_max: Greatest number of rows.
+            service: Only calls from and to this service; "": all.
         """
         whole: dict[tuple[str, str], Sums] = {}
-        for key, sums in self._total(now_s):
+        for key, sums in self._total(now_s, service):
             whole.setdefault((key.source, key.destination), Sums()).merge(sums)
-        span_s = self._span_s(now_s)
+        span_s = self._slots.span_s(now_s)
         rows = [_row((*ends, "", ""), sums, span_s) for ends, sums in whole.items()]
         return sorted(rows, key=lambda row: (-row["Count"], row["Source"], row["Destination"]))[
             :rows_max
         ]
 
-    def _total(self, now_s: float) -> Traffic:
-        self._forget(now_s)
+    def _total(self, now_s: float, service: str) -> Traffic:
         total = Traffic(self._settings.keys_max)
-        for _, traffic in self._slots:
-            total.merge(traffic)
+        for traffic in self._slots.all(now_s):
+            total.merge(
+                row for row in traffic if service in {"", row[0].source, row[0].destination}
+            )
         return total
-
-    def _span_s(self, now_s: float) -> float:
-        """Return the seconds since the start of the oldest slot, at least one slot."""
-        if not self._slots:
-            return self._settings.slot_s
-        began_s = self._slots[0][0] * self._settings.slot_s
-        return max(now_s - began_s, self._settings.slot_s)
-
-    def _slot(self, now_s: float) -> Traffic:
-        """Return the present slot; create it if needed."""
-        number = self._forget(now_s)
-        # An earlier time counts as the present.
-        if not self._slots or self._slots[-1][0] < number:
-            self._slots.append((number, Traffic(self._settings.keys_max)))
-        return self._slots[-1][1]
-
-    def _forget(self, now_s: float) -> int:
-        """Drop the slots that are too old, and return the number of the present one."""
-        number = math.floor(now_s / self._settings.slot_s)
-        while self._slots and self._slots[0][0] <= number - self._settings.slots:
-            self._slots.popleft()
-        return number
 
 
 def _row(names: tuple[str, str, str, str], sums: Sums, span_s: float) -> TrafficRowJson:

@@ -179,6 +179,21 @@ def test_a_failed_or_slow_trial_opens_again_and_hung_trials_count_as_failed() ->
     assert breaker.state is State.OPEN
 
 
+def test_a_service_that_answers_later_than_trials_may_take_is_called_again() -> None:
+    """Once a trial that counted as hung has succeeded, others get the time that it took."""
+    took_s = 55.0
+    breaker = a_breaker(consecutive_failures_max=1, trial_successes_min=3, trial_patience_s=10.0)
+    call(breaker, BAD, 0.0)
+    under_way: list[tuple[float, Permit]] = []
+    for now_s in range(1, 1000):
+        while under_way and under_way[0][0] <= now_s:
+            breaker.record(under_way.pop(0)[1], GOOD, float(now_s))
+        permit = breaker.admit(float(now_s))
+        if permit is not None:
+            under_way.append((now_s + took_s, permit))
+    assert breaker.state is State.CLOSED
+
+
 def test_trials_still_out_when_it_opens_again_take_no_room_later() -> None:
     """Each time it is half-open all its trials are free, and only their own ends count."""
     breaker = a_breaker(consecutive_failures_max=1, open_s=1.0, open_factor=1.0, trials_max=2)
@@ -297,6 +312,9 @@ class PlainBreaker:
         self.closed_s: float | None = None
         self.out: list[float] = []
         self.good_trials = 0
+        self.patience_s = rules.trial_patience_s
+        #: Start of the last trial by epoch, where all trials hung.
+        self.hung: dict[int, float] = {}
 
     def enter(self, state: State) -> None:
         """Enter a state without any calls."""
@@ -323,7 +341,8 @@ class PlainBreaker:
             if len(self.out) < self.rules.trials_max:
                 self.out.append(now_s)
                 return True
-            if now_s - self.last_out_s >= self.rules.trial_patience_s:
+            if now_s - self.last_out_s >= self.patience_s:
+                self.hung[self.epoch] = self.last_out_s
                 self.trip(now_s)
             return False
         return self.state is State.CLOSED
@@ -333,9 +352,12 @@ class PlainBreaker:
         """Return the start of the last trial."""
         return max(self.out)
 
-    def record(self, failed: bool, slow: bool, now_s: float) -> None:
-        """Count the end of a call of the present state."""
-        if self.state is State.HALF_OPEN:
+    def record(self, epoch: int, failed: bool, slow: bool, now_s: float) -> None:
+        """Count the end of a call of an epoch."""
+        if epoch != self.epoch:
+            if epoch in self.hung and not failed:
+                self.patience_s = max(self.patience_s, 2 * (now_s - self.hung[epoch]))
+        elif self.state is State.HALF_OPEN:
             self.trial(failed or slow, now_s)
         else:
             self.calls.append((now_s, failed, slow))
@@ -351,6 +373,7 @@ class PlainBreaker:
             self.trip(now_s)
         elif self.good_trials == self.rules.trial_successes_min:
             self.closed_s = now_s
+            self.hung.clear()
             self.enter(State.CLOSED)
 
     def broken(self, now_s: float) -> bool:
@@ -420,26 +443,26 @@ class BreakerAgainstModel(RuleBasedStateMachine):
         if permit is not None:
             self.under_way.append((permit, self.model.epoch))
 
-    def end(self, index: int, does: Callable[[Permit], None]) -> bool:
-        """End an open call. Return True if it was admitted in the present state."""
+    def end(self, index: int, does: Callable[[Permit], None]) -> int:
+        """End an open call. Return the epoch in which it was admitted."""
         permit, epoch = self.under_way.pop(index % len(self.under_way))
         does(permit)
-        return epoch == self.model.epoch
+        return epoch
 
     @precondition(lambda self: self.under_way)
     @rule(index=st.integers(0, 99), failed=st.booleans(), slow=st.booleans())
     def end_call(self, index: int, failed: bool, slow: bool) -> None:
         """End any open call."""
         outcome = Outcome(status=500 if failed else 200, duration_s=1.0 if slow else 0.5)
-        if self.end(index, lambda permit: self.breaker.record(permit, outcome, self.now_s)):
-            self.model.record(failed, slow, self.now_s)
+        epoch = self.end(index, lambda permit: self.breaker.record(permit, outcome, self.now_s))
+        self.model.record(epoch, failed, slow, self.now_s)
 
     @precondition(lambda self: self.under_way)
     @rule(index=st.integers(0, 99))
     def release_call(self, index: int) -> None:
         """Release any open call without a result."""
-        present = self.end(index, self.breaker.release)
-        if present and self.model.state is State.HALF_OPEN:
+        epoch = self.end(index, self.breaker.release)
+        if epoch == self.model.epoch and self.model.state is State.HALF_OPEN:
             self.model.out.remove(min(self.model.out))
 
     @rule(failures=st.lists(st.booleans(), min_size=1, max_size=8))

@@ -33,7 +33,7 @@ def test_a_report_counts_once() -> None:
     assert (edge["Source"], edge["Destination"], edge["Count"]) == ("web", "api", 2)
     assert edge["ErrorShare"] == 0.5
     assert {row["Code"] for row in memory.traffic(2.0)["Rows"]} == {"2xx", "5xx"}
-    assert memory.traffic(60.0) == {"Edges": [], "Rows": []}
+    assert memory.traffic(60.0) == {"Edges": [], "Rows": [], "Legs": [], "Instances": []}
 
 
 def test_failures_of_all_make_one_plan() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import weakref
 from typing import Any
 
 import msgspec
@@ -35,7 +36,7 @@ from raftreg.mesh.events import (
 )
 from raftreg.mesh.intention import Intentions
 from raftreg.mesh.resilience.fallback import FallbackSettings, FixedAnswer
-from raftreg.mesh.resilience.fault import FaultRule
+from raftreg.mesh.resilience.fault import FaultRule, Outage
 from raftreg.mesh.resilience.last_good import Answer
 from raftreg.mesh.resilience.retry import Stop
 from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
@@ -195,6 +196,27 @@ def test_bulkhead_queues_and_wakes() -> None:
     assert isinstance(third.resume(4.0), Refusal)
     assert refusal(third).detail == "waited-too-long"
     second.abandon(5.0)
+    rig.at_rest()
+
+
+def test_call_that_waited_in_vain_is_forgotten() -> None:
+    """Nothing refers to its connection any more, while the service stays slow."""
+
+    class Connection:
+        """Connection of the caller."""
+
+        def wake(self) -> None:
+            """Do nothing."""
+
+    bulkhead = BulkheadSettings(concurrent_max=1, queue_max=1, wait_s_max=2.0)
+    rig = Rig(msgspec.structs.replace(PLAIN, bulkhead=bulkhead))
+    first, connection = rig.begin(), Connection()
+    known = weakref.ref(connection)
+    late = rig.begin(wake=connection.wake)
+    assert isinstance(late.resume(3.0), Refusal)
+    del late, connection
+    assert known() is None
+    first.abandon(3.0)
     rig.at_rest()
 
 
@@ -426,3 +448,24 @@ def test_caller_with_less_time() -> None:
     assert machine.deadline_s == 16.0
     assert machine.timeouts == PLAIN.timeouts
     assert refusal(rig.begin(deadline_s=1.0)).reason is Reason.DEADLINE
+
+
+@pytest.mark.parametrize(
+    ("outage", "reason", "begun"),
+    [
+        (Outage.RESET, Reason.UPSTREAM_FAILED, True),
+        (Outage.EXHAUSTED, Reason.OVERLOAD, False),
+    ],
+)
+def test_an_outage_looks_like_a_real_one(outage: Outage, reason: Reason, begun: bool) -> None:
+    """Calls fail for the same reason, so that a fallback can help; then they succeed again."""
+    rig = Rig()
+    rig.mesh.upstreams["api"].faults.order_outage((10.0, outage))
+    step = rig.begin(now_s=9.0).step
+    assert isinstance(step, Refusal)
+    assert (step.reason, step.begun) == (reason, begun)
+    assert isinstance(rig.begin(now_s=10.0).step, Send)
+    fixed = FixedAnswer(answer=Answer(status=200, body=b"spare"))
+    rig = Rig(msgspec.structs.replace(PLAIN, fallback=FallbackSettings(steps=(fixed,))))
+    rig.mesh.upstreams["api"].faults.order_outage((10.0, outage))
+    assert isinstance(rig.begin(now_s=9.0).step, Substitute)

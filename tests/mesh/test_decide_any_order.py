@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import msgspec
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
@@ -26,9 +28,11 @@ from raftreg.mesh.events import (
     AttemptBegan,
     AttemptEnded,
     CallEnded,
+    VersionCalled,
 )
 from raftreg.mesh.resilience.fallback import FallbackSettings
 from raftreg.mesh.resilience.fault import FaultRule
+from raftreg.mesh.rollout.legs import Leg
 from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.steps import STATUSES, Done, Refusal, Send, Substitute, Wait
 from raftreg.mesh.types import Call, Failure, Outcome, Reason
@@ -79,6 +83,11 @@ class AnyOrder(RuleBasedStateMachine):
                 settings={"api": msgspec.structs.replace(BUSY, faults=(faults,))},
             ),
         ]
+        # As if a rollout had given all calls to the new version. All tables have the same routes.
+        only = self.rig.table.upstreams["api"].routes.only
+        msgspec.structs.force_setattr(only, "version", Leg.NEW)
+        #: Number of results of a version that were reported for each call.
+        self.results: Counter[CallMachine] = Counter()
         self.now_s = 1.0
         self.calls: list[CallMachine] = []
         self.begun = 0
@@ -121,6 +130,7 @@ class AnyOrder(RuleBasedStateMachine):
         machine.abandon(self.now_s)
         machine.abandon(self.now_s)
         assert machine.stage is Stage.OVER
+        self.check_result(machine)
 
     @rule(passed_s=st.sampled_from([0.05, 0.5, 1.5, 5.0]))
     def pass_time(self, passed_s: float) -> None:
@@ -140,6 +150,7 @@ class AnyOrder(RuleBasedStateMachine):
 
     def check(self, machine: CallMachine) -> None:
         """Check that an ended call has a reason, and that another one has a step."""
+        self.check_result(machine)
         step = machine.step
         assert (machine.stage is Stage.OVER) == isinstance(step, Refusal | Substitute) or (
             isinstance(step, Done)
@@ -148,6 +159,12 @@ class AnyOrder(RuleBasedStateMachine):
             assert step.reason in Reason
             assert step.reason is Reason.FAULT or step.status >= 400
             assert step.reason in STATUSES or step.reason is Reason.FAULT
+
+    def check_result(self, machine: CallMachine) -> None:
+        """Check that each call that was sent has one result for its version, and no other two."""
+        self.results[machine] += len(self.rig.told(VersionCalled)) - self.results.total()
+        wanted = {1} if machine.stage is Stage.OVER and machine.attempts else {0, 1}
+        assert self.results[machine] in wanted
 
     @invariant()
     def gauges_agree(self) -> None:

@@ -34,6 +34,7 @@ def faults(*rules: FaultRule, seed: int = 1) -> Faults:
     [
         ({}, True),
         ({"sources": frozenset({"web", "batch"})}, True),
+        ({"sources": frozenset({"WEB"})}, True),
         ({"sources": frozenset({"batch"})}, False),
         ({"methods": frozenset({"POST"})}, False),
         ({"methods": frozenset({"GET"})}, True),
@@ -149,3 +150,24 @@ def test_faults_are_read_from_plain_data_by_their_kind() -> None:
     ):
         with pytest.raises(MeshConfigError, match=named):
             broken()
+
+
+def test_faults_of_experiments_end_by_the_monotonic_clock() -> None:
+    """They replace each other, and responses look as if the instance had failed itself."""
+    found = faults()
+    found.order([(110.0, a_rule(Abort(status=500), lasts_s=1e6))])
+    injection = found.inject(CALL, 109.0)
+    assert injection is not None
+    assert (injection.abort, injection.begun) == (Abort(status=500), True)
+    assert found.inject(CALL, 110.0) is None
+    found.order([(120.0, a_rule())])
+    assert found.inject(CALL, 111.0) is not None
+    found.order([])
+    assert found.inject(CALL, 111.0) is None
+
+
+def test_a_configured_fault_does_not_hide_that_the_request_was_not_sent() -> None:
+    """Only those of experiments do."""
+    injection = faults(a_rule()).inject(CALL, 101.0)
+    assert injection is not None
+    assert not injection.begun

@@ -129,6 +129,23 @@ def test_broken_answer_counts() -> None:
     rig.at_rest()
 
 
+def test_answers_that_broke_long_ago() -> None:
+    """Without a breaker, too, retries go to an instance that has recovered."""
+    rig, used = Rig(keys=("a", "b", "c")), set[str]()
+    for at in range(60):
+        machine = rig.begin()
+        bad = at < 30 and _instance(machine) == "a"
+        machine.finished(OK, 1.0)
+        machine.close(1.0, broke=bad)
+    for _ in range(60):
+        machine = rig.begin()
+        machine.finished(RESET, 1.0)
+        machine.resume(2.0)
+        used.add(_instance(machine))
+        machine.abandon(2.0)
+    assert used == {"a", "b", "c"}
+
+
 def test_one_instance_that_dies_under_load() -> None:
     """All calls on it break at once, which says nothing of the others: they go on."""
     rig = Rig(BREAKING, keys=("a", "b", "c"))

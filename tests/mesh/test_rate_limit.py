@@ -105,16 +105,23 @@ def test_sources_are_told_apart_as_set(by: By, call: Call, other: Call) -> None:
 
 
 def test_a_named_source_has_its_own_rate() -> None:
-    """Rates by name go before the common one."""
+    """Rates by name go before the common one. A service has one bucket in any letter case."""
     limit = RateLimit(
-        RateLimitSettings(rate=Rate(per_s=1.0), rates={"batch": Rate(per_s=1.0, burst=3)})
+        RateLimitSettings(rate=Rate(per_s=1.0), rates={"Batch": Rate(per_s=1.0, burst=3)})
     )
-    assert [limit.take(from_source("batch"), 0.0) > 0 for _ in range(4)] == [
-        False,
-        False,
-        False,
-        True,
-    ]
+    names = ("batch", "Batch", "BATCH", "batch")
+    assert [limit.take(from_source(name), 0.0) > 0 for name in names] == [False, False, False, True]
+    assert [limit.take(from_source(name), 0.0) > 0 for name in ("web", "Web")] == [False, True]
+
+
+def test_headers_are_told_apart_by_letter_case() -> None:
+    """Keys and tokens may differ in nothing else."""
+    rates = {"Key": Rate(per_s=1.0, burst=2)}
+    limit = RateLimit(
+        RateLimitSettings(rate=Rate(per_s=1.0), rates=rates, by=By.HEADER, header="x-api-key")
+    )
+    calls = [Call(headers={"x-api-key": key}) for key in ("Key", "Key", "key", "key")]
+    assert [limit.take(call, 0.0) > 0 for call in calls] == [False, False, False, True]
 
 
 def test_bad_settings_are_refused_by_field() -> None:

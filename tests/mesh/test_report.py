@@ -8,6 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.errors import InvalidRequest
+from raftreg.mesh.breaker_rows import AGENT_ROWS_MAX, EJECTED_MAX
+from raftreg.mesh.instance_calls import InstanceRow
 from raftreg.mesh.report import (
     REPORT_BYTES_MAX,
     SERVICES_MAX,
@@ -20,7 +22,9 @@ from raftreg.mesh.resilience.recovery import Recoveries, WireRecoveries
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.traffic import Traffic
 from raftreg.mesh.types import Outcome
+from tests.mesh.report_stand import breaker
 
+CALLED = InstanceRow(service="api", target="t", instance="i", calls=2, errors=1, busy_us=9)
 PLAN = Plan(delays_s=(0.1, 0.4), recovered_share=0.9, repeats_expected=1.2, wait_expected_s=0.2)
 
 
@@ -60,6 +64,13 @@ def test_what_is_sent_is_what_is_read() -> None:
         ({"recoveries": {"x": WireRecoveries(version=9, rows=())}}, "version"),
         ({"traffic": msgspec.structs.replace(report().traffic, window_s=-1.0)}, "window"),
         ({"traffic": msgspec.structs.replace(report().traffic, sequence=-1)}, "sequence"),
+        ({"breakers": (breaker(),) * (AGENT_ROWS_MAX + 1)}, r"length <= 1000 .*Breakers"),
+        ({"breakers": (breaker(target="x" * 257),)}, "length <= 256"),
+        ({"breakers": (breaker(ejected_keys=("x",) * (EJECTED_MAX + 1)),)}, "length <= 10"),
+        ({"breakers": (breaker(in_flight=-1),)}, "`int` >= 0"),
+        ({"breakers": (breaker(age_s=-1.0),)}, "`float` >= 0"),
+        ({"instances": (CALLED,) * 5000}, "length <= 2001"),
+        ({"instances": (msgspec.structs.replace(CALLED, errors=-3),)}, "`int` >= 0"),
     ],
 )
 def test_what_is_out_of_bounds_is_refused(changes: dict[str, object], told: str) -> None:

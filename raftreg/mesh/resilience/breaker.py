@@ -10,6 +10,10 @@ from Envoy and Finagle. There are three states and four transitions:
 Each time a breaker enters a state it issues a new permit number for the calls that it admits. A
 call that ends with an older number is not counted, as it tells nothing about the present state: a
 slow failure from before it opened is no failed trial.
+
+Trials that never end count as failed after some time. Some services answer only after minutes (long
+polling, large uploads), and would never be called again. So if such a trial succeeds after all, the
+next ones get twice the time that it took.
 """
 
 from __future__ import annotations
@@ -36,6 +40,8 @@ class State(enum.Enum):
     HALF_OPEN = "half-open"  #: admits a few calls as trials
 
 
+#: Half-open states with hung trials that a breaker remembers.
+_HUNG_MAX: Final = 64
 #: Looking up an enum member takes longer than the rest of `admit`.
 _CLOSED: Final = State.CLOSED
 
@@ -243,9 +249,11 @@ class Breaker:
     __slots__ = (
         "_closed_since_s",
         "_failures_in_row",
+        "_hung",
         "_last_trial_s",
         "_open_s",
         "_open_until_s",
+        "_patience_s",
         "_permit",
         "_rng",
         "_sink",
@@ -280,6 +288,9 @@ class Breaker:
         self._trials = 0
         self._successes = 0
         self._last_trial_s = 0.0
+        self._patience_s = settings.trial_patience_s
+        #: Start of the last trial of each half-open state whose trials hung, by permit.
+        self._hung: dict[Permit, float] = {}
 
     def admit(self, now_s: float) -> Permit | None:
         """Ask for permission to call. While half-open, this takes one of the trials.
@@ -300,7 +311,7 @@ class Breaker:
             return now_s >= self._open_until_s
         if self.state is State.CLOSED or self._trials < self.settings.trials_max:
             return True
-        return now_s - self._last_trial_s >= self.settings.trial_patience_s
+        return now_s - self._last_trial_s >= self._patience_s
 
     def retry_after_s(self, now_s: float) -> float:
         """Return the seconds until it can admit a call; 0 unless it is open."""
@@ -312,8 +323,10 @@ class Breaker:
 
     def record(self, permit: Permit, outcome: Outcome, now_s: float) -> None:
         """Count the result of an admitted call. Can change the state."""
-        if permit != self._permit:
-            return  # It was admitted in an earlier state.
+        if permit != self._permit:  # It was admitted in an earlier state.
+            if permit in self._hung and not outcome.failed:
+                self._patience_s = max(self._patience_s, 2 * (now_s - self._hung[permit]))
+            return
         slow = 0.0 < self._slow_s <= outcome.duration_s
         if self.state is _CLOSED:
             self._count(outcome.failed, slow, now_s)
@@ -361,7 +374,10 @@ class Breaker:
             self._enter(State.HALF_OPEN, Cause.WAITED, now_s)
         elif self._trials >= self.settings.trials_max:
             # Trials that never end must not keep it half-open forever.
-            if now_s - self._last_trial_s >= self.settings.trial_patience_s:
+            if now_s - self._last_trial_s >= self._patience_s:
+                if len(self._hung) >= _HUNG_MAX:
+                    del self._hung[next(iter(self._hung))]
+                self._hung[self._permit] = self._last_trial_s
                 self._trip(Cause.TRIALS_HUNG, now_s)
             return None
         self._trials += 1
@@ -379,6 +395,7 @@ class Breaker:
             self._successes += 1
             if self._successes >= self.settings.trial_successes_min:
                 self._closed_since_s = now_s
+                self._hung.clear()
                 self._enter(State.CLOSED, Cause.RECOVERED, now_s)
 
     def _trip(self, cause: Cause, now_s: float) -> None:

@@ -9,17 +9,20 @@ counts, so one rule can delay a call and another one abort it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import enum
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, assert_never
 
 import msgspec
 from msgspec import Meta as Limits
 
+from raftreg.core.changes import fold
 from raftreg.core.config.entries.common import Percent
 from raftreg.core.config.entries.mesh_settings import Abort, Bandwidth, Blackhole, Delay
 from raftreg.core.config.entries.settings import MeshConfigError, Settings, within
 from raftreg.core.config.resilience_rules import UNTIL_UNIX_S_MAX
-from raftreg.mesh.types import Call, Randomness
+from raftreg.mesh.resilience.bulkhead import Overload
+from raftreg.mesh.types import Call, Failure, Randomness, Reason
 
 #: Longest time that a rule acts after a proxy first sees it.
 FAULT_S_MAX = 7 * 86_400.0
@@ -37,7 +40,7 @@ class FaultRule(Settings, frozen=True, kw_only=True):
         until_unix_s: End, in seconds since the Unix epoch.
         percent: Share of the matching calls that are affected.
         headers: Required headers by name in lower case; "": any value.
-        sources: Calling services; empty: all.
+        sources: Calling services, in any letter case; empty: all.
         methods: Methods in upper case; empty: all.
         path_prefix: Required start of the path.
         name: Name in metrics.
@@ -59,14 +62,28 @@ class FaultRule(Settings, frozen=True, kw_only=True):
             if name != name.lower():
                 raise MeshConfigError(f"headers: names must be in lower case, not {name!r}")
 
+    def covers(self, source: str) -> bool:
+        """Return whether the rule applies to calls of a service."""
+        return not self.sources or fold(source) in map(fold, self.sources)
+
     def matches(self, call: Call) -> bool:
         """Return whether the rule applies to a call, apart from its percentage."""
         return (
-            (not self.sources or call.source in self.sources)
+            self.covers(call.source)
             and (not self.methods or call.method in self.methods)
             and call.path.startswith(self.path_prefix)
             and all(_has(call, name, value) for name, value in self.headers.items())
         )
+
+
+class Outage(enum.Enum):
+    """Failures of all calls to a service, which chaos experiments order.
+
+    The value is the reason and its detail, as for a real failure.
+    """
+
+    RESET = (Reason.UPSTREAM_FAILED, Failure.RESET.value)
+    EXHAUSTED = (Reason.OVERLOAD, Overload.QUEUE_FULL.value)
 
 
 class Injection(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,14 +94,19 @@ class Injection(msgspec.Struct, frozen=True, kw_only=True):
         blackhole: Then there is no response, and none of the following happens.
         abort: Or the proxy responds.
         bandwidth: Or the call is sent, and the body of its response is slow.
+        outage: Or the call fails. Unlike with `abort`, a fallback can help.
         rules: Names of the rules that applied.
+        begun: The caller must not know that the instance did not get the request, as if this had
+            failed itself.
     """
 
     delay_s: float = 0.0
     blackhole: Blackhole | None = None
     abort: Abort | None = None
     bandwidth: Bandwidth | None = None
+    outage: Outage | None = None
     rules: tuple[str, ...] = ()
+    begun: bool = False
 
 
 class Faults:
@@ -106,7 +128,7 @@ class Faults:
         MeshConfigError: There are too many rules.
     """
 
-    __slots__ = ("_next_end_s", "_rng", "_rules", "ends")
+    __slots__ = ("_next_end_s", "_ordered", "_outage", "_rng", "_rules", "ends")
 
     def __init__(
         self,
@@ -127,8 +149,26 @@ class Faults:
             for rule in rules
         )
         self._rules = list(self.ends)  # without the ended ones
+        self._ordered: tuple[tuple[float, FaultRule], ...] = ()
+        self._outage: tuple[float, Outage] | None = None
         self._next_end_s = now_s
         self._drop_ended(now_s)
+
+    def order(self, rules: Iterable[tuple[float, FaultRule]]) -> None:
+        """Set the faults of chaos experiments, which replace the present ones.
+
+        Args:
+            rules: Rules, each with its end in monotonic seconds. `until_unix_s` does not count.
+        """
+        self._ordered = tuple(rules)
+
+    def order_outage(self, outage: tuple[float, Outage] | None) -> None:
+        """Let all calls fail until a monotonic time; None ends that."""
+        self._outage = outage
+
+    def outage(self, now_s: float) -> Outage | None:
+        """Return the outage that is ordered now; None without one."""
+        return self._outage[1] if self._outage is not None and now_s < self._outage[0] else None
 
     def active(self, now_s: float) -> tuple[FaultRule, ...]:
         """Return the rules that are active now."""
@@ -138,14 +178,17 @@ class Faults:
 
     def inject(self, call: Call, now_s: float) -> Injection | None:
         """Choose the faults for a call; None if there are none. Fast if there are no rules."""
-        if not self._rules:
+        if self._outage is not None and (outage := self.outage(now_s)) is not None:
+            return Injection(outage=outage, begun=outage is Outage.RESET)
+        if not self._rules and not self._ordered:
             return None
         if now_s >= self._next_end_s:
             self._drop_ended(now_s)
         delay_s = 0.0
         acting: dict[type[Fault], Fault] = {}
         names: list[str] = []
-        for _, rule in self._rules:
+        ordered = [rule for end_s, rule in self._ordered if now_s < end_s]
+        for rule in (*ordered, *(rule for _, rule in self._rules)):
             fault = rule.fault
             if type(fault) in acting or not rule.matches(call) or not self._drawn(rule.percent):
                 continue
@@ -153,7 +196,7 @@ class Faults:
             names.append(rule.name)
             if isinstance(fault, Delay):
                 delay_s = fault.delay_s + fault.spread_s * self._rng.random()
-        return _injection(acting, delay_s, tuple(names)) if acting else None
+        return _injection(acting, delay_s, tuple(names), begun=bool(ordered)) if acting else None
 
     def _drawn(self, percent: float) -> bool:
         """Return true with the probability of a percentage."""
@@ -165,7 +208,7 @@ class Faults:
 
 
 def _injection(
-    acting: Mapping[type[Fault], Fault], delay_s: float, names: tuple[str, ...]
+    acting: Mapping[type[Fault], Fault], delay_s: float, names: tuple[str, ...], *, begun: bool
 ) -> Injection:
     """Combine the chosen faults, at most one of each kind."""
     abort: Abort | None = None
@@ -184,7 +227,12 @@ def _injection(
             case _:
                 assert_never(fault)
     return Injection(
-        delay_s=delay_s, blackhole=blackhole, abort=abort, bandwidth=bandwidth, rules=names
+        delay_s=delay_s,
+        blackhole=blackhole,
+        abort=abort,
+        bandwidth=bandwidth,
+        rules=names,
+        begun=begun,
     )
 
 

@@ -12,7 +12,9 @@ and no source exceeds its share.
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Mapping
 
+from raftreg.core.changes import fold
 from raftreg.core.config.entries.mesh_settings import By, Rate, RateLimitSettings
 from raftreg.mesh.types import Call
 
@@ -22,16 +24,17 @@ _SWEPT_A_SOURCE = 2  # More than one, so that a full table can shrink.
 
 
 class RateLimit:
-    """Buckets of all sources of one upstream.
+    """Buckets of all sources of one upstream. Services are compared in any letter case.
 
     Args:
         settings: Limits.
     """
 
-    __slots__ = ("_full_s", "_shared_full_s", "settings")
+    __slots__ = ("_full_s", "_rates", "_shared_full_s", "settings")
 
     def __init__(self, settings: RateLimitSettings) -> None:
         self.settings = settings
+        self._rates = named_rates(settings)
         #: Time when the bucket of each source is full again, in the order of the sweep.
         self._full_s: OrderedDict[str, float] = OrderedDict()
         self._shared_full_s = 0.0
@@ -46,11 +49,11 @@ class RateLimit:
             0.0 if the call can go on; otherwise the seconds until such a call can.
         """
         key = self._key(call)
-        rate = self.settings.rates.get(key, self.settings.rate)
+        rate = self._rates.get(key, self.settings.rate)
         full_s = self._full_s.get(key)
         if full_s is None:
             self._sweep(now_s)
-            if len(self._full_s) >= self.settings.sources_max and key not in self.settings.rates:
+            if len(self._full_s) >= self.settings.sources_max and key not in self._rates:
                 wait_s, self._shared_full_s = _drawn(rate, self._shared_full_s, now_s)
                 return wait_s
             full_s = now_s
@@ -61,7 +64,7 @@ class RateLimit:
         """Return the source whose bucket counts a call; "" for all calls without one."""
         match self.settings.by:
             case By.SOURCE:
-                key = call.source
+                key = fold(call.source)
             case By.ADDRESS:
                 key = call.source_address
             case By.HEADER:
@@ -76,6 +79,13 @@ class RateLimit:
                 del self._full_s[key]
             else:
                 self._full_s.move_to_end(key)
+
+
+def named_rates(settings: RateLimitSettings) -> Mapping[str, Rate]:
+    """Return the rates of named sources. Names of services are in lower case."""
+    if settings.by is not By.SOURCE:
+        return settings.rates
+    return {fold(name): rate for name, rate in settings.rates.items()}
 
 
 def _drawn(rate: Rate, full_s: float, now_s: float) -> tuple[float, float]:

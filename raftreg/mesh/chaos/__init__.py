@@ -1,0 +1,1 @@
+"""Decisions about chaos experiments, and findings about services that would not survive one."""

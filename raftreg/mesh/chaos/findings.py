@@ -1,0 +1,365 @@
+"""Findings about services that would not survive a failure, each with its remedy. Pure.
+
+Every function in `_FINDERS` looks for one kind of finding. A text in a command is quoted, since
+users choose the names of services and keys.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypedDict
+
+import msgspec
+
+from raftreg.core import mesh_reads, reads
+from raftreg.core.changes import fold
+from raftreg.core.config.entries import SERVICE_DEFAULTS
+from raftreg.core.config.entries.chaos import ObjectiveSettings
+from raftreg.core.config.entries.settings import MeshConfigError
+from raftreg.core.connect_ca import Root
+from raftreg.core.dates import DAY_MS, index_at
+from raftreg.core.reads import ServiceEntry
+from raftreg.core.state import State
+from raftreg.durations import format_duration
+from raftreg.mesh.chaos.gates import chaos_settings, service_of
+from raftreg.mesh.settings import DEFAULTS
+from raftreg.mesh.settings_reader import service_settings
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Status
+
+CRITICAL_DAYS: Final = 7
+UNWRITTEN_DAYS: Final = 90
+ROOT_DAYS: Final = 30
+#: Findings of one kind in a response.
+FINDINGS_MAX: Final = 100
+#: Keys of raftreg itself.
+_OWN_KEYS: Final = "raftreg/"
+
+
+class FindingJson(TypedDict):
+    """A finding.
+
+    `Kind` is one of `FINDING_KINDS`. `Service` is empty for a key, and `Key` for a service. `Fix`
+    is a command if there is one.
+    """
+
+    Kind: str
+    Service: str
+    Key: str
+    What: str
+    Why: str
+    Fix: str
+
+
+class FindingsJson(TypedDict):
+    """Findings about services and keys.
+
+    `Unknown` has the kinds that could not be looked for, each with the reason.
+    """
+
+    Findings: list[FindingJson]
+    Unknown: dict[str, str]
+
+
+class Undated(Exception):
+    """The registry does not know what it held at a time in the past."""
+
+
+class Service(NamedTuple):
+    """A service with its instances. `in_mesh`: some instance has a sidecar."""
+
+    name: str
+    entries: Sequence[ServiceEntry]
+    in_mesh: bool
+
+
+def findings(
+    state: State, now_ms: int, service: str = "", imported_root: Root | None = None
+) -> FindingsJson:
+    """Return the findings about all services and keys, or about one service.
+
+    Args:
+        state: The registry, whose catalog has only the rows that the caller may see.
+        now_ms: Wall time.
+        service: Name of the service; "" for all, and for keys and certificates.
+        imported_root: The active root certificate of the mesh, unless the registry renews it.
+    """
+    found: list[FindingJson] = []
+    unknown: dict[str, str] = {}
+    services = [each for each in _services(state) if not service or _same(each.name, service)]
+    for kind, find in _FINDERS.items():
+        try:
+            rows = find(state, services, now_ms)
+            found += (row for row, _ in zip(rows, range(FINDINGS_MAX), strict=False))
+        except Undated as error:
+            unknown[kind] = str(error)
+    if not service:
+        found += _ending_root(imported_root, now_ms)
+        try:
+            found += _old_keys(state, now_ms)
+        except Undated as error:
+            unknown["old-key"] = str(error)
+    return FindingsJson(Findings=found, Unknown=unknown)
+
+
+def _services(state: State) -> Iterator[Service]:
+    """Iterate over the services of users, by name."""
+    catalog = state.catalog
+    names = {
+        fold(name): name
+        for row in catalog.all_services()
+        if (name := service_of(row)) and name != SERVER_SERVICE
+    }
+    for _, name in sorted(names.items()):
+        proxies = mesh_reads.health_connected(catalog, name).value
+        # A service may have registered only its sidecars.
+        yield Service(name, reads.health_service(catalog, name).value or proxies, bool(proxies))
+
+
+def _same(name: str, other: str) -> bool:
+    return fold(name) == fold(other)
+
+
+# -- instances -------------------------------------------------------------------------------------
+
+
+def _long_critical(state: State, services: Sequence[Service], now_ms: int) -> Iterator[FindingJson]:
+    """Look for instances that have been critical for a week.
+
+    On hosts with an agent only their own checks count: such a host is forgotten when it is away.
+    """
+    last = _index_before(state, now_ms, CRITICAL_DAYS)
+    for service in services:
+        for entry in service.entries:
+            row = entry.service
+            has_agent = any(check.check_id == SERF_HEALTH for check in entry.checks)
+            if any(
+                check.modify_index <= last
+                and check.status is Status.CRITICAL
+                and (check.service_id or not has_agent)
+                for check in entry.checks
+            ):
+                by_agent = f"On {row.node}: {_command('services', 'deregister', row.id)}"
+                yield _of_service(
+                    "long-critical",
+                    service.name,
+                    f"{row.id} on {row.node} has been critical for {CRITICAL_DAYS} days.",
+                    "Nobody needs it, or nobody has noticed.",
+                    by_agent
+                    if has_agent
+                    else _command("services", "deregister", f"--node={row.node}", row.id),
+                )
+
+
+def _without_checks(
+    state: State, services: Sequence[Service], now_ms: int
+) -> Iterator[FindingJson]:
+    """Look for services of which no instance has a check of its own."""
+    del state, now_ms
+    for service in services:
+        if not any(check.service_id for entry in service.entries for check in entry.checks):
+            yield _of_service(
+                "no-checks",
+                service.name,
+                f"{service.name} has no health checks.",
+                "Instances that fail keep getting calls.",
+                "Add a check to its definition, then: raftreg services register FILE",
+            )
+
+
+def _single(state: State, services: Sequence[Service], now_ms: int) -> Iterator[FindingJson]:
+    """Look for services with one healthy instance or none."""
+    del state, now_ms
+    for service in services:
+        healthy = [each for each in service.entries if each.status is not Status.CRITICAL]
+        if len(healthy) <= 1:
+            yield _of_service(
+                "one-instance",
+                service.name,
+                f"{service.name} has {'one' if healthy else 'no'} healthy instance.",
+                "If it fails, so do all calls." if healthy else "All calls to it fail.",
+                "Start another instance, on another host.",
+            )
+
+
+# -- settings --------------------------------------------------------------------------------------
+
+
+def _settings(state: State, services: Sequence[Service], now_ms: int) -> Iterator[FindingJson]:
+    """Look for services of the mesh without a timeout, retries or an objective."""
+    del now_ms
+    for service in services:
+        if not service.in_mesh:
+            continue
+        shared, own = state.config.proxy_defaults(), state.config.defaults(service.name)
+        block: Mapping[str, Any] = own.get("Raftreg") or {}
+        try:
+            present = service_settings(shared.get("Raftreg"), block)
+        except MeshConfigError:  # possible after the restore of an old snapshot
+            continue
+        missing: dict[str, Mapping[str, Any]] = {}
+        if present.timeouts.request_s == 0:
+            request = format_duration(DEFAULTS.timeouts.request_s)
+            missing["a timeout"] = {"Timeouts": {"Request": request}}
+        if present.retry.retries_max == 0:
+            missing["retries"] = {"Retry": {"RetriesMax": DEFAULTS.retry.retries_max}}
+        if "Objective" not in block:
+            goal = ObjectiveSettings()
+            missing["an objective"] = {
+                "Objective": {"ErrorRate": goal.error_rate, "P99": format_duration(goal.p99_s)}
+            }
+        if missing:
+            yield _of_service(
+                "call-settings",
+                service.name,
+                f"Calls to {service.name} lack {_and(list(missing))}.",
+                "Callers wait for a slow instance, see each failure, or nobody knows what is too "
+                "bad.",
+                _write_command(state, service.name, missing.values()),
+            )
+
+
+def _write_command(
+    state: State, service: str, groups: Iterable[Mapping[str, Mapping[str, Any]]]
+) -> str:
+    """Return the command that changes fields in the service-defaults of a service.
+
+    Args:
+        state: The registry.
+        service: Name of the service.
+        groups: Groups of `Raftreg` with the fields to write. None deletes a field.
+    """
+    name = state.config.spelling(SERVICE_DEFAULTS, service)
+    entry = state.config.get((SERVICE_DEFAULTS, name))
+    body = {} if entry is None else entry.body
+    block = dict(body.get("Raftreg") or {})
+    for group in groups:
+        for key, fields in group.items():
+            changed = {**(block.get(key) or {}), **fields}
+            block[key] = {field: value for field, value in changed.items() if value is not None}
+    wanted = {"Kind": SERVICE_DEFAULTS, "Name": name, **body, "Raftreg": block}
+    text = msgspec.json.encode(wanted).decode()
+    if not text.isprintable():
+        text = json.dumps(wanted, separators=(",", ":"))  # escapes all but ASCII
+    # Some shells' echo replaces backslashes.
+    write = "printf %s" if "\\" in text else "echo"
+    return f"{write} {shlex.quote(text)} | raftreg config write -"
+
+
+def _empty_schedules(
+    state: State, services: Sequence[Service], now_ms: int
+) -> Iterator[FindingJson]:
+    """Look for schedules of random kills without an instance."""
+    del now_ms
+    present = {fold(each.name) for each in services}
+    for name in state.config.names(SERVICE_DEFAULTS):
+        if chaos_settings(state.config, name).schedule is None or fold(name) in present:
+            continue
+        yield _of_service(
+            "empty-schedule",
+            name,
+            f"{name} has a schedule of random kills and no instance.",
+            "The service was renamed or removed, or its instances are missing.",
+            _write_command(state, name, [{"Chaos": {"Schedule": None}}]),
+        )
+
+
+# -- the registry ----------------------------------------------------------------------------------
+
+
+def _ending_root(root: Root | None, now_ms: int) -> Iterator[FindingJson]:
+    """Look for a root certificate that ends soon and that the registry does not renew."""
+    if root is None or root.not_after - now_ms / 1000 > ROOT_DAYS * DAY_MS / 1000:
+        return
+    yield FindingJson(
+        Kind="root-ends",
+        Service="",
+        Key="",
+        What=f"The imported root certificate of the mesh ends in less than {ROOT_DAYS} days.",
+        Why="Then all calls between sidecars fail. The command lets the registry make the next "
+        "root, and renew it; docs/sidecar.md tells how to import another one.",
+        Fix="""curl -X PUT -d '{"Rotate": true}' """
+        "http://127.0.0.1:8500/v1/connect/ca/configuration",
+    )
+
+
+def _old_keys(state: State, now_ms: int) -> Iterator[FindingJson]:
+    """Look for keys without a TTL that nobody has written for a long time."""
+    last = _index_before(state, now_ms, UNWRITTEN_DAYS)
+    old = (
+        entry.key
+        for entry in state.kv.under("")
+        if entry.modify_index <= last
+        and not entry.ttl_ms
+        and entry.session is None
+        and not entry.key.startswith(_OWN_KEYS)
+    )
+    for key, _ in zip(old, range(FINDINGS_MAX), strict=False):
+        yield FindingJson(
+            Kind="old-key",
+            Service="",
+            Key=key,
+            What=f"The key {key} was not written for {UNWRITTEN_DAYS} days, and has no TTL.",
+            Why="It may be left over. Reads are not recorded: ask its owner.",
+            Fix=_command("kv", "delete", key),
+        )
+
+
+# -- texts -----------------------------------------------------------------------------------------
+
+
+def _of_service(kind: str, service: str, what: str, why: str, fix: str) -> FindingJson:
+    return FindingJson(Kind=kind, Service=service, Key="", What=what, Why=why, Fix=fix)
+
+
+def _index_before(state: State, now_ms: int, days: int) -> int:
+    """Return an index from before this number of days.
+
+    Raises:
+        Undated: None is known.
+    """
+    found = index_at(state, now_ms - days * DAY_MS)
+    if found is None:
+        raise Undated(f"the registry has dated its changes for less than {days} days")
+    return found
+
+
+def _command(*words: str) -> str:
+    """Return a command line. A name that looks like an option comes after `--`."""
+    *rest, name = words
+    end = ["--"] if name.startswith("-") else []
+    return " ".join(map(_quoted, ["raftreg", *rest, *end, name]))
+
+
+def _quoted(word: str) -> str:
+    """Quote a word for a shell. Terminals don't show control characters, so these are escaped.
+
+    Only shells such as bash and zsh know the quotes for that.
+    """
+    if word.isprintable():
+        return shlex.quote(word)
+    escaped = (
+        each
+        if each.isprintable() and each not in "\\'"
+        else "".join(f"\\{byte:03o}" for byte in each.encode())
+        for each in word
+    )
+    return f"$'{''.join(escaped)}'"
+
+
+def _and(words: Sequence[str]) -> str:
+    *first, last = words
+    return f"{', '.join(first)} and {last}" if first else last
+
+
+_Finder = Callable[[State, Sequence[Service], int], Iterator[FindingJson]]
+_FINDERS: Final[Mapping[str, _Finder]] = {
+    "long-critical": _long_critical,
+    "no-checks": _without_checks,
+    "one-instance": _single,
+    "call-settings": _settings,
+    "empty-schedule": _empty_schedules,
+}
+#: All kinds of findings.
+FINDING_KINDS: Final = (*_FINDERS, "root-ends", "old-key")

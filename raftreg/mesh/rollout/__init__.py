@@ -1,0 +1,1 @@
+"""Judged rollouts: counts of the old and the new version, their comparison, and the next step."""

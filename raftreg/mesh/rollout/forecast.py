@@ -1,0 +1,131 @@
+"""Forecasts the calls that the judge will need, by the present traffic of a service. Pure.
+
+These are means; `python -m bench.rollouts` shows the spread.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final, TypedDict
+
+from raftreg.core.changes import fold
+from raftreg.core.config.entries.rollout import Rollout
+from raftreg.mesh.rollout.measure import RATIOS
+from raftreg.mesh.rollout.progress import effective_limits
+from raftreg.mesh.rollout.verdict import ALIKE_AT, CALLS_MIN, MEASURES, WORSE_AT
+from raftreg.mesh.traffic_json import TrafficJson
+
+#: Evidence that one ratio of one measure needs alone, since the mean counts.
+_LOG_WORSE: Final = math.log(WORSE_AT * MEASURES * len(RATIOS))
+#: Distance of the 99th percentile from the median, in standard deviations.
+_P99_DEVIATIONS: Final = 2.326
+_SIGMA_MIN: Final = 0.1
+
+
+class Traffic(TypedDict):
+    """The present calls to a service.
+
+    `UnjudgedShare` is the share of calls that a rollout can't compare; see `unjudged_share`.
+    """
+
+    PerSecond: float
+    ErrorShare: float
+    P50Ms: float
+    P99Ms: float
+    UnjudgedShare: float
+
+
+class StepForecast(TypedDict):
+    """Expected seconds of a step; null without traffic.
+
+    `Alike` is the duration with a version that is alike. `Errors` and `Latency` tell how long it
+    takes to find a version that is worse by the limit.
+    """
+
+    Share: float
+    Alike: float | None
+    Errors: float | None
+    Latency: float | None
+
+
+def traffic_to(service: str, found: TrafficJson, *, sticky: bool) -> Traffic:
+    """Add up the calls of all callers. Latency is that of the caller with the most calls.
+
+    Args:
+        service: Name of the service.
+        found: The traffic of all services.
+        sticky: Whether the service has `Sticky`.
+    """
+    rows = [row for row in found["Edges"] if fold(row["Destination"]) == fold(service)]
+    rows.sort(key=lambda row: -row["Count"])
+    calls = sum(row["Count"] for row in rows)
+    errors = sum(row["Count"] * row["ErrorShare"] for row in rows)
+    return Traffic(
+        PerSecond=sum(row["PerSecond"] for row in rows),
+        ErrorShare=errors / calls if calls else 0.0,
+        P50Ms=rows[0]["P50Ms"] if rows else 0.0,
+        P99Ms=rows[0]["P99Ms"] if rows else 0.0,
+        UnjudgedShare=unjudged_share(service, found, sticky=sticky),
+    )
+
+
+def unjudged_share(service: str, found: TrafficJson, *, sticky: bool) -> float:
+    """Return the share of the calls to a service that are not counted by version.
+
+    These are calls past the mesh, which have no caller. With `Sticky`, calls by Envoy are not
+    counted either; Envoy's reports have no routes.
+    """
+    rows = [row for row in found["Rows"] if fold(row["Destination"]) == fold(service)]
+    unjudged = sum(
+        row["Count"] for row in rows if not row["Source"] or (sticky and not row["Route"])
+    )
+    return unjudged / max(sum(row["Count"] for row in rows), 1)
+
+
+def forecast(rollout: Rollout, traffic: Traffic) -> StepForecast:
+    """Return the expected durations of the present step."""
+    share, limits = rollout.share / 100, effective_limits(rollout)
+    errors = min(max(traffic["ErrorShare"], 0.0005), 0.9)
+    more = min(errors + limits.errors, 0.95)
+    slow = _slow_share(traffic, limits.latency)
+    alike = max(CALLS_MIN, _calls_until_alike(errors, more), _calls_until_alike(0.5, slow))
+    per_second = traffic["PerSecond"] * (1 - traffic["UnjudgedShare"]) * share
+
+    def seconds(calls: float) -> float | None:
+        return round(calls / per_second + limits.warm_up_s, 1) if per_second else None
+
+    whole = seconds(alike)
+    return StepForecast(
+        Share=rollout.share,
+        Alike=None if whole is None else max(whole, limits.step_min_s),
+        Errors=seconds(_calls_until_worse(errors, more, share)),
+        Latency=seconds(_calls_until_worse(0.5, slow, share)),
+    )
+
+
+def _slow_share(traffic: Traffic, limit: float) -> float:
+    """Return the share of calls above the present median if each took longer by the limit."""
+    ratio = traffic["P99Ms"] / traffic["P50Ms"] if traffic["P50Ms"] else 1.0
+    sigma = max(math.log(max(ratio, 1.0)) / _P99_DEVIATIONS, _SIGMA_MIN)
+    return 0.5 * math.erfc(-math.log1p(limit) / sigma / math.sqrt(2))
+
+
+def _calls_until_alike(old: float, greater: float) -> float:
+    """Return the calls to an equal version after which a greater share of hits is ruled out."""
+    greater = min(greater, (1 + old) / 2)
+    gain = old * math.log(old / greater) + (1 - old) * math.log((1 - old) / (1 - greater))
+    return math.log(ALIKE_AT) / gain
+
+
+def _calls_until_worse(old: float, new: float, share: float) -> float:
+    """Return the calls to a version with more hits after which it is called worse."""
+    mean = old + (new - old) * share
+    gains = [
+        new * math.log(ratio)
+        - min(
+            mean / share * math.log1p((ratio - 1) * share),
+            math.log1p((ratio - 1) * mean),
+        )
+        for ratio in RATIOS
+    ]
+    return _LOG_WORSE / max(*gains, 1e-6)
