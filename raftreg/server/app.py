@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+import errno
+import socket
+from collections.abc import Callable, Iterable, Sequence
 from random import Random
+from typing import Final
 
 import structlog
 from aiohttp import web
@@ -13,9 +16,14 @@ from prometheus_client import CollectorRegistry
 from raftreg.clock import Clock, new_id
 from raftreg.config import ServerSettings
 from raftreg.config.addresses import why_not_bound
+from raftreg.core.access.principals import Principal
+from raftreg.core.access.records import hash_secret
+from raftreg.core.access.rights import EVERYTHING
 from raftreg.core.commands import Command
 from raftreg.core.results import Outcome
 from raftreg.errors import ConfigurationError, NotProposed
+from raftreg.http.authorizer import AUTHORIZER, Authorizer
+from raftreg.http.certificates import CertificateCollector
 from raftreg.http.delta_queries import catalog_follower
 from raftreg.http.delta_streams import DeltaStreams, Followed
 from raftreg.http.discovery import discovery_routes
@@ -24,18 +32,25 @@ from raftreg.http.meter import HttpMeter
 from raftreg.http.metrics_page import MetricsPage
 from raftreg.http.middleware import answer_errors
 from raftreg.http.service_pages import service_pages_routes
+from raftreg.http.ui.routes import page_routes
 from raftreg.http.watch import WatchHub
 from raftreg.raft.api import ReplicaAPI
+from raftreg.raft.metrics import Distribution
+from raftreg.server.access_reports import AccessReports
+from raftreg.server.access_upkeep import AccessUpkeep
 from raftreg.server.api.acl import AccessControl
 from raftreg.server.api.autopilot import Autopilot
 from raftreg.server.api.base import Context
 from raftreg.server.api.catalog import Catalog
 from raftreg.server.api.chain import DiscoveryChains
+from raftreg.server.api.chaos import ChaosExperiments
 from raftreg.server.api.config_entry import ConfigEntries
 from raftreg.server.api.config_history import ConfigHistory
 from raftreg.server.api.connect import ConnectAuthority
 from raftreg.server.api.coordinate import CoordinateRoutes
+from raftreg.server.api.denials import AccessModes
 from raftreg.server.api.events import Events
+from raftreg.server.api.findings import Findings
 from raftreg.server.api.gateway import Gateways
 from raftreg.server.api.intention import Intentions
 from raftreg.server.api.internal import Internal
@@ -43,31 +58,42 @@ from raftreg.server.api.keyring import Keyring
 from raftreg.server.api.kv import KV
 from raftreg.server.api.mesh import CallRecordRoutes
 from raftreg.server.api.prepared_query import PreparedQueries
+from raftreg.server.api.rollout import Rollouts
 from raftreg.server.api.session import Sessions
+from raftreg.server.api.shared_keys import SharedKeyRoutes
 from raftreg.server.api.snapshot import Snapshots
 from raftreg.server.api.status import Operator
 from raftreg.server.api.txn import Transactions
 from raftreg.server.api.ui import UserInterface
 from raftreg.server.call_records import CallRecords
 from raftreg.server.certificate_issuer import CertificateIssuer
+from raftreg.server.chaos import ChaosLeader
+from raftreg.server.consul import Consul
 from raftreg.server.coordinates import CoordinateQueue, NearSorter
+from raftreg.server.dates import DateKeeper
+from raftreg.server.disks import Disks
 from raftreg.server.external_ttl import ExternalTtls
 from raftreg.server.fastpath import MoreEndpoints, server_router
 from raftreg.server.json.openapi import OpenApi
 from raftreg.server.key_expiry import KeyExpiry
 from raftreg.server.leader_channel import LeaderChannel
+from raftreg.server.leadership import Leadership
 from raftreg.server.leases import Leases
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.maintenance import BootstrapEntries, Maintenance
-from raftreg.server.metrics import ServerCollector
+from raftreg.server.metrics import ServerCollector, counters_of
 from raftreg.server.prepared_queries import QueryRunner
 from raftreg.server.reads import Reads
 from raftreg.server.renewals import RENEW, RenewalQueue
+from raftreg.server.rollouts import RolloutLeader
+from raftreg.server.shared_keys import SharedKeyRequests
 from raftreg.server.viewfeed import ViewFeed
 from raftreg.server.writes import Writes
 from raftreg.version import build
 
 _log = structlog.get_logger(__name__)
+#: The other parts of this process, such as the agent inside a server.
+_OWN: Final = Principal(accessor="", description="this server", rights=EVERYTHING)
 
 
 class RegistryServer:
@@ -81,15 +107,20 @@ class RegistryServer:
         rng: Source of jitter and of ids.
         extra_routes: More routes for the same application: those of the agent inside the server.
         extra_endpoints: More endpoints for the fast path, likewise.
+        own_token: Secret by which other parts of this process may do everything; "" for none.
+        default_token: Returns the secret for requests without a token; "" for none.
+        recovery: Returns the principal of the recovery token of this process; None for others.
 
     Attributes:
+        authorizer: Finds the rights of callers.
+        access_reports: Denials of the cluster, and agents without access control.
         hub: Wakes blocking queries.
         metrics: Registry for the metrics of the whole process.
         queries: Executes prepared queries.
         port: The HTTP port, once started. The settings may ask for any free port.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the parts of a process, by name
         self,
         settings: ServerSettings,
         replica: ReplicaAPI,
@@ -99,8 +130,12 @@ class RegistryServer:
         *,
         extra_routes: Iterable[web.RouteDef] = (),
         extra_endpoints: Sequence[MoreEndpoints] = (),
+        own_token: str = "",
+        default_token: Callable[[], str] = lambda: "",
+        recovery: Callable[[str], Principal | None] = lambda _: None,
     ) -> None:
         self.settings = settings
+        own_hash = hash_secret(own_token)
         self.hub = WatchHub(settings.http.watchers_max)
         self.metrics = CollectorRegistry()
         self.port = settings.http_port
@@ -114,7 +149,6 @@ class RegistryServer:
             reap_after_s=settings.reap_after_s,
             session_ttl_multiplier=settings.session_ttl_multiplier,
         )
-        leader.handle(RENEW, self.leases.renew)
         self.reads = Reads(
             replica,
             machine,
@@ -128,13 +162,27 @@ class RegistryServer:
         def make_id() -> str:
             return new_id(rng)
 
-        self.queries = QueryRunner(machine, rng, datacenter=settings.datacenter, node=settings.node)
+        def own_principal(secret: str) -> Principal | None:
+            is_own = own_token and hash_secret(secret) == own_hash
+            return _OWN if is_own else recovery(secret)
+
+        leadership = Leadership(replica, clock.monotonic)
         self._clock = clock
         self.expiry = KeyExpiry(replica, machine, clock)
         self.external_ttls = ExternalTtls(
             replica, leader, machine, clock, enabled=settings.external_checks.enabled
         )
         self.records = CallRecords(replica, leader, machine, clock)
+
+        def log_syncs() -> Distribution | None:
+            counters = counters_of(replica)
+            return None if counters is None else counters.fsync_s
+
+        self._disks = Disks(replica, leader, clock, settings.data_dir, log_syncs)
+        self.chaos = ChaosLeader(replica, leader, machine, self.leases, self.records, clock, rng)
+        leader.handle(RENEW, self.chaos.renew)
+        self.rollouts = RolloutLeader(replica, machine, self.records, clock)
+        self.dates = DateKeeper(replica, machine, clock)
         writes = Writes(replica, machine, settings.http.write_timeout_s)
         self._issuer = CertificateIssuer(
             replica,
@@ -145,14 +193,61 @@ class RegistryServer:
             datacenter=settings.datacenter,
             timeout_s=settings.http.read_timeout_s,
         )
+
+        async def confirm_tables() -> None:
+            await replica.read_index(settings.http.read_timeout_s)
+            self._has_caught_up = True
+
+        def awaits_tables() -> bool:
+            """Return True for a server that has just joined: its state is still empty."""
+            is_on = settings.acl.enabled and not self._has_caught_up
+            return is_on and not machine.state.acl.is_on
+
+        self._has_caught_up = False
+        self.authorizer = Authorizer(
+            lambda: machine.state.acl,
+            settings.datacenter,
+            confirm_tables,
+            lambda: int(clock.wall() * 1000),
+            default_token,
+            settings.node,
+            own_principal,
+            lags=lambda: not leadership.is_certain(),
+            awaits_tables=awaits_tables,
+        )
+        self.access_reports = AccessReports(
+            replica,
+            leader,
+            self.authorizer.denials,
+            machine,
+            clock,
+            settings.node,
+        )
+        self.queries = QueryRunner(
+            machine,
+            rng,
+            self.authorizer,
+            datacenter=settings.datacenter,
+            node=settings.node,
+        )
         bootstrap = BootstrapEntries(settings.config_entries_dir, replica, machine, clock)
-        self._maintenance = Maintenance(replica, machine, clock, make_id, bootstrap)
+        access = AccessUpkeep(settings.acl, machine, clock, make_id)
+        self._maintenance = Maintenance(replica, machine, clock, make_id, bootstrap, access)
         self._context = Context(
             settings=settings,
+            authorizer=self.authorizer,
+            access_reports=self.access_reports,
             replica=replica,
             machine=machine,
             reads=self.reads,
             writes=writes,
+            shared_keys=SharedKeyRequests(
+                Consul(settings.consul, settings.http, clock, rng),
+                self.reads,
+                writes,
+                make_id,
+                settings.http.write_timeout_s,
+            ),
             leader=leader,
             renewals=RenewalQueue(leader),
             feed=ViewFeed(machine, self.hub, self._maintenance.epoch),
@@ -175,7 +270,17 @@ class RegistryServer:
         self._work: asyncio.Task[None] | None = None
         self._http: HttpListener | None = None
         self.metrics.register(self.meter)
-        self.metrics.register(ServerCollector(replica, machine, self.hub, self.leases, self.expiry))
+        self.metrics.register(CertificateCollector(settings))
+        self.metrics.register(
+            ServerCollector(
+                replica,
+                machine,
+                self.hub,
+                self.leases,
+                self.expiry,
+                self.authorizer.url_tokens,
+            )
+        )
 
     async def start(self, tasks: asyncio.TaskGroup) -> None:
         """Open the HTTP port and start the background tasks.
@@ -202,7 +307,14 @@ class RegistryServer:
                 f"can't listen on {host}:{port} for HTTP: {why_not_bound(error)}"
             ) from error
         self.port = self._http.port
-        _log.info("http_listening", address=host, port=self.port)
+        if self.port >= 0:
+            _log.info("http_listening", address=host, port=self.port)
+
+    async def connect(self) -> socket.socket:
+        """Open a connection to the HTTP API for this process; see `HttpListener.connect`."""
+        if self._http is None:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "the server has not started")
+        return await self._http.connect()
 
     async def write(self, command: Command) -> Outcome:
         """Propose a command for another part of this process; see `Writes.propose`."""
@@ -218,6 +330,7 @@ class RegistryServer:
             self._work.cancel()
             await asyncio.wait((self._work,))
             self._work = None
+        await self._context.shared_keys.close()
 
     async def _run(self) -> None:
         """Run the background tasks."""
@@ -229,25 +342,33 @@ class RegistryServer:
             tasks.create_task(self.expiry.run(), name="key expiry")
             tasks.create_task(self.external_ttls.run(tasks), name="external TTLs")
             tasks.create_task(self.records.run(), name="call records")
+            tasks.create_task(self._disks.run(), name="disks")
+            tasks.create_task(self.access_reports.run(), name="access reports")
+            tasks.create_task(self.rollouts.run(), name="rollouts")
+            tasks.create_task(self.dates.run(), name="dates")
+            tasks.create_task(self.chaos.run(), name="chaos experiments")
 
     def application(self) -> web.Application:
         """Build the aiohttp application with all routes."""
         app = web.Application(
-            middlewares=[answer_errors(self.meter, self._clock.monotonic)],
+            middlewares=[answer_errors(self.meter, self._clock.monotonic, self.authorizer)],
             client_max_size=self.settings.http.body_bytes_max,
         )
+        app[AUTHORIZER] = self.authorizer
         context = self._context
         for part in (
             KV(context),
             Catalog(context, self.external_ttls),
             Sessions(context),
+            SharedKeyRoutes(context),
             PreparedQueries(context, self.queries),
             CoordinateRoutes(context, self._coordinates),
             Transactions(context),
             Operator(context),
-            Autopilot(context),
+            Autopilot(context, self._disks),
             Keyring(context),
-            AccessControl(),
+            AccessModes(context, self.access_reports),
+            AccessControl(context),
             Snapshots(context),
             Events(context),
             UserInterface(context),
@@ -259,12 +380,16 @@ class RegistryServer:
             ConnectAuthority(context, self._issuer),
             Internal(context),
             CallRecordRoutes(context, self.records),
-            MetricsPage(self.metrics, self._clock),
+            Rollouts(context, self.records),
+            Findings(context),
+            ChaosExperiments(context),
+            MetricsPage(self.metrics, self._clock, self.hub),
             OpenApi(build()),
         ):
             app.router.add_routes(part.routes())
         follow = catalog_follower(context.streams, self.reads)
         app.router.add_routes(discovery_routes(self.reads, follow, self._near))
-        app.router.add_routes(service_pages_routes(self.reads))
+        app.router.add_routes(service_pages_routes(self.reads, context.streams))
+        app.router.add_routes(page_routes())
         app.router.add_routes(self._extra_routes)
         return app

@@ -84,6 +84,7 @@ def write_archive(chunks: Iterable[bytes], meta: Meta, state: IO[bytes], out: IO
 
 
 def _meta_json(meta: Meta, size_bytes: int) -> dict[str, Any]:
+    """Return the content of meta.json, in the format of Consul's Raft library."""
     return {
         "Version": 1,
         "ID": meta.id,
@@ -194,6 +195,7 @@ class _Bounded:
 
 
 def _copy(data: IO[bytes], out: IO[bytes] | None) -> str:
+    """Copy to `out`, if it is given, and return the SHA-256 of the data in hex."""
     digest = hashlib.sha256()
     while chunk := data.read(COPY_BYTES):
         digest.update(chunk)

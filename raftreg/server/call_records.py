@@ -17,8 +17,8 @@ import structlog
 
 from raftreg.clock import Clock
 from raftreg.core.config.entries.settings import MeshConfigError
-from raftreg.errors import NoLeader
-from raftreg.mesh.call_statistics import CallStatistics
+from raftreg.errors import NoLeader, NotProposed, RaftregError
+from raftreg.mesh.call_statistics import CallStatistics, LegsListener, TrafficListener
 from raftreg.mesh.report import decode_report
 from raftreg.mesh.settings import DEFAULTS, ServiceSettings
 from raftreg.mesh.settings_reader import service_settings
@@ -37,10 +37,17 @@ _log = structlog.get_logger(__name__)
 
 
 class _Request(msgspec.Struct, frozen=True):
-    """A request to the leader. `text` is a report, or the name of a service."""
+    """A request to the leader.
 
-    kind: Literal["report", "traffic", "retries"]
+    Attributes:
+        kind: Kind of the request. Earlier versions do not know "breakers".
+        text: A report, or the name of a service.
+        node: Node of the agent that sent the report.
+    """
+
+    kind: Literal["report", "traffic", "retries", "breakers"]
     text: bytes = b""
+    node: str = ""
 
 
 _MESH: Final = LeaderRequest(b"mesh\n", _Request, Refusable)
@@ -66,31 +73,70 @@ class CallRecords:
         self._statistics: CallStatistics | None = None
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="call records")
         self._waiting = 0
+        self._on_legs: LegsListener | None = None
+        self._on_traffic: TrafficListener | None = None
         replica.on_role_change(self._role_changed)
         leader.handle(_MESH, lambda request: Refusable.of(self._handle(request)))
 
     def _role_changed(self, role: Role, term: int) -> None:
         del term
-        self._statistics = CallStatistics(self._clock.monotonic()) if role is Role.LEADER else None
+        leads = role is Role.LEADER
+        now_s = self._clock.monotonic()
+        self._statistics = CallStatistics(now_s, self._on_legs, self._on_traffic) if leads else None
+
+    def on_legs(self, listener: LegsListener) -> None:
+        """Set the listener for calls to services in a rollout; see `CallStatistics`.
+
+        It is called in the thread, while this server leads.
+        """
+        self._on_legs = listener
+
+    def on_traffic(self, listener: TrafficListener) -> None:
+        """Set the listener for the traffic of each new report, likewise."""
+        self._on_traffic = listener
 
     # -- on any server ---------------------------------------------------------------------------
 
-    async def report(self, data: bytes) -> bytes:
+    async def report(self, data: bytes, node: str) -> bytes:
         """Send an agent's report to the leader. Returns the retry plans that it asks for, as JSON.
+
+        Args:
+            data: The report.
+            node: Node of the agent.
 
         Raises:
             InvalidRequest: The report is invalid.
             NoLeader: No leader took it.
         """
-        return await self._ask(_Request("report", data))
+        return await self._ask(_Request("report", data, node))
 
-    async def traffic(self) -> bytes:
+    async def traffic(self, service: str = "") -> bytes:
         """Return the recent traffic as JSON (`TrafficJson`).
+
+        Args:
+            service: Only calls from and to this service; "": all. A leader of an earlier version
+                returns all calls.
 
         Raises:
             NoLeader: No leader answered.
         """
-        return await self._ask(_Request("traffic"))
+        return await self._ask(_Request("traffic", service.encode()))
+
+    async def breakers(self) -> bytes:
+        """Return the states of breakers and bulkheads as JSON (`BreakersJson`).
+
+        Raises:
+            NoLeader: No leader answered.
+            NotProposed: The leader runs an earlier version.
+        """
+        try:
+            return await self._ask(_Request("breakers"))
+        except NoLeader:
+            raise
+        except RaftregError as error:
+            raise NotProposed(
+                "the leader runs an earlier version, which does not know breakers"
+            ) from error
 
     async def retries(self, service: str) -> bytes:
         """Return the learned retry delays of a service as JSON (`LearnedJson`).
@@ -106,29 +152,36 @@ class CallRecords:
     # -- on the leader ---------------------------------------------------------------------------
 
     async def _handle(self, request: _Request) -> bytes:
+        """Handle a request on the leader, and return the JSON for its response."""
         statistics, now_s = self._statistics, self._clock.monotonic()
         if statistics is None:
-            raise NoLeader("No cluster leader")
+            raise NoLeader
         match request.kind:
             case "report":
-                return await self._in_thread(
-                    lambda: statistics.take(decode_report(request.text), now_s).encode()
+                return await self.in_thread(
+                    lambda: statistics.take(
+                        decode_report(request.text), now_s, request.node
+                    ).encode()
                 )
             case "traffic":
-                return await self._in_thread(lambda: _json(statistics.traffic(now_s)))
+                service = request.text.decode(errors="replace")
+                return await self.in_thread(lambda: _json(statistics.traffic(now_s, service)))
+            case "breakers":
+                unix_s = self._clock.wall()
+                return await self.in_thread(lambda: _json(statistics.breakers(now_s, unix_s)))
             case "retries":
                 service = request.text.decode(errors="replace")
                 settings = self._settings(service)
-                return await self._in_thread(lambda: _json(statistics.retries(service, settings)))
+                return await self.in_thread(lambda: _json(statistics.retries(service, settings)))
 
-    async def _in_thread(self, job: Callable[[], _T]) -> _T:
+    async def in_thread(self, job: Callable[[], _T]) -> _T:
         """Run a job in the thread. Nothing else may use the statistics.
 
         Raises:
             NoLeader: Too many jobs wait.
         """
         if self._waiting >= WAITING_MAX:
-            raise NoLeader("No cluster leader: too many reports wait")
+            raise NoLeader("too many reports wait")
         self._waiting += 1
         try:
             return await asyncio.get_running_loop().run_in_executor(self._thread, job)
@@ -136,6 +189,7 @@ class CallRecords:
             self._waiting -= 1
 
     def _settings(self, service: str) -> ServiceSettings:
+        """Return the mesh settings of a service; the defaults if its entries can't be read."""
         config = self._machine.state.config
         shared, own = config.proxy_defaults(), config.defaults(service)
         try:
@@ -159,9 +213,9 @@ class CallRecords:
         statistics, now_s = self._statistics, self._clock.monotonic()
         service = None
         if statistics is not None:
-            service = await self._in_thread(lambda: statistics.due(now_s))
+            service = await self.in_thread(lambda: statistics.due(now_s))
         if statistics is None or service is None:
             return None
         learn = self._settings(service).learn
-        await self._in_thread(lambda: statistics.learn(service, learn, now_s))
+        await self.in_thread(lambda: statistics.learn(service, learn, now_s))
         return self._clock.monotonic() - now_s

@@ -10,7 +10,7 @@ import structlog
 
 from raftreg.clock import Clock
 from raftreg.core.connect_ca import Authority, AuthoritySet, PassiveValue, Root
-from raftreg.errors import Conflict, NoLeader, RaftregError
+from raftreg.errors import Conflict, NotProposed, RaftregError
 from raftreg.raft.api import ReplicaAPI
 from raftreg.server.certificates import Leaf, is_generated, new_root, sign_leaf
 from raftreg.server.machine import RegistryMachine
@@ -79,7 +79,7 @@ class CertificateIssuer:
             # If another server was faster, its root is used and this one is dropped.
             await self._writes.propose(AuthoritySet(previous="", cluster_id=cluster_id, root=root))
             if self.state.active is None:
-                raise NoLeader("there is no certificate authority yet")
+                raise NotProposed("there is no certificate authority yet")
             _log.info("authority_founded", trust_domain=self.state.trust_domain)
 
     async def sign(self, csr_pem: str) -> Leaf:
@@ -106,6 +106,7 @@ class CertificateIssuer:
         )
 
     def _expires_soon(self, root: Root) -> bool:
+        """Report whether a root needs a successor now; see `LEAVES_LEFT`."""
         left_s, life_s = root.not_after - self._clock.wall(), root.not_after - root.not_before
         return left_s <= min(LEAVES_LEFT * self.state.leaf_ttl_s, life_s / 3)
 
@@ -153,7 +154,7 @@ class CertificateIssuer:
 
     async def change(
         self,
-        root: Callable[[Root], Root | None],
+        choose_root: Callable[[Root], Root | None],
         *,
         leaf_ttl_s: float,
         root_ttl_s: float,
@@ -162,7 +163,7 @@ class CertificateIssuer:
         """Change the settings, and the active root if there is a new one.
 
         Args:
-            root: Returns the next root for the active one; None keeps it.
+            choose_root: Gets the active root and returns the next one; None keeps the active one.
             leaf_ttl_s: Lifetime of leaf certificates in seconds; 0 keeps the present one.
             root_ttl_s: Lifetime of root certificates in seconds; 0 keeps the present one.
             passive: Settings that are stored without effect; None keeps the present ones.
@@ -174,7 +175,7 @@ class CertificateIssuer:
         await self._replica.read_index(self._timeout_s)
         active = self.state.active
         assert active is not None
-        next_root = root(active)
+        next_root = choose_root(active)
         outcome = await self._writes.propose(
             AuthoritySet(
                 previous=active.id,

@@ -171,6 +171,7 @@ def hex_with_colons(data: bytes) -> str:
 def _root(
     certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey, previous: Root | None
 ) -> Root:
+    """Return a certificate with its key as it is replicated, cross-signed by the previous root."""
     return Root(
         id=hex_with_colons(certificate.fingerprint(hashes.SHA1())),
         name="Raftreg CA Root Cert",
@@ -238,6 +239,10 @@ def _signed_by(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
 def _builder(
     subject: x509.Name, public_key: _PublicKey, starts_s: float, ends_s: float
 ) -> x509.CertificateBuilder:
+    """Start a certificate.
+
+    It is valid a little earlier than asked, for hosts whose clock is behind.
+    """
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
@@ -249,6 +254,7 @@ def _builder(
 
 
 def _usage(*, authority: bool) -> x509.KeyUsage:
+    """Return the permitted uses of a key. Key encipherment is for leaves with RSA keys."""
     return x509.KeyUsage(
         digital_signature=True,
         content_commitment=False,
@@ -260,6 +266,15 @@ def _usage(*, authority: bool) -> x509.KeyUsage:
         encipher_only=False,
         decipher_only=False,
     )
+
+
+def requested_service(csr_pem: str) -> str:
+    """Return the service that a certificate request is for.
+
+    Raises:
+        InvalidRequest: The request is invalid.
+    """
+    return _identity(_request(csr_pem)).service
 
 
 def _request(csr_pem: str) -> x509.CertificateSigningRequest:
@@ -296,6 +311,7 @@ def _identity(csr: x509.CertificateSigningRequest) -> ServiceIdentity:
 
 
 def _is_authority(certificate: x509.Certificate) -> bool:
+    """Report whether a certificate may sign others. One that can't be parsed may not."""
     try:
         extensions = certificate.extensions
         constraints = extensions.get_extension_for_class(x509.BasicConstraints).value
@@ -306,6 +322,7 @@ def _is_authority(certificate: x509.Certificate) -> bool:
 
 
 def _signs_itself(certificate: x509.Certificate) -> bool:
+    """Report whether a certificate is signed by its own key."""
     try:
         certificate.verify_directly_issued_by(certificate)
     except (ValueError, TypeError, InvalidSignature):

@@ -15,10 +15,12 @@ import msgspec
 import structlog
 from aiohttp import web
 
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog import Catalog
 from raftreg.core.commands import CoordinateUpdate
-from raftreg.core.distances import nearest_first, source_node
+from raftreg.core.distances import NEAR_AGENT, NEAR_IP, nearest_first, source_node
 from raftreg.errors import NotProposed, RaftregError
+from raftreg.http.access import authorization_of
 from raftreg.http.catalog_queries import CatalogQuery
 from raftreg.http.params import ReadOptions
 from raftreg.http.request_origin import address_of, agent_of
@@ -77,6 +79,10 @@ class CoordinateQueue:
         return tuple(self._pending.pop(key) for key in keys)
 
     async def _propose(self, rows: tuple[NodeCoordinate, ...]) -> None:
+        """Write a batch, if there is one.
+
+        After an error it is dropped and counted, not repeated.
+        """
         if not rows:
             return
         try:
@@ -103,7 +109,10 @@ class NearSorter:
     def __call__(
         self, request: web.Request, options: ReadOptions, query: CatalogQuery
     ) -> CatalogQuery:
-        """Return the query with a sorted answer; unchanged if the source has no coordinate."""
+        """Return the query with a sorted answer.
+
+        It is unchanged if the source has no coordinate, or is a node that the caller may not see.
+        """
         state = self._machine.state
         source = source_node(
             state.catalog,
@@ -111,7 +120,10 @@ class NearSorter:
             agent=agent_of(request) or self._node,
             address=address_of(request),
         )
-        if source not in state.coordinates.rows:
+        hidden = options.near not in (NEAR_AGENT, NEAR_IP) and not authorization_of(
+            request
+        ).rights.allows(Resource.NODE, source, Level.READ)
+        if hidden or source not in state.coordinates.rows:
             return query
 
         def json(catalog: Catalog) -> Any:

@@ -113,5 +113,5 @@ class PendingExpiries:
                 for outcome in outcomes:
                     await outcome.wait()
         except TimeoutError:
-            raise NoLeader("No cluster leader") from None
+            raise NoLeader from None
         return bool(outcomes)

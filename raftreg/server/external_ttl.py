@@ -110,17 +110,20 @@ class ExternalTtls:
         (await self._leader.send(_HEARTBEAT, heartbeat)).unwrap()
 
     async def _take(self, heartbeat: Heartbeat) -> bytes:
-        """Handle a heartbeat on the leader. See `beat` for the errors."""
+        """Handle a heartbeat on the leader, and write the check if its status changes.
+
+        See `beat` for the errors. The result is empty.
+        """
         term = self._term
         if term is None:
-            raise NoLeader("No cluster leader")
+            raise NoLeader
         # Before the confirmation, so that the check does not expire while it is on its way.
         self._renew(heartbeat.key, self._definition(heartbeat))
         await self._replica.read_index()
         for _ in range(ATTEMPTS_MAX):
             await self._pending.wait((heartbeat.key,))
             if self._term != term:
-                raise NoLeader("No cluster leader")
+                raise NoLeader
             definition, row = self._definition(heartbeat), self._row(heartbeat.key)
             assert row is not None  # or `_definition` had raised
             if row.status is heartbeat.status:
@@ -132,9 +135,10 @@ class ExternalTtls:
                     return b""
             except UnknownOutcome:
                 continue  # a heartbeat may be written twice
-        raise NoLeader("No cluster leader: the check keeps changing")
+        raise NoLeader("the check keeps changing")
 
     def _definition(self, heartbeat: Heartbeat) -> CheckDefinition:
+        """Return the definition of the heartbeat's check; see `beat` for the errors."""
         row = self._row(heartbeat.key)
         name = f'"{heartbeat.check_id}" of node "{heartbeat.node}"'
         if row is None:
@@ -147,6 +151,7 @@ class ExternalTtls:
     # -- following the state ---------------------------------------------------------------------
 
     def _row(self, key: str) -> Check | None:
+        """Return the check with this key; None if it is no longer registered."""
         node, _, check_id = key.partition("\0")
         return self._machine.state.catalog.check(node, check_id)
 
@@ -161,6 +166,7 @@ class ExternalTtls:
         self._restart_terms()
 
     def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
+        """Follow the nodes that a log entry changed, while this server leads."""
         if self._term is None or not self._enabled:
             return
         if ALL in topics:
@@ -285,6 +291,7 @@ class ExternalTtls:
                 _log.info("external_service_not_deregistered", reason=error.message)
 
     def _known_definition(self, key: str) -> CheckDefinition | None:
+        """Return the definition of a check that this leader follows; None if it no longer does."""
         return self._checks.get(key.partition("\0")[0], {}).get(key)
 
     async def _write(self, operations: tuple[CheckOp | ServiceOp, ...], term: int) -> bool:

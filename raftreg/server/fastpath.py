@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Final
 
 import structlog
 
 from raftreg.core import reads as core_reads
+from raftreg.core.access.rights import Level, Resource, Rights
+from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.commands import KVOp, KVVerb
-from raftreg.errors import RaftregError
-from raftreg.http.discovery import ReadHead, read_head_bytes
+from raftreg.core.shared_keys import ENTRY, KIND
+from raftreg.errors import NotProposed, RaftregError
+from raftreg.http.access import UNCHECKED, AclNotFound, Authorization
+from raftreg.http.discovery import ReadHead, source_lines
+from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.catalog import catalog_endpoints, fast_options
 from raftreg.http.fastpath.gate import ReadGate, Spawn
 from raftreg.http.fastpath.reads import ReadContext, ReadRoute
@@ -29,14 +35,21 @@ from raftreg.model import KVEntry
 from raftreg.server.api.base import Context
 from raftreg.server.api.kv import NOSNIFF, PREFIX, ROUTE, expires_in_header
 from raftreg.server.json.kv import kv_json
+from raftreg.server.reserved_keys import is_reserved
 from raftreg.server.writes import write_head
 
 #: Responses with larger values are not cached.
 KEPT_VALUE_BYTES_MAX: Final = 512
+SHARED_KEYS: Final = core_reads.topics_config(KIND)[0]
 _READ_OPTIONS: Final = frozenset({"stale", "consistent", "raw", "index", "wait", "dc"})
 _WRITE_OPTIONS: Final = frozenset({"dc"})
 #: Keys that need no decoding, and are below the length limit.
 _KEY = re.compile(r"[A-Za-z0-9._~!$&'()*+,;=:@/-]{1,1024}")
+
+# Attributes of an enum are slow in Python 3.11.
+_KEYS: Final = Resource.KEY
+_READ: Final = Level.READ
+_WRITE: Final = Level.WRITE
 
 #: Returns more endpoints for the fast path.
 MoreEndpoints = Callable[[ReadContext, Spawn], Iterable[FastEndpoint]]
@@ -58,30 +71,48 @@ def server_router(
     reads = context.reads
     timeout_s = context.settings.http.read_timeout_s
     gate = ReadGate(lambda: context.replica.read_index(timeout_s), spawn)
-    shared = ReadContext(reads.hub, meter, reads.now, reads.jitter, gate)
+
+    authorizer = FastAuthorizer(context.authorizer)
+    shared = ReadContext(reads.hub, meter, reads.now, reads.jitter, authorizer, gate)
     datacenter = context.settings.datacenter
+
+    def is_fast(key: str) -> bool:
+        return bool(_KEY.fullmatch(key)) and context.shared_keys.shared is None
 
     def read(key: str, text: str) -> FastRoute | None:
         options = fast_options(text, _READ_OPTIONS, datacenter)
-        if options is None or not _KEY.fullmatch(key):
+        if options is None or not is_fast(key):
             return None
         raw = any(pair.partition("=")[0] == "raw" for pair in text.split("&"))
         return ReadKey(shared, context, key, options, raw=raw)
 
     def write(key: str, text: str) -> FastRoute | None:
         options = fast_options(text, _WRITE_OPTIONS, datacenter)
-        if options is None or not _KEY.fullmatch(key):
+        if options is None or not is_fast(key) or is_reserved(key):
             return None
         return WriteKey(shared, context, key, spawn)
 
-    return FastRouter(
+    router = FastRouter(
         (
             FastEndpoint(b"GET", PREFIX.encode("ascii"), read),
             FastEndpoint(b"PUT", PREFIX.encode("ascii"), write),
             *catalog_endpoints(shared, reads, lambda _: True),
             *(endpoint for more in extra for endpoint in more(shared, spawn)),
-        )
+        ),
+        context.authorizer.awaits_tables,
     )
+    context.machine.on_change(partial(_forget, router, authorizer))
+    return router
+
+
+def _forget(
+    router: FastRouter, authorizer: FastAuthorizer, topics: tuple[Topic, ...], *_: object
+) -> None:
+    """Forget rights and routes that a change has outdated."""
+    if ACL in topics or ALL in topics:
+        authorizer.forget()
+    if SHARED_KEYS in topics or ALL in topics:
+        router.forget_routes()  # the framework answers requests for keys while they are shared
 
 
 class ReadKey(ReadRoute):
@@ -95,7 +126,7 @@ class ReadKey(ReadRoute):
         raw: Return only the value.
     """
 
-    __slots__ = ("_answer", "_context", "_entry", "_gzip", "_head", "_index", "_key", "_raw")
+    __slots__ = ("_answer", "_context", "_entry", "_gzip", "_head", "_key", "_raw", "_reader")
 
     def __init__(
         self, shared: ReadContext, context: Context, key: str, options: ReadOptions, *, raw: bool
@@ -104,40 +135,52 @@ class ReadKey(ReadRoute):
         self._context = context
         self._key = key
         self._raw = raw
+        self._reader: Rights | None = None  # the last ones that allow reading the key
         # The cached response and its inputs. Rows are never changed in place.
         self._answer: PreparedResponse | None = None
         self._entry: KVEntry | None = None
-        self._index = 0
         self._head: ReadHead | None = None
         self._gzip = False
 
-    def index(self) -> int:
-        """See `ReadRoute.index`."""
+    def require(self, access: Authorization) -> None:
+        """Check the permission to read the key; see `ReadRoute.require`."""
+        principal = access.principal
+        if principal is None or principal.rights is self._reader:
+            return
+        if access.has(_KEYS, self._key, _READ):
+            self._reader = principal.rights
+        else:
+            access.require(_KEYS, self._key, _READ)  # counts the denial
+
+    def index(self, access: Authorization) -> int:
+        """Return the current index of the data; see `ReadRoute.index`."""
         return core_reads.kv_get(self._context.machine.state, self._key).index
 
     def newest(self) -> int:
-        """See `ReadRoute.newest`."""
+        """Return the index of the whole state; see `ReadRoute.newest`."""
         return self._context.machine.state.index
 
-    def answer(self, *, gzip: bool) -> PreparedResponse:
-        """See `ReadRoute.answer`."""
+    def answer(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
+        """Return the current response; see `ReadRoute.answer`."""
+        if ENTRY in self._context.machine.state.config:
+            raise NotProposed("keys are shared with Consul from now on: ask again")
         found = core_reads.kv_get(self._context.machine.state, self._key)
         head = self._context.reads.head(self._options)
         if (
             self._answer is not None
             and found.value is self._entry
-            and found.index == self._index
             and head is self._head
             and gzip is self._gzip
         ):
-            return self._answer
-        answer = self._make(found.value, read_head_bytes(found.index, head), gzip=gzip)
+            return self._answer, found.index
+        answer = self._make(found.value, source_lines(head), gzip=gzip)
         if found.value is None or _is_cacheable(found.value):
-            self._answer, self._entry, self._index = answer, found.value, found.index
+            self._answer, self._entry = answer, found.value
             self._head, self._gzip = head, gzip
-        return answer
+        return answer, found.index
 
     def _make(self, entry: KVEntry | None, head: bytes, *, gzip: bool) -> PreparedResponse:
+        """Encode the response: the value, a list with the key, or 404 for None."""
         if entry is None:
             return PreparedResponse(b"", 404, TEXT, head)
         if entry.ttl_ms:
@@ -174,17 +217,34 @@ class WriteKey:
         self._spawn = spawn
 
     def serve(self, caller: Caller) -> bool:
-        """See `FastRoute.serve`."""
+        """Answer now or later. Return False to leave the request to aiohttp."""
+        access = self._shared.authorizer.find(caller.token)
+        if access is None or not access.has(_KEYS, self._key, _WRITE):
+            return False
         # The write may take effect even if the client disconnects.
-        self._spawn(self._write(caller, caller.body))
+        self._spawn(self._write(caller, caller.body, is_checked=access is not UNCHECKED))
         return True
 
-    async def _write(self, caller: Caller, value: bytes) -> None:
+    async def _check_again(self, caller: Caller) -> None:
+        """Check the permission with up-to-date tables; see `Authorizer.catch_up`.
+
+        Raises:
+            AclNotFound, PermissionDenied: The token was deleted, or has lost the permission.
+        """
+        await self._context.authorizer.catch_up()
+        access = self._shared.authorizer.find(caller.token)
+        if access is None:
+            raise AclNotFound
+        access.require(Resource.KEY, self._key, Level.WRITE)
+
+    async def _write(self, caller: Caller, value: bytes, *, is_checked: bool) -> None:
         """Propose the write, send the response and count the request."""
         shared = self._shared
         op = KVOp(verb=KVVerb.SET, key=self._key, value=value)
         status = 200
         try:
+            if is_checked:
+                await self._check_again(caller)
             outcome = await self._context.writes.propose(op)
         except RaftregError as error:
             status, answer = error.http_status, error_response(error, shared.dates.at(shared.now()))

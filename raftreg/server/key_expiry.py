@@ -66,6 +66,7 @@ class KeyExpiry:
                 await self._expire(self._term)
 
     def _role_changed(self, role: Role, term: int) -> None:
+        """Note whether this server leads. A new leader deletes nothing for `NEW_LEADER_GRACE_S`."""
         leads = role is Role.LEADER
         if leads and self._term is None:
             self.timer.block(NEW_LEADER_GRACE_S)

@@ -145,6 +145,11 @@ class LeaderChannel:
         return kind.decode_response(data)
 
     async def _answer(self, payload: bytes) -> bytes:
+        """Handle a request on the leader with the handler of its kind, and encode the response.
+
+        Raises:
+            NotProposed: This version does not know the request, or can't decode it.
+        """
         for kind, handler in self._handlers:
             if payload.startswith(kind.prefix):
                 try:

@@ -19,9 +19,8 @@ from collections.abc import Iterator
 import structlog
 
 from raftreg.clock import Clock
-from raftreg.core import commands
 from raftreg.core.changes import ALL, Topic
-from raftreg.core.commands import Deregister, SessionDestroy, SetLiveness
+from raftreg.core.commands import Command, Deregister, SessionDestroy, SetLiveness
 from raftreg.core.digest import node_digest
 from raftreg.core.lease import LeaseTable
 from raftreg.core.state import State
@@ -31,10 +30,10 @@ from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.expiry import ExpiryTimer, PendingExpiries
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.renewals import LeaseStatus, NodeRenewal, Renewal, RenewalResponse
+from raftreg.server.writes import propose_in_term
 
 NODE_TTL_MIN_S, NODE_TTL_MAX_S = 0.5, 3600.0
 SESSION_GRACE_S = 0.5  #: minimum: clients count the TTL from the response, not from their request
-PROPOSAL_TIMEOUT_S = 5.0
 REAP_EVERY_S = 30.0
 IDLE_S = 1.0
 
@@ -99,6 +98,10 @@ class Leases:
     # -- following the state ---------------------------------------------------------------------
 
     def _role_changed(self, role: Role, term: int) -> None:
+        """Restart all leases when this server becomes the leader.
+
+        Forget them when it no longer leads.
+        """
         if role is not Role.LEADER and self._term is None:
             return
         self._term = term if role is Role.LEADER else None
@@ -129,6 +132,10 @@ class Leases:
         self.timer.wake()
 
     def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
+        """Follow the nodes and sessions that a log entry changed.
+
+        Cached digests of such nodes are dropped.
+        """
         for kind, name in topics:
             if (kind, name) == ALL:
                 self._digests.clear()
@@ -186,14 +193,14 @@ class Leases:
         """
         term = self._term
         if term is None:
-            raise NoLeader("No cluster leader")
+            raise NoLeader
         # Before the confirmation, so that none of these leases expires while it is on its way.
         self._extend(renewal)
         await self._replica.read_index()
         if await self._pending.wait(_pending_keys(renewal)):
             self._extend(renewal)
         if self._term != term:
-            raise NoLeader("No cluster leader")
+            raise NoLeader
         await self._revive(renewal, term)
         state = self._machine.state
         return RenewalResponse(
@@ -219,7 +226,10 @@ class Leases:
                 self._sessions.renew(session_id, self._session_term_s(session), now)
 
     async def _revive(self, renewal: Renewal, term: int) -> None:
-        """Set critical nodes that renew again to passing."""
+        """Set critical nodes that renew again to passing.
+
+        A failed proposal fails the whole renewal.
+        """
         state = self._machine.state
         back = [
             node.name
@@ -275,7 +285,10 @@ class Leases:
                 self._reap(self._term, tasks)
 
     def _expire(self, term: int, tasks: asyncio.TaskGroup) -> None:
-        """Start to expire all leases that are due."""
+        """Start a task for each lease that is due.
+
+        Until its outcome is known, the lease can't be renewed.
+        """
         now = self._clock.monotonic()
         for name in self._nodes.due(now):
             tasks.create_task(self._expire_node(name, term), name=f"expire node {name}")
@@ -285,6 +298,7 @@ class Leases:
             )
 
     async def _expire_node(self, name: str, term: int) -> None:
+        """Set a node to critical. If that definitely failed, its lease starts again."""
         if await self._propose_expiry(SetLiveness(node=name, alive=False), term, f"node/{name}"):
             self.expired_nodes += 1
             _log.warning("lease_lost", node=name)
@@ -292,13 +306,17 @@ class Leases:
         self._nodes.reopen(name, self._node_ttl_s, self._clock.monotonic())
 
     async def _expire_session(self, session_id: str, term: int) -> None:
+        """Destroy a session.
+
+        If that definitely failed, it is tried again after `SESSION_GRACE_S`.
+        """
         command = SessionDestroy(id=session_id, expired=True)
         if await self._propose_expiry(command, term, f"session/{session_id}"):
             self.expired_sessions += 1
             _log.info("session_expired", session=session_id)
         self._sessions.reopen(session_id, SESSION_GRACE_S, self._clock.monotonic())
 
-    async def _propose_expiry(self, command: commands.Command, term: int, key: str) -> bool:
+    async def _propose_expiry(self, command: Command, term: int, key: str) -> bool:
         """Propose an expiry until its outcome is known; False when it did not take effect."""
         with self._pending.proposing(key):
             while self._term == term:
@@ -321,16 +339,16 @@ class Leases:
                 tasks.create_task(self._reap_node(name, term), name=f"reap node {name}")
 
     async def _reap_node(self, name: str, term: int) -> None:
+        """Deregister a node with everything on it. After an error the next `_reap` tries again."""
         try:
             await self._propose(Deregister(node=name), term)
             _log.warning("host_forgotten", node=name, critical_s=self._reap_after_s)
         except RaftregError as error:
             _log.warning("host_not_forgotten", node=name, reason=error.message)
 
-    async def _propose(self, command: commands.Command, term: int) -> None:
-        await self._replica.propose(
-            commands.encode(command), timeout_s=PROPOSAL_TIMEOUT_S, in_term=term
-        )
+    async def _propose(self, command: Command, term: int) -> None:
+        """Propose a command, but only as the leader of this term."""
+        await propose_in_term(self._replica, command, term)
 
 
 def _pending_keys(renewal: Renewal) -> Iterator[str]:

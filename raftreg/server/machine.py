@@ -79,6 +79,7 @@ class RegistryMachine:
         return Outcome(applied.index, applied.result)
 
     def _refuse_undecodable(self, command: bytes, error: msgspec.DecodeError) -> Outcome:
+        """Return the refusal of a damaged command; see `apply` for the error of an unknown one."""
         kind = commands.unknown_kind(command)
         if kind is not None:
             raise NewerCommand(

@@ -1,4 +1,7 @@
-"""Maintenance of the registry by its leader: cluster id, bootstrap entries, old tombstones."""
+"""Maintenance of the registry by its leader.
+
+It writes the cluster id and the first entries, deletes old tombstones, and turns access control on.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +13,9 @@ from pathlib import Path
 import structlog
 
 from raftreg.clock import Clock
-from raftreg.core import commands, reads
+from raftreg.core import reads
 from raftreg.core.changes import ALL, Topic
-from raftreg.core.commands import ConfigBatch, ConfigSet, ReapTombstones
+from raftreg.core.commands import Command, ConfigBatch, ConfigSet, ReapTombstones
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.entry_writes import entry_form_refusal
 from raftreg.core.identity import identity_entry, identity_of
@@ -22,19 +25,22 @@ from raftreg.http.config_body import config_entry
 from raftreg.http.config_files import FiledEntry, read_entries
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.server.access_upkeep import AccessUpkeep
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.writes import propose_in_term
 
 TOMBSTONE_AGE_S = 15 * 60.0  #: longer than any blocking query
 MARK_EVERY_S = 60.0
 RETRY_S = 1.0
-PROPOSAL_TIMEOUT_S = 5.0
 BOOTSTRAP_AUTHOR = "first entries"  #: shown in the history of the entries
 
 _log = structlog.get_logger(__name__)
 
 
 class Maintenance:
-    """Works while this server leads; on other servers it does nothing.
+    """Creates the cluster's id and bootstrap entries, and deletes old tombstones, as the leader.
+
+    On other servers it does nothing.
 
     Args:
         replica: Reports the role, takes proposals.
@@ -42,6 +48,7 @@ class Maintenance:
         clock: Source of time.
         new_id: Makes a random UUID.
         bootstrap: Configuration entries of a new cluster.
+        access: Duties for access control.
     """
 
     def __init__(
@@ -51,12 +58,14 @@ class Maintenance:
         clock: Clock,
         new_id: Callable[[], str],
         bootstrap: BootstrapEntries,
+        access: AccessUpkeep,
     ) -> None:
         self._replica = replica
         self._machine = machine
         self._clock = clock
         self._new_id = new_id
         self._bootstrap = bootstrap
+        self._access = access
         self._bootstrapped_in: int | None = None
         self._term: int | None = None
         self._wake = asyncio.Event()
@@ -76,7 +85,7 @@ class Maintenance:
             self._wake.clear()
             try:
                 await self._step()
-                wait_s = MARK_EVERY_S
+                wait_s = RETRY_S if self._access.waits_for_level else MARK_EVERY_S
             except RaftregError as error:
                 _log.info("upkeep_later", reason=error.message)
                 wait_s = RETRY_S
@@ -87,6 +96,7 @@ class Maintenance:
                 continue
 
     async def _step(self) -> None:
+        """Do all work that is due, if this server leads. After an error `run` calls it again."""
         term = self._term
         if term is None:
             self._marks.clear()
@@ -97,7 +107,16 @@ class Maintenance:
         if self._bootstrapped_in != term:
             await self._bootstrap.write(term)
             self._bootstrapped_in = term
+        await self._keep_access_control(term)
         await self._reap_tombstones(term)
+
+    async def _keep_access_control(self, term: int) -> None:
+        """Propose the changes of access control that are due. Log a refusal, and stop at it."""
+        while (command := self._access.next_command()) is not None:
+            outcome = await self._propose(command, term)
+            if isinstance(outcome.result, Refused):
+                _log.error("access_control_refused", reason=outcome.result.message)
+                return
 
     async def _reap_tombstones(self, term: int) -> None:
         """Delete the tombstones of keys that are older than any blocking query."""
@@ -111,16 +130,18 @@ class Maintenance:
             self._reaped_index = up_to
             await self._propose(ReapTombstones(up_to_index=up_to), term)
 
-    async def _propose(self, command: commands.Command, term: int) -> None:
-        await self._replica.propose(
-            commands.encode(command), timeout_s=PROPOSAL_TIMEOUT_S, in_term=term
-        )
+    async def _propose(self, command: Command, term: int) -> Outcome:
+        return await propose_in_term(self._replica, command, term)
 
     def _role_changed(self, role: Role, term: int) -> None:
         self._term = term if role is Role.LEADER else None
         self._wake.set()
 
     def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
+        """Start again after a restored snapshot.
+
+        It may hold other tombstones, and no cluster id.
+        """
         if ALL in topics:
             self._reaped_index = 0
             self._wake.set()
@@ -172,10 +193,8 @@ class BootstrapEntries:
         stamp = Stamp(
             author=BOOTSTRAP_AUTHOR, message=f"from {self._folder}", written_ms=written_ms
         )
-        batch = commands.encode(ConfigBatch(operations=tuple(missing), stamp=stamp))
-        outcome: Outcome = await self._replica.propose(
-            batch, timeout_s=PROPOSAL_TIMEOUT_S, in_term=term
-        )
+        batch = ConfigBatch(operations=tuple(missing), stamp=stamp)
+        outcome = await propose_in_term(self._replica, batch, term)
         if isinstance(outcome.result, Refused):
             # They contradict the present entries, which an operator has to resolve.
             _log.error("first_entries_refused", reason=outcome.result.message)
@@ -184,6 +203,7 @@ class BootstrapEntries:
 
 
 def _read(folder: str) -> tuple[ConfigEntry, ...]:
+    """Read the entries in a directory; see `BootstrapEntries` for the error."""
     if not Path(folder).is_dir():
         raise ConfigurationError(f"config_entries_dir: {folder} is not a directory")
     found: dict[tuple[str, str], ConfigEntry] = {}
@@ -197,6 +217,7 @@ def _read(folder: str) -> tuple[ConfigEntry, ...]:
 
 
 def _parse(filed: FiledEntry) -> ConfigEntry:
+    """Parse and validate an entry by itself. Errors name its place in the file."""
     try:
         entry = config_entry(filed.body)
     except RaftregError as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from prometheus_client.core import (
     CounterMetricFamily,
@@ -13,14 +14,17 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from raftreg.clock import Clock, SystemClock
+from raftreg.http.url_tokens import UrlTokens
 from raftreg.http.watch import WatchHub
-from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Status
+from raftreg.model import BRIDGE_TIMES, SERF_HEALTH, SERVER_SERVICE, Status
 from raftreg.raft.api import ReplicaAPI, ReplicaStatus, Role
 from raftreg.raft.metrics import Distribution, NodeMetrics
 from raftreg.server.api.autopilot import health_json, settings_of
 from raftreg.server.key_expiry import KeyExpiry
 from raftreg.server.leases import Leases
 from raftreg.server.machine import RegistryMachine
+
+_TIME_DIGITS_MAX: Final = 12
 
 
 class ServerCollector(Collector):
@@ -32,6 +36,7 @@ class ServerCollector(Collector):
         hub: Gives the number of blocking queries.
         leases: Gives the number of leases.
         expiry: Gives the number of expired keys.
+        url_tokens: Gives the number of requests with a token in the URL.
         clock: Source of the time until the root certificate ends.
     """
 
@@ -42,6 +47,7 @@ class ServerCollector(Collector):
         hub: WatchHub,
         leases: Leases,
         expiry: KeyExpiry,
+        url_tokens: UrlTokens,
         clock: Clock = SystemClock(),  # noqa: B008 (has no state)
     ) -> None:
         self._replica = replica
@@ -49,12 +55,20 @@ class ServerCollector(Collector):
         self._hub = hub
         self._leases = leases
         self._expiry = expiry
+        self._url_tokens = url_tokens
         self._clock = clock
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
         yield from self._raft()
         yield from self._registry()
+        yield from self._bridges()
+        in_urls = CounterMetricFamily(
+            "raftreg_url_tokens", "Requests with a token in the URL", labels=("client",)
+        )
+        for client, number in self._url_tokens.counts.items():
+            in_urls.add_metric((client,), number)
+        yield in_urls
         counters = counters_of(self._replica)
         if counters is not None:
             yield from _engine(counters)
@@ -158,6 +172,19 @@ class ServerCollector(Collector):
         members.add_metric(("client",), len(leased) - len(servers))
         yield members
 
+    def _bridges(self) -> Iterator[Metric]:
+        """Yield the age of the copies of each bridge to Consul, whether or not one runs."""
+        age = GaugeMetricFamily(
+            "raftreg_bridge_age_seconds",
+            "Time since a bridge last had all hosts of Consul and raftreg on both sides",
+            labels=("bridge",),
+        )
+        for row in self._machine.state.kv.under(BRIDGE_TIMES):
+            if row.value.isdigit() and len(row.value) <= _TIME_DIGITS_MAX:
+                name = row.key.removeprefix(BRIDGE_TIMES)
+                age.add_metric((name,), max(0.0, self._clock.wall() - int(row.value)))
+        yield age
+
 
 def counters_of(replica: object) -> NodeMetrics | None:
     """Return the counters of a replica; None if it has none, or has not started yet."""
@@ -200,6 +227,7 @@ def _gauge(name: str, text: str, value: float) -> Metric:
 
 
 def _histogram(name: str, text: str, values: Distribution) -> Metric:
+    """Convert the counts of single buckets to Prometheus' cumulative ones."""
     total, buckets = 0, []
     for bound, count in zip((*values.bounds, float("inf")), values.counts, strict=True):
         total += count

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 
 import msgspec
 
 from raftreg.core import prepared_queries
-from raftreg.core.distances import nearest_first, source_node
+from raftreg.core.distances import NEAR_AGENT, NEAR_IP, nearest_first, source_node
 from raftreg.core.reads import ServiceEntry
 from raftreg.dns.backends import QueryAnswer, QueryRow
-from raftreg.errors import InvalidRequest
+from raftreg.errors import Forbidden, InvalidRequest
+from raftreg.http.access import UNCHECKED, Authorization
+from raftreg.http.authorizer import Authorizer, Token
 from raftreg.model import PreparedQuery
 from raftreg.server.json.prepared_query import ttl_s
 from raftreg.server.json.prepared_query_template import render
@@ -54,13 +56,25 @@ class QueryRunner:
     Args:
         machine: Holds the state.
         rng: Shuffles entries.
+        authorizer: Finds the rights of a query with a token, and of DNS clients.
         datacenter: This datacenter.
         node: This server's node.
+
+    Attributes:
+        dns_token: Returns the secret of DNS clients; "" for anonymous ones.
     """
 
     def __init__(
-        self, machine: RegistryMachine, rng: Random, *, datacenter: str, node: str
+        self,
+        machine: RegistryMachine,
+        rng: Random,
+        authorizer: Authorizer,
+        *,
+        datacenter: str,
+        node: str,
     ) -> None:
+        self.dns_token: Callable[[], str] = lambda: ""
+        self._authorizer = authorizer
         self._machine = machine
         self._rng = rng
         self._datacenter = datacenter
@@ -86,6 +100,7 @@ class QueryRunner:
     def execute(
         self,
         id_or_name: str,
+        access: Authorization,
         client: QueryClient,
         *,
         near: str = "",
@@ -96,6 +111,7 @@ class QueryRunner:
 
         Args:
             id_or_name: Id or name of the query.
+            access: Rights of the client. A query with a token has the rights of that token.
             client: The client.
             near: Node to sort by distance from, instead of the query's own.
             limit: Largest number of entries; 0 for all.
@@ -106,18 +122,25 @@ class QueryRunner:
 
         Raises:
             InvalidRequest: It is the id of a template.
+            AclNotFound: The token of the query does not exist.
         """
         query = self.resolve(id_or_name)
         if query is None:
             return None
-        catalog = self._machine.state.catalog
+        if query.token and access is not UNCHECKED:
+            access = self._authorizer.authorize_stored(query.token)
+        catalog = access.visible(self._machine.state.catalog)
         found = prepared_queries.run(catalog, query.service, self._datacenter, connect=connect)
         entries = list(found.entries)
         self._rng.shuffle(entries)
         near = near or query.service.near
         if near:
             agent = client.agent or self._node
+            if near in (NEAR_AGENT, NEAR_IP):  # the client's own place
+                catalog = self._machine.state.catalog
             source = source_node(catalog, near, agent=agent, address=client.address)
+            if source not in catalog.nodes:
+                source = ""  # missing or hidden
             entries = self._sorted(entries, source)
         if limit > 0:
             entries = entries[:limit]
@@ -132,11 +155,16 @@ class QueryRunner:
     async def answer(self, name: str, source_address: str) -> QueryAnswer | None:
         """Execute a query by name or id for DNS (a `raftreg.dns.backends.QueryLookup`).
 
-        None when there is no such query. The id of a template counts as unknown.
+        None when there is no such query. The id of a template counts as unknown, and so does a
+        query whose token does not exist.
         """
         try:
-            done = self.execute(name, QueryClient(address=source_address))
-        except InvalidRequest:
+            access = UNCHECKED
+            if self._authorizer.is_on:
+                access = await self._authorizer.authorize(Token(self.dns_token(), "dns"))
+            done = self.execute(name, access, QueryClient(address=source_address))
+            access.count_hidden()
+        except (InvalidRequest, Forbidden):
             return None
         if done is None:
             return None

@@ -14,7 +14,9 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from raftreg.clock import Clock
+from raftreg.core.access.records import row_topic
 from raftreg.core.catalog import Catalog
+from raftreg.core.changes import ALL
 from raftreg.core.state import State
 from raftreg.errors import NoLeader
 from raftreg.http.discovery import ReadHead
@@ -25,10 +27,14 @@ from raftreg.server.machine import RegistryMachine
 
 _Found = TypeVar("_Found", bound=Indexed)
 
-_LEADER_HEAD = ReadHead(effective="leader")
-_CONSISTENT_HEAD = ReadHead(effective="consistent")
+_CONFIRMED_HEADS = {
+    Consistency.DEFAULT: ReadHead(effective="leader"),
+    Consistency.CONSISTENT: ReadHead(effective="consistent"),
+}
 LAST_CONTACT_NEVER_MS = 2**31 - 1
 STALE_HEAD_S = 0.005
+#: Topic of the settings of access control.
+ACCESS_SETTINGS = row_topic("settings", "")
 
 
 class Reads:
@@ -63,8 +69,8 @@ class Reads:
         self._replica = replica
         self._machine = machine
         self._timeout_s = timeout_s
-        self._stale: tuple[float, ReadHead] = (float("-inf"), _LEADER_HEAD)
-        self._cached_head = _LEADER_HEAD  # the same for `?cached`, made together with `_stale`
+        self._stale: tuple[float, ReadHead] = (float("-inf"), ReadHead())
+        self._cached_head = ReadHead()  # the same for `?cached`, made together with `_stale`
         machine.on_change(self._changed)
 
     @property
@@ -80,12 +86,14 @@ class Reads:
         """Wait until the state is new enough. With `?cached`, any age up to `max-age` is.
 
         Raises:
-            NoLeader: No majority confirmed the state in time.
+            NoLeader: No majority confirmed the state in time, or the cluster has removed this
+                server.
         """
         if not self._accepts_cached(options):
             await self._confirm(options)
 
     async def _confirm(self, options: ReadOptions) -> None:
+        """Wait for a read index, unless the read is stale."""
         if options.consistency is not Consistency.STALE:
             await self._replica.read_index(self._timeout_s)
 
@@ -97,16 +105,14 @@ class Reads:
         return options.max_age_s is None or age_s <= options.max_age_s
 
     def head(self, options: ReadOptions) -> ReadHead:
-        """Return the consistency headers of a response that is made now."""
+        """Return the consistency headers of a response that is made now.
+
+        Raises:
+            NoLeader: The read is stale or cached, and the cluster has removed this server.
+        """
         if self._accepts_cached(options):
             return self._cached_head
-        match options.consistency:
-            case Consistency.DEFAULT:
-                return _LEADER_HEAD
-            case Consistency.CONSISTENT:
-                return _CONSISTENT_HEAD
-            case Consistency.STALE:
-                return self._stale_head()
+        return _CONFIRMED_HEADS.get(options.consistency) or self._stale_head()
 
     async def find(
         self,
@@ -147,9 +153,7 @@ class Reads:
             return head
         status = self._replica.status()
         if status.removed:
-            raise NoLeader(
-                "No cluster leader: the cluster has removed this server; its data is out of date"
-            )
+            raise NoLeader("the cluster has removed this server; its data is out of date")
         age_s = status.leader_contact_age_s
         head = ReadHead(
             known_leader=status.leader_id is not None,
@@ -161,6 +165,12 @@ class Reads:
         return head
 
     def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
-        if ("all", "") in topics:
+        """Wake the blocking queries that wait for these topics.
+
+        `ALL` also drops the cached responses.
+        """
+        if ALL in topics:
             self.rendered.clear()
         self.hub.publish(topics)
+        if ACCESS_SETTINGS in topics:
+            self.hub.publish((ALL,))  # waiting requests may need other rights from now on

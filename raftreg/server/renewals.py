@@ -15,6 +15,7 @@ from typing import Final, Literal
 import msgspec
 
 from raftreg.errors import NotProposed, RaftregError
+from raftreg.mesh.chaos.orders import HostReport, Order
 from raftreg.server.leader_channel import LeaderChannel, LeaderRequest
 
 BATCH_MAX = 2_000  #: renewals in one request to the leader
@@ -33,12 +34,14 @@ class NodeRenewal(msgspec.Struct, frozen=True):
         id: UUID of the node.
         digest: Hash of the rows that the agent believes to be registered (`raftreg.core.digest`).
         ttl_s: Requested term of the lease, in seconds.
+        chaos: What the host agrees to; None: to no chaos experiments.
     """
 
     name: str
     id: str = ""
     digest: str = ""
     ttl_s: float = 3.0
+    chaos: HostReport | None = None
 
 
 class Renewal(msgspec.Struct, frozen=True):
@@ -59,11 +62,13 @@ class RenewalResponse(msgspec.Struct, frozen=True):
             "unknown": there is no such lease.
         sessions: By id: the session exists.
         index: Registry index of the leader.
+        orders: Faults that hosts must carry out now, by name of the node. Missing: none.
     """
 
     nodes: dict[str, LeaseStatus] = {}
     sessions: dict[str, bool] = {}
     index: int = 0
+    orders: dict[str, tuple[Order, ...]] = {}
 
 
 RENEW: Final = LeaderRequest(b"", Renewal, RenewalResponse)

@@ -6,13 +6,11 @@ write gets the stored spelling before it is proposed.
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from typing import TypeVar
 
 from msgspec.structs import replace
 
 from raftreg.core.catalog import Catalog
-from raftreg.core.changes import fold
 from raftreg.core.commands import (
     CheckOp,
     Deregister,
@@ -38,8 +36,9 @@ async def as_stored(
 ) -> _Command:
     """Return a command with names and ids as they are stored; unknown ones are unchanged.
 
-    When the node, or the row to delete, is unknown here, this waits until the state is up to date:
-    a round to the other servers, unless `options` are those of a stale read.
+    An empty id of an instance or check is replaced by its name. When the node, or the row to
+    delete, is unknown here, this waits until the state is up to date: a round to the other servers,
+    unless `options` are those of a stale read.
 
     Raises:
         NoLeader: No majority confirmed the state in time.
@@ -75,6 +74,7 @@ def _is_known(catalog: Catalog, part: _Part) -> bool:
 
 
 def _node_of(part: Register | SessionCreate | NodeOp | ServiceOp | CheckOp) -> str:
+    """Return the name of the node that a part of a command writes to."""
     match part:
         case Register() | NodeOp():
             return part.node.name
@@ -91,9 +91,10 @@ def _respelled(catalog: Catalog, part: _AnyPart) -> _AnyPart:
     match part:
         case Register():
             names = _Names(catalog, part.node.name)
+            row = part.node
             return replace(
                 part,
-                node=replace(part.node, name=names.node),
+                node=row if row.name == names.node else replace(row, name=names.node),
                 service=None if part.service is None else names.service(part.service),
                 checks=tuple(map(names.check, part.checks)),
             )
@@ -124,29 +125,26 @@ class _Names:
     def __init__(self, catalog: Catalog, node: str) -> None:
         row = catalog.node_named(node)
         self.node = node if row is None else row.name
-        self._services, self._checks = catalog.ids_on(self.node)
+        self._catalog = catalog
 
     def service_id(self, service_id: str) -> str:
-        return _find_id(self._services, service_id)
+        return self._catalog.stored_service_id(self.node, service_id)
 
     def check_id(self, check_id: str) -> str:
-        return _find_id(self._checks, check_id)
+        return self._catalog.stored_check_id(self.node, check_id)
 
     def service(self, row: ServiceInstance) -> ServiceInstance:
-        return replace(row, node=self.node, id=self.service_id(row.id or row.name))
+        """Return an instance with stored names. An empty id becomes the service's name."""
+        stored = self.service_id(row.id or row.name)
+        if (row.node, row.id) == (self.node, stored):
+            return row
+        return replace(row, node=self.node, id=stored)
 
     def check(self, row: Check) -> Check:
+        """Return a check with stored names. An empty id becomes the check's name."""
         return replace(
             row,
             node=self.node,
             check_id=self.check_id(row.check_id or row.name),
             service_id=self.service_id(row.service_id),
         )
-
-
-def _find_id(ids: Collection[str], name: str) -> str:
-    """Return an id that equals `name`, or else differs by letter case only; else `name`."""
-    if not name or name in ids:
-        return name
-    folded = fold(name)
-    return next((part for part in ids if fold(part) == folded), name)

@@ -1,13 +1,15 @@
 """Stream of catalog and configuration, from which agents keep their views.
 
-GET /v1/internal/view?index=N&epoch=E returns frames (big-endian u32 length, msgpack map):
+GET /v1/internal/view?acl&index=N&epoch=E returns frames (big-endian u32 length, msgpack map):
 
-* `{"kind": "reset", "index": i, "epoch": e, "config": true}`, then the whole content as `deltas`
-  and `config` frames; or `{"kind": "resume", "index": i, "epoch": e}` if the client has the content
-  up to N already;
+* `{"kind": "reset", "index": i, "epoch": e, "config": true, "acl": true}`, then the whole content
+  as `deltas`, `config` and `acl` frames; or `{"kind": "resume", "index": i, "epoch": e}` if the
+  client has the content up to N already;
 * `{"kind": "deltas", "index": i, "deltas": [...]}` for each log entry that changed the catalog;
 * `{"kind": "config", "index": i, "entries": [...]}` for each log entry that changed configuration
   entries for proxies. Agents of older versions ignore these frames;
+* `{"kind": "acl", "index": i, "entries": [...]}`, the same for rows of access control
+  (`raftreg.core.access.feed`);
 * `{"kind": "beat", "index": i, "leader": bool, "last_contact_ms": n or null}` after the frames
   above, then every second.
 
@@ -20,27 +22,30 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import islice
-from typing import Any
+from collections.abc import Callable
 
 import msgspec
 
+from raftreg.core.access.feed import AclDelta, present_row
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.config.entries import OF_THE_MESH
-from raftreg.core.delta import CatalogDelta, ConfigDelta, encode_config, encode_deltas
+from raftreg.core.delta import CatalogDelta, ConfigDelta
+from raftreg.http.view_frames import (
+    acl_frames,
+    config_frames,
+    content_frames,
+    deltas_frame,
+    frame,
+    reset_frame,
+)
 from raftreg.http.watch import WatchHub
 from raftreg.server.machine import RegistryMachine
 
 RING_DELTAS_MAX = 10_000
-ROWS_PER_FRAME = 256
-#: A frame of configuration entries ends with the entry that reaches this size.
-CONFIG_FRAME_BYTES = 256 * 1024
 #: The shared snapshot is encoded again when more deltas than this would follow it.
 REPLAY_DELTAS_MAX = RING_DELTAS_MAX // 2
 
 _FEED: Topic = ("view-feed", "")
-_encode = msgspec.msgpack.Encoder().encode
 
 
 class _Change(msgspec.Struct, frozen=True):
@@ -56,32 +61,6 @@ class _Snapshot(msgspec.Struct, frozen=True):
 
     index: int
     frames: tuple[bytes, ...]
-
-
-def frame(fields: Mapping[str, Any]) -> bytes:
-    """Encode one frame."""
-    payload = _encode(fields)
-    return len(payload).to_bytes(4, "big") + payload
-
-
-def deltas_frame(index: int, deltas: Iterable[CatalogDelta]) -> bytes:
-    """Encode catalog rows as one frame."""
-    raw = msgspec.Raw(encode_deltas(deltas))
-    return frame({"kind": "deltas", "index": index, "deltas": raw})
-
-
-def config_frames(index: int, deltas: Iterable[ConfigDelta]) -> Iterator[bytes]:
-    """Encode configuration entries as frames of limited size."""
-    batch: list[msgspec.Raw] = []
-    size_bytes = 0
-    for delta in deltas:
-        batch.append(encode_config(delta))
-        size_bytes += len(memoryview(batch[-1]))
-        if size_bytes >= CONFIG_FRAME_BYTES:
-            yield frame({"kind": "config", "index": index, "entries": batch})
-            batch, size_bytes = [], 0
-    if batch:
-        yield frame({"kind": "config", "index": index, "entries": batch})
 
 
 class ViewFeed:
@@ -134,8 +113,7 @@ class ViewFeed:
                 break
         # Labelled with the current index: the snapshot may be older than the client's content.
         now = max(self.index, since[0])
-        reset = frame({"kind": "reset", "index": now, "epoch": self._epoch(), "config": True})
-        return now, [reset, *snapshot.frames, *since[1]]
+        return now, [reset_frame(now, self._epoch()), *snapshot.frames, *since[1]]
 
     def after(self, index: int) -> tuple[int, list[bytes]] | None:
         """Return the frames of all changes after an index, with the client's new index.
@@ -172,12 +150,12 @@ class ViewFeed:
             self._floor = index
             self._cached = None
         else:
-            entries = self._entries_of(topics)
-            if not deltas and not entries:
+            entries, acl = self._entries_of(topics), self._acl_rows_of(topics)
+            if not deltas and not entries and not acl:
                 return
             frames = [deltas_frame(index, deltas)] if deltas else []
-            frames += config_frames(index, entries)
-            rows = len(deltas) + len(entries)
+            frames += [*config_frames(index, entries), *acl_frames(index, acl)]
+            rows = len(deltas) + len(entries) + len(acl)
             self._ring.append(_Change(index, rows, b"".join(frames)))
             self._ring_rows += rows
             self._trim()
@@ -192,7 +170,17 @@ class ViewFeed:
             if kind in OF_THE_MESH
         ]
 
+    def _acl_rows_of(self, topics: tuple[Topic, ...]) -> list[AclDelta]:
+        """Return the current content of the rows of access control that were changed."""
+        acl = self._machine.state.acl
+        rows = (present_row(acl, name) for kind, name in topics if kind == "acl-row")
+        return [row for row in rows if row is not None]
+
     def _trim(self) -> None:
+        """Remove the oldest changes above the limit.
+
+        A client behind them needs the whole content.
+        """
         while self._ring_rows > RING_DELTAS_MAX and len(self._ring) > 1:
             oldest = self._ring.popleft()
             self._ring_rows -= oldest.rows
@@ -207,6 +195,10 @@ class ViewFeed:
             return self._cached
 
     def _is_usable(self, snapshot: _Snapshot | None) -> bool:
+        """Report whether the ring continues the snapshot.
+
+        At most `REPLAY_DELTAS_MAX` changes may follow.
+        """
         if snapshot is None or snapshot.index < self._floor:
             return False
         behind = 0
@@ -217,24 +209,10 @@ class ViewFeed:
         return behind <= REPLAY_DELTAS_MAX
 
     async def _encode_snapshot(self) -> _Snapshot:
-        """Encode the whole content. Other tasks run in between."""
-        index = self.index
-        # The rows are copied in one step, since the tables change. They are encoded in slices, so
-        # that the event loop is not blocked.
-        rows = list(self._machine.state.catalog.rows())
-        config = self._machine.state.config
-        entries = [entry for kind in OF_THE_MESH for entry in config.of_kind(kind)]
-        frames: list[bytes] = []
-        for batch in _slices(rows, ROWS_PER_FRAME):
-            frames.append(deltas_frame(index, batch))
-            await asyncio.sleep(0)
-        for each in config_frames(index, [ConfigDelta(e.kind, e.name, e) for e in entries]):
+        """Encode the whole content. Other tasks run in between, so that none is blocked."""
+        index, state = self.index, self._machine.state
+        frames = []
+        for each in content_frames(index, state.catalog, state.config, state.acl):
             frames.append(each)
             await asyncio.sleep(0)
         return _Snapshot(index, tuple(frames))
-
-
-def _slices(rows: list[CatalogDelta], size: int) -> Iterator[list[CatalogDelta]]:
-    iterator = iter(rows)
-    while batch := list(islice(iterator, size)):
-        yield batch

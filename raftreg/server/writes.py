@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from raftreg.core import commands
 from raftreg.core.commands import Command
@@ -15,6 +16,8 @@ from raftreg.server.machine import RegistryMachine
 
 REQUEST_ID_HEADER = "X-Raftreg-Request-Id"
 PROPOSER_CHARS_MAX = 64
+#: Time limit for the changes that a leader makes by itself.
+PROPOSAL_TIMEOUT_S = 5.0
 
 
 class RefusedByRules(RaftregError):
@@ -45,8 +48,14 @@ class Writes:
         self._machine = machine
         self._timeout_s = timeout_s
 
-    async def run(self, request: web.Request, command: Command) -> Outcome:
+    async def run(self, request: web.Request, command: Command, attempt: int = 0) -> Outcome:
         """Propose the command of a request, under the request's id if it has one.
+
+        Args:
+            request: The request.
+            command: The command.
+            attempt: Number of commands of this request that were refused before. Each attempt has
+                an id of its own: under the same id, the first refusal would be the outcome of all.
 
         Raises:
             InvalidRequest: The request id is malformed.
@@ -55,15 +64,18 @@ class Writes:
             UnknownOutcome: The command was proposed and may still take effect.
         """
         text = request.headers.get(REQUEST_ID_HEADER)
-        return await self.propose(command, None if text is None else request_id(text))
+        request_id = None if text is None else parse_request_id(text)
+        if request_id is not None and attempt:
+            proposer = f"{request_id.proposer[: PROPOSER_CHARS_MAX - 4]}+{attempt}"
+            request_id = replace(request_id, proposer=proposer)
+        return await self.propose(command, request_id)
 
-    async def propose(self, command: Command, name: RequestId | None = None) -> Outcome:
+    async def propose(self, command: Command, request_id: RequestId | None = None) -> Outcome:
         """Propose a command; see `run` for more errors.
 
         Args:
             command: The command.
-            name: Id of the request, which makes a repeated one take effect once; None without an
-                id.
+            request_id: Makes a repeated request take effect only once; None if nobody repeats it.
 
         Raises:
             Rejected: Some server of the cluster is too old for this command; nothing was proposed.
@@ -75,7 +87,7 @@ class Writes:
                 "all servers run the newer version"
             )
         outcome = await self._replica.propose(
-            commands.encode(command), timeout_s=self._timeout_s, request_id=name
+            commands.encode(command), timeout_s=self._timeout_s, request_id=request_id
         )
         if not isinstance(outcome, Outcome):
             raise UnknownOutcome(
@@ -87,6 +99,20 @@ class Writes:
         return outcome
 
 
+async def propose_in_term(replica: ReplicaAPI, command: Command, term: int) -> Outcome:
+    """Propose a change that a leader makes by itself. It only takes effect in the leader's term.
+
+    A refusal by the state machine is a result, not an error.
+
+    Raises:
+        RaftregError: The command was perhaps not applied.
+    """
+    outcome: Outcome = await replica.propose(
+        commands.encode(command), timeout_s=PROPOSAL_TIMEOUT_S, in_term=term
+    )
+    return outcome
+
+
 def write_head(outcome: Outcome) -> bytes:
     """Return the header line with the index at which a write took effect.
 
@@ -96,7 +122,7 @@ def write_head(outcome: Outcome) -> bytes:
     return b"X-Consul-Index: %d\r\n" % outcome.index
 
 
-def request_id(text: str) -> RequestId:
+def parse_request_id(text: str) -> RequestId:
     """Parse `<proposer>/<sequence>/<low>`.
 
     Raises:

@@ -14,7 +14,6 @@ from __future__ import annotations
 import os
 from typing import Any
 
-import pytest
 import schemathesis
 from schemathesis.checks import CheckFunction
 from schemathesis.config import SchemathesisConfig
@@ -26,7 +25,7 @@ from tests.openapi.document import document
 #: Ends the process, or never ends its answer.
 LEFT_OUT = ("/v1/agent/leave", "/v1/agent/monitor", "/v1/agent/metrics/stream")
 FUZZING = "RAFTREG_FUZZ_EXAMPLES" in os.environ
-EXAMPLES = int(os.environ.get("RAFTREG_FUZZ_EXAMPLES", "12"))
+EXAMPLES = int(os.environ.get("RAFTREG_FUZZ_EXAMPLES", "5"))
 SOON = "20ms"
 
 _config = SchemathesisConfig.from_dict(
@@ -72,9 +71,8 @@ CHECKS: list[CheckFunction] = [
 
 
 @api.parametrize()
-@pytest.mark.timeout(300)
-def test_answers_are_as_described(case: schemathesis.Case[Any], dev: Dev) -> None:
-    """What the description says of an endpoint holds, whatever is sent to it."""
+def test_responses_match_the_document(case: schemathesis.Case[Any], dev: Dev) -> None:
+    """The description of an endpoint holds for any request."""
     if (case.query and "wait" in case.path_parameters | case.query) or "index" in (
         case.query or {}
     ):

@@ -94,11 +94,9 @@ async def running(clock: Clock, **given: Any) -> AsyncIterator[Running]:
     own = {name: given.pop(name) for name in ServerSettings.__struct_fields__ if name in given}
     settings = ServerSettings(
         node="s1",
-        data_dir="unused",
-        http_port=0,
         http=HttpLimits(**given),
         reap_after_s=72 * 3600,
-        **own,
+        **{"data_dir": "unused", "http_port": 0, **own},
     )
     machine = RegistryMachine()
     replica = InMemoryReplica(

@@ -39,8 +39,8 @@ async def test_they_are_written_once(tmp_path: Path) -> None:
         assert ("service-defaults", "api") in config
 
 
-async def test_what_does_not_fit_any_more_is_left_alone(api: Running, tmp_path: Path) -> None:
-    """The registry goes on without it; the log says why."""
+async def test_contradictory_entries_are_not_written(api: Running, tmp_path: Path) -> None:
+    """Entries that contradict the registry are not written. The log gives the reason."""
     (tmp_path / "a.json").write_text(json.dumps(SPLIT))
     await entries(api, tmp_path).write(api.replica.status().term)
     assert ("service-splitter", "web") not in api.machine.state.config

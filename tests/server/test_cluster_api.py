@@ -32,8 +32,8 @@ def _kv(verb: str, key: str, value: bytes = b"", **more: Any) -> dict[str, Any]:
 # -- transactions ---------------------------------------------------------------------------------
 
 
-async def test_a_transaction_takes_effect_whole(api: Running) -> None:
-    """A set answers without its value, a get with it, both as entries."""
+async def test_a_transaction_applies_all_operations(api: Running) -> None:
+    """The response has an entry for each operation. Only a get returns the value."""
     body = [_kv("set", "a", b"1", Flags=7), _kv("get", "a")]
     answer = await api.json("PUT", "/v1/txn", json=body)
     assert answer["Errors"] is None
@@ -99,8 +99,8 @@ async def test_bad_transactions(api: Running, body: Any, status: int, text: str)
     assert (got, text in answer) == (status, True), answer
 
 
-async def test_operations_that_can_never_take_effect_are_named(api: Running) -> None:
-    """As those that fail by the state of the registry: clients show the errors of a 409."""
+async def test_impossible_operations_are_listed(api: Running) -> None:
+    """Operations that can't take effect in any state are listed with status 409."""
     service = {"Verb": "set", "Node": "n", "Service": {"ID": "x"}}
     body = [
         _kv("frobnicate", "a"),
@@ -147,7 +147,7 @@ async def test_a_transaction_without_results_has_an_empty_list(api: Running) -> 
 
 
 async def test_no_leader_is_500_with_consuls_text(api: Running) -> None:
-    """Reads and writes say the same; a stale read answers all the same."""
+    """Reads and writes fail with Consul's text. Stale reads still succeed."""
 
     async def nobody(*_: Any, **__: Any) -> Any:
         raise NoLeader("nobody was heard for 5 s")
@@ -157,12 +157,12 @@ async def test_no_leader_is_500_with_consuls_text(api: Running) -> None:
     api.replica.read_index = nobody  # type: ignore[method-assign]
     for method, path in (("GET", "/v1/kv/k"), ("PUT", "/v1/kv/k"), ("GET", "/v1/catalog/nodes")):
         status, body, _ = await api.ask(method, path)
-        assert (status, body) == (500, "No cluster leader")
+        assert (status, body) == (500, "No cluster leader: nobody was heard for 5 s")
     assert (await api.ask("GET", "/v1/kv/k?stale"))[0] == 200
 
 
-async def test_an_unknown_outcome_says_that_it_may_commit(api: Running) -> None:
-    """500 as from Consul; text and header keep others from repeating blindly."""
+async def test_an_unknown_outcome_is_reported(api: Running) -> None:
+    """The status is 500, as in Consul. Text and header say that the write may still take effect."""
 
     async def unknown(*_: Any, **__: Any) -> Any:
         raise UnknownOutcome("no answer in time")
@@ -261,7 +261,7 @@ async def _saved(api: Running) -> bytes:
 
 
 async def test_a_snapshot_is_an_archive_that_clients_can_verify(api: Running) -> None:
-    """It holds meta.json, state.bin and their sums."""
+    """The archive contains meta.json, state.bin and correct checksums."""
     await api.json("PUT", "/v1/kv/k", data=b"1")
     with tarfile.open(fileobj=io.BytesIO(await _saved(api)), mode="r:gz") as archive:
         files = {
@@ -276,8 +276,8 @@ async def test_a_snapshot_is_an_archive_that_clients_can_verify(api: Running) ->
         assert sums[name] == hashlib.sha256(files[name]).hexdigest()
 
 
-async def test_a_restore_brings_everything_back(api: Running) -> None:
-    """Also what needs several parts, and it wakes watchers."""
+async def test_a_restore_replaces_the_state(api: Running) -> None:
+    """A snapshot that needs several log entries is restored, and watchers wake."""
     for number in range(4):
         await api.json("PUT", f"/v1/kv/k{number}", data=bytes([number]) * 400_000)
     archive = await _saved(api)
@@ -326,8 +326,8 @@ async def test_bad_archives(api: Running, data: bytes, text: str) -> None:
     assert api.machine.state.index == index
 
 
-async def test_a_snapshot_of_another_program(api: Running) -> None:
-    """A whole archive whose state.bin is not ours, as Consul's own is, costs no log entry."""
+async def test_a_snapshot_of_another_program_is_refused(api: Running) -> None:
+    """A valid archive with a foreign state.bin is refused before anything is written to the log."""
     await api.json("PUT", "/v1/kv/k", data=b"1")
     index = api.machine.state.index
     files = {"meta.json": b"{}", "state.bin": b"\x00\x01what Consul writes here"}
@@ -379,7 +379,7 @@ async def test_a_view_follows_and_resumes(api: Running) -> None:
     async with api.http.get(api.url + "/v1/internal/view") as answer:
         frames = view.follow(answer)
         await _until_beat(frames)
-        assert view.kinds == ["reset", "deltas", "beat"]
+        assert view.kinds == ["reset", "acl", "deltas", "beat"]
         await api.register("n2", "web")
         async for _ in frames:
             if view.catalog.nodes.keys() == {"n1", "n2"}:
@@ -435,8 +435,8 @@ async def test_a_view_of_another_history_starts_anew(api: Running) -> None:
     assert view.catalog.nodes.keys() == {"n1"}
 
 
-async def test_a_view_that_fell_behind_starts_anew(api: Running) -> None:
-    """The ring is bounded; who needs more than it holds gets the whole content."""
+async def test_a_view_that_is_too_old_starts_again(api: Running) -> None:
+    """A client that needs more changes than the ring holds gets the whole content."""
     await api.register("n1", "web")
     feed = api.server._context.feed
     await until(api.server._maintenance.epoch)

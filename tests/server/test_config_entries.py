@@ -66,8 +66,8 @@ async def test_an_entry_is_kept_as_its_kind_has_it(api: Running) -> None:
     }
 
 
-async def test_what_was_read_can_be_written_back(api: Running) -> None:
-    """Tools read, change a field, and write: indexes in the body do not matter, `cas` does."""
+async def test_an_entry_can_be_read_changed_and_written(api: Running) -> None:
+    """Indexes in the body are ignored. Only `cas` is a condition."""
     await put(api, Kind="proxy-defaults", Name="global", Config={"local_idle_timeout_ms": 0})
     found = await api.json("GET", "/v1/config/proxy-defaults/global")
     assert found["Config"] == {"local_idle_timeout_ms": 0}
@@ -112,8 +112,8 @@ async def test_a_missing_entry_is_404_with_the_headers_of_a_read(api: Running) -
     assert int(answer.headers["X-Consul-Index"]) >= 1
 
 
-async def test_a_watcher_learns_of_a_write(api: Running) -> None:
-    """As with every read."""
+async def test_a_write_wakes_watchers(api: Running) -> None:
+    """A blocking query on an entry returns when the entry is written."""
     index = await api.index("/v1/config/service-defaults/web")
     path = f"/v1/config/service-defaults/web?index={index}&wait=60s"
     async with asyncio.TaskGroup() as tasks:
@@ -206,8 +206,8 @@ async def test_deletes(api: Running) -> None:
         ),
     ],
 )
-async def test_mistakes_are_named_by_field(api: Running, body: dict[str, Any], text: str) -> None:
-    """A refusal says which field is wrong, and how."""
+async def test_errors_name_the_field(api: Running, body: dict[str, Any], text: str) -> None:
+    """The error says which field is wrong, and why."""
     assert text in await refused(api, **body)
 
 
@@ -235,8 +235,8 @@ async def test_chains_that_would_not_compile_are_refused(api: Running) -> None:
             assert "circular reference" in await refused(api, **body, Splits=splits)
 
 
-async def test_what_others_need_can_t_be_taken_away(api: Running) -> None:
-    """Neither by a delete nor by a change, also of the defaults of all proxies."""
+async def test_entries_that_others_need_can_not_be_removed(api: Running) -> None:
+    """Deletes and changes that would break other entries are refused."""
     await put(api, Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     await put(api, Kind="service-resolver", Name="api", Subsets={"v1": {}, "v2": {}})
     routes = [{"Destination": {"Service": "api", "ServiceSubset": "v1"}}]
@@ -261,8 +261,8 @@ async def test_what_others_need_can_t_be_taken_away(api: Running) -> None:
     assert await api.json("DELETE", "/v1/config/service-resolver/api") == {}
 
 
-async def test_listeners_and_permissions_need_the_protocol_they_speak(api: Running) -> None:
-    """An ingress listener for http, intentions by path: both want a service that speaks http."""
+async def test_http_listeners_need_an_http_service(api: Running) -> None:
+    """HTTP listeners and intentions with permissions require a service with the protocol http."""
     listener = {"Port": 80, "Protocol": "http", "Services": [{"Name": "web"}]}
     gateway = {"Kind": "ingress-gateway", "Name": "in", "Listeners": [listener]}
     assert "incompatible with listener protocol" in await refused(api, **gateway)

@@ -41,8 +41,8 @@ HTTP = {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}
 SUBSETS = {"Kind": "service-resolver", "Name": "web", "Subsets": {"v1": {}, "v2": {}}}
 
 
-async def test_versions_tell_who_when_and_why(api: Running) -> None:
-    """By the word of the writer, the address and the clock of the server."""
+async def test_versions_have_author_time_and_reason(api: Running) -> None:
+    """Author and message come from the request, the time from the server's clock."""
     first = await write(api, **HTTP)
     second = await write(api, **HTTP, Meta={"a": "b"})
     await api.json("DELETE", "/v1/config/service-defaults/web")
@@ -68,8 +68,30 @@ async def test_versions_tell_who_when_and_why(api: Running) -> None:
     assert await api.json("GET", f"{DEFAULTS}/{quote('a/b', safe='')}/versions") == []
 
 
-async def test_a_watcher_learns_of_a_new_version(api: Running) -> None:
-    """As with every read."""
+async def test_the_newest_changes_of_all_entries(api: Running) -> None:
+    """With kind and name, deletions too. A new one wakes a blocking query."""
+    changes = "/v1/mesh/config/versions"
+    assert await api.json("GET", changes) == []
+    first = await write(api, **HTTP)
+    second = await write(api, Kind="service-resolver", Name="api")
+    newer, older = await api.json("GET", changes)
+    assert (newer["Revision"], newer["Kind"], newer["Name"]) == (second, "service-resolver", "api")
+    assert (older["Revision"], older["Author"]) == (first, "ann@host")
+    async with asyncio.TaskGroup() as tasks:
+        query = f"{changes}?index={second}&wait=60s&limit=1"
+        waiting = tasks.create_task(api.json("GET", query))
+        await api.waiting(1)
+        await api.json("DELETE", "/v1/config/service-resolver/api")
+    (newest,) = waiting.result()
+    assert (newest["Name"], newest["Change"]) == ("api", "deleted")
+    (one,) = await api.json("GET", f"{changes}?name=web")
+    assert (one["Name"], one["Revision"]) == ("web", first)
+    for limit in ("0", "1001", "x"):
+        assert (await api.ask("GET", f"{changes}?limit={limit}"))[0] == 400
+
+
+async def test_a_new_version_wakes_watchers(api: Running) -> None:
+    """A blocking query on the versions returns when the entry changes."""
     await write(api, **HTTP)
     path = f"{DEFAULTS}/web/versions"
     index = await api.index(path)
@@ -122,8 +144,8 @@ async def test_restored_intentions_keep_their_ids(api: Running) -> None:
     assert found["SourceName"] == "shop"
 
 
-async def test_keys_of_certificates_don_t_come_back(api: Running) -> None:
-    """Neither shown nor restored."""
+async def test_private_keys_are_not_in_the_history(api: Running) -> None:
+    """Private keys of earlier versions are neither shown nor restored."""
     secret = "-----BEGIN PRIVATE KEY-----\nsecret"
     entry = {"Kind": "inline-certificate", "Name": "c", "Certificate": "x", "PrivateKey": secret}
     first = await write(api, **entry)
@@ -137,7 +159,7 @@ async def test_keys_of_certificates_don_t_come_back(api: Running) -> None:
 
 
 async def test_entries_that_need_each_other_are_written_together(api: Running) -> None:
-    """In any order; the answer tells what became of each."""
+    """Entries of a batch may be in any order. The response lists each change."""
     wanted = [{"Write": each} for each in (split(10), SUBSETS, HTTP)]
     status, answer = await batch(api, *wanted, query="?dry-run")
     assert (status, [each["Change"] for each in answer["Changes"]]) == (200, ["created"] * 3)
@@ -161,6 +183,63 @@ async def test_entries_that_need_each_other_are_written_together(api: Running) -
     assert answer["Changes"][0]["Change"] == "deleted"
 
 
+async def undo(api: Running, query: str = "") -> tuple[int, Any]:
+    """Undoes the last change of the routing of "web"; gives status and answer."""
+    status, answer, _ = await api.ask("PUT", f"/v1/mesh/rollback/web{query}", headers=ANN)
+    return status, answer
+
+
+async def test_the_last_change_of_the_routing_is_undone(api: Running) -> None:
+    """A dry run tells the content to come. Each undo goes further back, over all three entries."""
+    assert (await undo(api))[0] == 404
+    await write(api, **HTTP)
+    status, first = await batch(api, {"Write": SUBSETS}, {"Write": split(10)})
+    assert status == 200
+    last = await write(api, **split(50))
+    status, trial = await undo(api, "?dry-run")
+    assert (status, trial["LastChange"]) == (200, last)
+    (change,) = trial["Changes"]
+    assert change == {
+        "Entry": {"Splits": split(10)["Splits"]},
+        "Kind": "service-splitter",
+        "Name": "web",
+        "Change": "changed",
+        "Fields": ["Splits[0].Weight", "Splits[1].Weight"],
+    }
+    assert await api.index(f"{SPLITTER}/web/versions") == last
+    status, done = await undo(api, f"?cas={last}")
+    assert (status, done["Changes"]) == (200, trial["Changes"])
+    newest = (await api.json("GET", f"{SPLITTER}/web/versions"))[0]
+    assert (newest["RestoredFrom"], newest["Author"]) == (first["Revision"], "ann@host")
+    status, done = await undo(api)
+    assert [(each["Change"], each["Entry"]) for each in done["Changes"]] == [("deleted", None)] * 2
+    assert (await undo(api))[0] == 404
+
+
+async def test_an_undo_tells_of_rollouts(api: Running) -> None:
+    """So that nobody gives calls to a version again that a rollout has taken back."""
+    await write(api, **HTTP)
+    await write(api, **SUBSETS)
+    assert (await undo(api, "?dry-run"))[1]["IsOfRollout"] is False
+    await api.json("PUT", "/v1/mesh/rollouts/web", json={"New": "v2"})
+    await api.json("PUT", "/v1/mesh/rollouts/web/undo")
+    assert (await undo(api, "?dry-run"))[1]["IsOfRollout"] is True
+
+
+async def test_an_undo_overwrites_no_newer_change(api: Running) -> None:
+    """A person undoes the change that the page has shown, or nothing."""
+    await write(api, **HTTP)
+    await write(api, **SUBSETS)
+    await write(api, **split(10))
+    seen = await write(api, **split(50))
+    newer = await write(api, **{**SUBSETS, "DefaultSubset": "v1"})
+    for query in (f"?cas={seen}", f"?dry-run&cas={seen}"):
+        status, text = await undo(api, query)
+        assert (status, f"changed at index {newer}" in text) == (409, True)
+    assert (await undo(api, "?cas=x"))[0] == 400
+    assert (await api.json("GET", "/v1/config/service-resolver/web"))["DefaultSubset"] == "v1"
+
+
 BAD_SPLIT = {"Write": split(10, Splits=[{"Weight": 50}])}
 
 
@@ -181,18 +260,18 @@ BAD_SPLIT = {"Write": split(10, Splits=[{"Weight": 50}])}
         ({"Rite": {}}, 400, 'config key "Rite" in Operations[1]'),
     ],
 )
-async def test_one_bad_operation_is_named_and_stops_all(
+async def test_an_invalid_operation_stops_the_batch(
     api: Running, operation: dict[str, Any], status: int, text: str
 ) -> None:
-    """Nothing of the batch takes effect."""
+    """The error gives the position of the operation, and nothing is written."""
     for query in ("", "?dry-run"):
         found, answer = await batch(api, {"Write": HTTP}, operation, query=query)
         assert (found, text in answer) == (status, True), answer
     assert await api.json("GET", "/v1/config/service-defaults") == []
 
 
-async def test_what_the_writer_says_is_bounded(api: Running) -> None:
-    """A name is not a novel."""
+async def test_author_and_message_are_limited(api: Running) -> None:
+    """A longer author or message is refused."""
     headers = {"X-Raftreg-Author": "x" * 200}
     status, text, _ = await api.ask("PUT", "/v1/config", json=HTTP, headers=headers)
     assert (status, "longer than 128" in text) == (400, True)

@@ -61,8 +61,8 @@ def verified(leaf: str, roots: list[str]) -> x509.Certificate:
     return chain[0]
 
 
-async def test_a_leaf_names_its_service_and_is_trusted(api: Running) -> None:
-    """It has one SPIFFE id, is signed by the active root, and lasts as long as the settings say."""
+async def test_a_leaf_is_valid(api: Running) -> None:
+    """It has one SPIFFE id and the configured lifetime, and is signed by the active root."""
     leaf = await leaf_of(api, "web")
     roots = await api.json("GET", ROOTS)
     assert roots["ActiveRootID"] == roots["Roots"][0]["ID"]
@@ -90,8 +90,8 @@ async def test_keys_are_nowhere_to_be_seen(api: Running) -> None:
     assert b"PRIVATE" in b"".join(snapshot(state))
 
 
-async def test_a_rotation_breaks_nobody(api: Running) -> None:
-    """Old leaves are trusted by the new roots, new leaves by those who know the old root alone."""
+async def test_certificates_stay_valid_after_a_rotation(api: Running) -> None:
+    """New roots trust old leaves. New leaves are trusted by clients that have only the old root."""
     before = await api.json("GET", ROOTS)
     old_leaf = await leaf_of(api, "web")
     index = await api.index(ROOTS)
@@ -248,8 +248,8 @@ async def test_settings_without_effect_come_back(api: Running) -> None:
     assert (status, "State is read-only" in text) == (400, True)
 
 
-async def test_a_root_is_replaced_before_its_end(timed: Running) -> None:
-    """Leaves that it has signed last on; nobody has to remember it after ten years."""
+async def test_a_root_is_replaced_before_it_expires(timed: Running) -> None:
+    """The server renews its own root. Leaves signed by the old one stay valid."""
     own = await domain(timed)
     request = {"CSR": csr(f"spiffe://{own}/ns/default/dc/dc1/svc/web")}
     assert isinstance(timed.clock, ManualClock)
@@ -259,8 +259,8 @@ async def test_a_root_is_replaced_before_its_end(timed: Running) -> None:
         assert len((await timed.json("GET", ROOTS))["Roots"]) == roots
 
 
-async def test_a_given_root_is_replaced_by_who_gave_it(timed: Running) -> None:
-    """Once it has run out the refusal says what to do, and that helps."""
+async def test_an_imported_root_is_not_renewed(timed: Running) -> None:
+    """After its end the error says how to set a new root, and a new root works."""
     own = await domain(timed)
     request = {"CSR": csr(f"spiffe://{own}/ns/default/dc/dc1/svc/web")}
     key, first = ec.generate_private_key(ec.SECP256R1()), timed.machine.state.connect.active

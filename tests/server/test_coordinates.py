@@ -88,17 +88,17 @@ async def test_segments_are_kept_apart(api: Running) -> None:
         ({"Node": "n1", "Coord": [0.0]}, "must be a JSON object"),
     ],
 )
-async def test_what_is_no_coordinate_is_refused(
+async def test_invalid_coordinates_are_refused(
     api: Running, body: dict[str, Any], reason: str
 ) -> None:
-    """With 400, and with what is wrong."""
+    """The status is 400, and the text gives the reason."""
     status, text, _ = await api.ask("PUT", "/v1/coordinate/update", json=body)
     assert status == 400
     assert reason in text
 
 
-async def test_a_coordinate_goes_with_its_node(api: Running) -> None:
-    """And one of a node that is not registered is passed over."""
+async def test_a_coordinate_is_deleted_with_its_node(api: Running) -> None:
+    """Coordinates of unknown nodes are ignored."""
     await api.register("n1")
     await place(api, "n1", 0.0)
     await api.json("PUT", "/v1/catalog/deregister", json={"Node": "n1"})
@@ -110,8 +110,8 @@ async def test_a_coordinate_goes_with_its_node(api: Running) -> None:
     assert await api.json("GET", "/v1/coordinate/nodes") == []
 
 
-async def test_a_coordinate_that_moves_wakes_nobody_of_the_catalog(api: Running) -> None:
-    """A watcher of nodes goes on waiting, one of coordinates is told."""
+async def test_a_new_coordinate_does_not_wake_catalog_watchers(api: Running) -> None:
+    """It wakes watchers of coordinates only."""
     await api.register("n1")
     await place(api, "n1", 0.0)
     indexes = [await api.index(f"/v1/{path}") for path in ("catalog/nodes", "coordinate/node/n1")]
@@ -173,7 +173,10 @@ async def test_near_the_asker(api: Running) -> None:
 
 
 async def test_a_query_sorts_by_distance(api: Running) -> None:
-    """By its own `Near`, or by the request's; what is on the source itself comes first."""
+    """The query's `Near` or the parameter of the request is the origin.
+
+    Instances there come first.
+    """
     await four_nodes(api)
     for name, near in (("plain", ""), ("near", "n2"), ("agent", "_agent")):
         body = {"Name": name, "Service": {"Service": "web", "Near": near}}
@@ -192,8 +195,11 @@ async def test_a_query_sorts_by_distance(api: Running) -> None:
     assert (await nodes("plain/execute?near=n4"))[0] == "n4"
 
 
-async def test_a_ping_tells_where_the_server_is(api: Running) -> None:
-    """It also tells whether the client's node is known. Without a coordinate it is the origin."""
+async def test_a_ping_returns_the_servers_coordinate(api: Running) -> None:
+    """It also reports whether the client's node has a coordinate.
+
+    Without one, it returns the origin.
+    """
     pong = await api.json("GET", "/v1/internal/ping?node=n1")
     assert (pong["Node"], pong["Known"], pong["Coord"]["Error"]) == ("s1", False, 1.5)
     await api.register("s1")

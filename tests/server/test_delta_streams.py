@@ -15,6 +15,7 @@ import pytest
 from raftreg.clock import SystemClock
 from raftreg.errors import NotProposed
 from raftreg.http import delta_streams, deltas
+from tests.server.access_rig import MANAGEMENT, by, put_policy, token, turn_on
 from tests.server.conftest import Running, running, until
 
 EVENTS = {"Accept": "text/event-stream"}
@@ -73,8 +74,8 @@ def _nodes(rows: list[dict[str, Any]]) -> list[str]:
     return [row["Node"]["Node"] for row in rows]
 
 
-async def test_a_service_is_told_whole_and_then_by_its_changes(api: Running) -> None:
-    """Snapshot first; then who came, how one changed (old and new), and who went."""
+async def test_a_stream_starts_with_a_snapshot(api: Running) -> None:
+    """After the snapshot, each change is an event with added, changed and removed instances."""
     await _instance(api, "n1")
     async with stream(api, "/v1/health/service/web") as events:
         first = await events.next()
@@ -96,8 +97,8 @@ async def test_a_service_is_told_whole_and_then_by_its_changes(api: Running) -> 
         assert first["Index"] < came["Index"] < changed["Index"] < gone["Index"]
 
 
-async def test_passing_tag_and_filter_decide_who_comes_and_goes(api: Running) -> None:
-    """An instance that does not pass any more is removed from a stream of those that do."""
+async def test_a_stream_follows_the_selected_instances(api: Running) -> None:
+    """An instance that no longer matches `passing`, `tag` or `filter` is an event "removed"."""
     await _instance(api, "n1", Tags=["a", "b"])
     filtered = "/v1/health/service/web?passing&tag=a&tag=b&filter=" + "Node.Node%20!=%20n3"
     async with stream(api, filtered) as events:
@@ -111,8 +112,8 @@ async def test_passing_tag_and_filter_decide_who_comes_and_goes(api: Running) ->
         assert _nodes((await events.next())["Added"]) == ["n1"]
 
 
-async def test_other_services_are_no_news(api: Running) -> None:
-    """The next event is about the own service, whatever else happened before."""
+async def test_other_services_cause_no_event(api: Running) -> None:
+    """The stream of a service has no events for changes of others."""
     async with stream(api, "/v1/health/service/web") as events:
         assert (await events.next())["Rows"] == []
         await api.register("n9", "other")
@@ -132,8 +133,8 @@ async def test_names_of_services_and_their_tags(api: Running) -> None:
         ]
 
 
-async def test_instances_of_the_catalog(api: Running) -> None:
-    """/v1/catalog/service tells rows of its own form."""
+async def test_a_stream_of_catalog_rows(api: Running) -> None:
+    """The rows of /v1/catalog/service are in the form of that endpoint."""
     async with stream(api, "/v1/catalog/service/web?stale") as events:
         await events.next()
         await _instance(api, "n1")
@@ -156,8 +157,8 @@ async def test_a_tree_of_keys(api: Running) -> None:
     assert answer.content_type == "text/plain"
 
 
-async def test_who_comes_back_is_told_what_it_missed(api: Running) -> None:
-    """With the id of the last event: the differences alone, the same to all, and nothing twice."""
+async def test_a_client_that_reconnects_gets_the_missed_changes(api: Running) -> None:
+    """With the id of its last event it gets only the differences, each of them once."""
     await _instance(api, "n1")
     async with (
         stream(api, "/v1/health/service/web") as staying,
@@ -195,8 +196,8 @@ async def test_the_only_client_comes_back_after_changes(api: Running) -> None:
 
 
 @pytest.mark.parametrize("since", ["1.other", "999999.{epoch}", "3", "x.y", "2.{epoch}"])
-async def test_a_place_that_is_not_known_leads_to_a_snapshot(api: Running, since: str) -> None:
-    """Another history, an index from the future, one at which nobody looked: never a gap."""
+async def test_an_unknown_position_gives_a_snapshot(api: Running, since: str) -> None:
+    """Such a position is of another history, from the future, or unknown to the feed."""
     for node in ("n1", "n2", "n3"):
         await _instance(api, node)
     async with stream(api, "/v1/health/service/web") as events:
@@ -251,7 +252,7 @@ async def test_a_beat_shows_that_the_stream_lives(
 
 
 async def test_a_stopping_server_ends_its_streams(api: Running) -> None:
-    """In order: the client sees the end of the answer and comes back elsewhere."""
+    """The response ends normally, so that the client connects to another server."""
     async with stream(api, "/v1/catalog/services") as events:
         await events.next()
         api.server.hub.close(NotProposed("stopping"))
@@ -297,3 +298,17 @@ async def test_head_and_plain_reads_are_as_before(api: Running) -> None:
             assert answer.content_type == "application/json"
     _, body, _ = await api.ask("GET", "/v1/catalog/nodes", headers=EVENTS)
     assert body == []
+
+
+async def test_a_client_with_new_rights_gets_the_whole_result(api: Running) -> None:
+    """Its position tells nothing about rows that the old rights have hidden or shown."""
+    await turn_on(api)
+    for key in "yx":
+        await api.json("PUT", f"/v1/kv/a/{key}", data=b"1", **by(MANAGEMENT))
+    secret = await token(api, 'key "a/x" { policy = "read" }')
+    path = f"/v1/kv/a/?recurse&token={secret}"
+    async with stream(api, path) as events:
+        first = await events.next()
+    await put_policy(api, 'key_prefix "a/" { policy = "read" }')
+    async with stream(api, path, first.id) as events:
+        assert [row["Key"] for row in (await events.next())["Rows"]] == ["a/x", "a/y"]

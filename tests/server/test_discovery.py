@@ -125,7 +125,7 @@ async def test_cached_at_a_server(
 
 
 async def test_cached_reads_of_earlier_agents_are_confirmed(api: Running) -> None:
-    """They ask only when their client wants a newer answer, and don't say so."""
+    """Older agents forward a cached read without Cache-Control, if the client wants newer data."""
     for control, cache in ((None, "MISS"), ("max-stale", "HIT"), ("must-revalidate", "MISS")):
         headers = {"X-Raftreg-Agent": "h"} | ({"Cache-Control": control} if control else {})
         _, _, answer = await api.ask("GET", "/v1/catalog/nodes?cached", headers=headers)
@@ -158,7 +158,7 @@ async def test_a_registration_shows_everywhere(api: Running) -> None:
 
 
 async def test_empty_metadata_and_tags(api: Running) -> None:
-    """In health answers Meta is null and Tags is a list, as clients know it."""
+    """In health entries, empty `Meta` is null and empty `Tags` is a list, as in Consul."""
     await _web(api, "n1")
     (entry,) = await api.json("GET", "/v1/health/service/web")
     assert (entry["Service"]["Meta"], entry["Service"]["Tags"]) == (None, [])
@@ -260,8 +260,8 @@ async def test_get_on_a_write_is_405(api: Running) -> None:
     assert answer.headers["Allow"] == "OPTIONS,PUT"
 
 
-async def test_wish_02_a_watch_wakes_only_for_what_it_covers(api: Running) -> None:
-    """A watch of one service, key or prefix sleeps through changes of all others."""
+async def test_wish_02_a_watch_wakes_only_for_its_data(api: Running) -> None:
+    """A watch of a service, key or prefix does not return for changes of others."""
     await _web(api, "n1")
     await api.json("PUT", "/v1/kv/mine/a", data=b"1")
     await api.json("PUT", "/v1/kv/single", data=b"1")
@@ -381,7 +381,7 @@ async def test_waiters_of_one_result_share_its_bytes(api: Running) -> None:
 
 
 async def test_too_many_watches_are_refused(api: Running) -> None:
-    """The number of waiting queries is bounded; the text says what to do."""
+    """Above the limit of blocking queries the error says what to do."""
     api.server.hub._watchers_max = 0
     status, body, _ = await api.ask("GET", f"/v1/kv/k?index={await api.index('/v1/kv/k')}")
     assert (status, "retry later" in body) == (429, True)
@@ -408,9 +408,9 @@ async def test_metrics(api: Running) -> None:
 
 
 async def test_stopping_ends_blocked_queries(api: Running) -> None:
-    """A server that stops tells its watchers to ask another one.
+    """A server that stops answers blocking queries with an error that lets clients try another one.
 
-    Programs written for Consul repeat a request after 500 and after a lost connection only.
+    Programs written for Consul repeat a request only after status 500 or a lost connection.
     """
     index = await api.index("/v1/kv/k")
     async with asyncio.TaskGroup() as tasks:

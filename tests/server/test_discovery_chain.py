@@ -20,7 +20,7 @@ async def chain(api: Running, service: str, **body: Any) -> Any:
     return answer["Chain"]
 
 
-async def test_the_chain_of_a_service_that_nothing_is_said_about(api: Running) -> None:
+async def test_the_chain_of_a_service_without_entries(api: Running) -> None:
     """It has one resolver and one target, and is marked as the default."""
     found = await chain(api, "web")
     target = "web.default.default.dc1"
@@ -129,8 +129,8 @@ async def test_nested_splitters_are_flattened(api: Running) -> None:
     assert legs[1]["Definition"]["RequestHeaders"] == {"Set": {"who": "inner"}, "Add": {"x": "y"}}
 
 
-async def test_overrides_are_told_by_a_hash(api: Running) -> None:
-    """A proxy must not mix up what it has for one upstream and for another."""
+async def test_overrides_change_the_hash(api: Running) -> None:
+    """A proxy can tell chains with different overrides apart."""
     await put(api, Kind="service-defaults", Name="web", Protocol="http")
     await put(api, Kind="service-splitter", Name="web", Splits=[{"Weight": 100}])
     plain = await chain(api, "web")
@@ -150,8 +150,8 @@ async def test_overrides_are_told_by_a_hash(api: Running) -> None:
     assert same == plain
 
 
-async def test_a_watcher_learns_of_any_entry_of_the_chain(api: Running) -> None:
-    """Also of services further down."""
+async def test_any_entry_of_the_chain_wakes_watchers(api: Running) -> None:
+    """Entries of services further down the chain do so, too."""
     path = "/v1/discovery-chain/web"
     await put(api, Kind="service-resolver", Name="web", Redirect={"Service": "api"})
     index = await api.index(path)

@@ -23,7 +23,7 @@ async def _names(api: Running, query: str = "", host: str = "") -> list[str]:
 
 
 async def test_an_event_has_consuls_shape(api: Running) -> None:
-    """Payload in base64, null when empty; the list tells the place in time."""
+    """The payload is base64, or null if empty. Events in the list have an `LTime`."""
     fired = await api.json("PUT", "/v1/event/fire/deploy", data=b"v1")
     assert fired | {"ID": ""} == {
         "ID": "",
@@ -51,8 +51,11 @@ async def test_the_index_is_made_of_the_last_id(api: Running) -> None:
     assert await _names(api, "?name=one") == ["one"]
 
 
-async def test_a_watcher_learns_of_the_next_event(api: Running) -> None:
-    """It waits while the list ends as it did, and sleeps through events of other names."""
+async def test_the_next_event_wakes_watchers(api: Running) -> None:
+    """A blocking query waits until the list ends with another event.
+
+    Events of other names are ignored.
+    """
     first = await api.json("PUT", "/v1/event/fire/deploy")
     path = f"/v1/event/list?name=deploy&index={_hash(first['ID'])}&wait=1m"
     async with asyncio.TaskGroup() as tasks:
@@ -98,8 +101,10 @@ async def test_events_concern_hosts_by_name_service_and_tag(api: Running) -> Non
         ("/v1/event/fire/x?dc=mars", b"", 500, "No path to datacenter"),
     ],
 )
-async def test_bad_events(api: Running, path: str, data: bytes, status: int, text: str) -> None:
-    """The text says what is wrong; nobody sees the event."""
+async def test_invalid_events_are_refused(
+    api: Running, path: str, data: bytes, status: int, text: str
+) -> None:
+    """The text gives the reason, and the event is not stored."""
     got, body, _ = await api.ask("PUT", path, data=data)
     assert (got, text in body) == (status, True), body
     assert await _names(api) == []

@@ -95,8 +95,8 @@ async def test_a_service_that_stays_critical_is_deregistered(beaten: Running) ->
     assert (await beaten.json("GET", "/v1/catalog/node/h1"))["Services"] == {}
 
 
-async def test_a_stalled_leader_listens_before_it_expires(beaten: Running) -> None:
-    """A stop of a minute ends nothing: who could not be heard gets the chance."""
+async def test_a_stalled_leader_waits_before_it_expires_checks(beaten: Running) -> None:
+    """After a stall of a minute, checks get time for their next heartbeat."""
     assert isinstance(beaten.clock, ManualClock)
     await _host(beaten)
     beaten.clock.advance(60)
@@ -127,8 +127,10 @@ async def test_names_may_hold_anything(beaten: Running) -> None:
         ("pass/h1/c?dc=mars", 500, "No path to datacenter"),
     ],
 )
-async def test_what_can_not_be_told(beaten: Running, path: str, status: int, text: str) -> None:
-    """The text says what is wrong with it."""
+async def test_invalid_heartbeats_are_refused(
+    beaten: Running, path: str, status: int, text: str
+) -> None:
+    """The text gives the reason."""
     await _host(beaten)
     ttl = {"CheckID": "c", "Name": "c", "Definition": {"TTL": "30s"}}
     await beaten.register("agents", Check=ttl)
@@ -139,8 +141,8 @@ async def test_what_can_not_be_told(beaten: Running, path: str, status: int, tex
     assert text in body
 
 
-async def test_it_is_off_unless_it_is_turned_on(timed: Running) -> None:
-    """Nothing expires then, and a heartbeat is told so."""
+async def test_external_checks_are_disabled_by_default(timed: Running) -> None:
+    """No check expires then, and heartbeats are refused."""
     assert not ExternalCheckSettings().enabled
     await _host(timed)
     status, body, _ = await timed.ask("PUT", "/v1/health/external/pass/h1/c")

@@ -47,7 +47,7 @@ async def test_a_client_that_waits_for_the_word_to_go_on_gets_it(api: Running) -
 
 
 async def test_errors_are_texts_and_requests_are_counted(api: Running) -> None:
-    """As the router would name them: one label for all keys."""
+    """Metrics have the same label for all keys as on the normal path."""
     assert (await api.ask("GET", "/v1/kv/"))[:2] == (400, "Missing key name")
     assert (await api.ask("GET", "/v1/kv/a/b"))[0] == 404
     assert (await api.ask("DELETE", "/v1/kv/a/b"))[0] == 200

@@ -26,7 +26,7 @@ def _head(line: str, *fields: str) -> bytes:
 
 
 async def test_a_path_in_utf8(api: Running) -> None:
-    """As curl sends `/v1/kv/ü`; the key is the same as with escapes."""
+    """`/v1/kv/ü`, as curl sends it, is the same key as the escaped form."""
     put = _head("PUT /v1/kv/ü", "Content-Length: 1")
     assert b" 200 " in await _raw(api, put, b"1")
     assert (await api.json("GET", "/v1/kv/%C3%BC"))[0]["Key"] == "ü"
@@ -40,7 +40,7 @@ async def test_an_escaped_prefix_is_the_same_path(api: Running, line: str) -> No
 
 
 async def test_a_value_is_kept_as_it_was_sent(api: Running) -> None:
-    """Also when its sender says that it is compressed, rightly or not."""
+    """Values with a Content-Encoding are not decompressed."""
     headers = {"Content-Encoding": "gzip"}
     await api.json("PUT", "/v1/kv/k", data=b"no gzip", headers=headers)
     assert (await api.json("GET", "/v1/kv/k"))[0]["Value"] == "bm8gZ3ppcA=="
@@ -85,8 +85,8 @@ async def test_the_path_of_all_keys_without_its_slash(api: Running) -> None:
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
-async def test_web_pages_reach_nothing(api: Running) -> None:
-    """Neither by a rebound name nor from another site: on the fast path, for keys, for the rest."""
+async def test_web_pages_of_other_sites_are_refused(api: Running) -> None:
+    """Requests with a rebound name or another origin are refused on all paths."""
     await api.json("PUT", "/v1/kv/k", data=b"secret")
     for path in ("/v1/kv/k", "/v1/kv/k?recurse", "/v1/health/service/web", "/v1/catalog/nodes"):
         for _ in range(2):  # the second time from what was kept

@@ -101,8 +101,8 @@ async def test_letter_case_of_names_opens_no_way_around(api: Running) -> None:
     assert await api.json("GET", PATH) == []
 
 
-async def test_what_is_not_there_and_what_is_no_id(api: Running) -> None:
-    """404 for an id nobody has, 400 for text that is none."""
+async def test_unknown_and_malformed_ids(api: Running) -> None:
+    """An unknown id gives 404, a text that is no UUID gives 400."""
     nobody = "11111111-2222-3333-4444-555555555555"
     body = {"SourceName": "a", "DestinationName": "b", "Action": "allow"}
     for method, path, expected in (
@@ -170,8 +170,8 @@ async def test_permissions_are_not_decided_by_names(api: Running) -> None:
 _HTTP: dict[str, Any] = {"Kind": "service-defaults", "Protocol": "http"}
 
 
-async def test_a_watcher_learns_of_an_intention(api: Running) -> None:
-    """Proxies wait for changes of who may call them."""
+async def test_an_intention_wakes_watchers(api: Running) -> None:
+    """Proxies wait for changes of the intentions for their service."""
     path = f"{PATH}/match?by=destination&name=db"
     index = await api.index(path)
     async with asyncio.TaskGroup() as tasks:
@@ -182,7 +182,7 @@ async def test_a_watcher_learns_of_an_intention(api: Running) -> None:
 
 
 async def test_lists_are_filtered(api: Running) -> None:
-    """By the fields of an intention."""
+    """`filter` selects by the fields of an intention."""
     await allow(api, "web", "db")
     await allow(api, "api", "db", "deny")
     rows = await api.json("GET", PATH, params={"filter": "Action==deny and SourceName==api"})

@@ -45,7 +45,7 @@ async def test_put_and_get_give_the_entry_in_consuls_form(api: Running) -> None:
 
 
 async def test_an_empty_value_is_null(api: Running) -> None:
-    """Clients tell an empty value by null."""
+    """Clients recognize an empty value by null."""
     await api.json("PUT", "/v1/kv/k", data=b"")
     assert (await api.json("GET", "/v1/kv/k"))[0]["Value"] is None
 
@@ -60,7 +60,7 @@ async def test_a_miss_is_404_with_an_empty_body_and_the_index(api: Running, para
 
 
 async def test_raw_gives_the_bytes(api: Running) -> None:
-    """?raw gives the value as it was put, whatever it holds."""
+    """`?raw` returns the value unchanged, also if it is binary."""
     value = bytes(range(256))
     await api.json("PUT", "/v1/kv/k", data=value)
     async with api.http.get(api.url + "/v1/kv/k?raw") as answer:
@@ -176,8 +176,10 @@ async def test_an_unknown_session_is_500(api: Running) -> None:
         ("POST", "/v1/kv/k", 405, "method POST not allowed"),
     ],
 )
-async def test_bad_requests(api: Running, method: str, path: str, status: int, text: str) -> None:
-    """Wrong input gets its status and a plain text that says what is wrong."""
+async def test_invalid_requests_are_refused(
+    api: Running, method: str, path: str, status: int, text: str
+) -> None:
+    """Each has its status and a plain text with the reason."""
     got, body, answer = await api.ask(method, path)
     assert got == status
     assert text in body

@@ -31,8 +31,8 @@ async def _until_gone(timed: Running, key: str) -> None:
         timed.advance(0.1)
 
 
-async def test_a_ttl_is_shown_with_what_is_left_of_it(timed: Running) -> None:
-    """The length stands in the entry, the rest in a header; other keys have neither."""
+async def test_a_ttl_is_shown_with_the_remaining_time(timed: Running) -> None:
+    """The entry has the TTL, and a header the remaining time. Keys without a TTL have neither."""
     assert await timed.json("PUT", TTL, data=b"v") is True
     timed.advance(10)
     for query in ("", "?stale", "?index=1", "?raw"):
@@ -47,8 +47,8 @@ async def test_a_ttl_is_shown_with_what_is_left_of_it(timed: Running) -> None:
     assert "TTL" not in body[0]
 
 
-async def test_a_key_ends_after_its_ttl_and_its_watchers_are_told(timed: Running) -> None:
-    """Not before; then it is gone like a deleted key, with a higher index."""
+async def test_a_key_is_deleted_after_its_ttl(timed: Running) -> None:
+    """Watchers then see the same as after a delete: a higher index."""
     await timed.json("PUT", TTL, data=b"v")
     index = await timed.index("/v1/kv/k")
     watch = asyncio.ensure_future(  # noqa: TID251  # one request
@@ -67,8 +67,8 @@ async def test_a_key_ends_after_its_ttl_and_its_watchers_are_told(timed: Running
     assert 'raftreg_leases_expired_total{kind="key"} 1.0' in page[1]
 
 
-async def test_a_renewal_gives_a_full_term_and_wakes_nobody(timed: Running) -> None:
-    """Value and index stay as they are; the key ends one TTL after the last renewal."""
+async def test_a_renewal_restarts_the_ttl(timed: Running) -> None:
+    """Value and index stay the same, so no watcher wakes."""
     await timed.json("PUT", TTL, data=b"v")
     (before,) = await timed.json("GET", "/v1/kv/k")
     index = await timed.index("/v1/kv/k")
@@ -89,8 +89,8 @@ async def test_a_renewal_gives_a_full_term_and_wakes_nobody(timed: Running) -> N
     assert await timed.json("PUT", "/v1/kv/k?renew") is False
 
 
-async def test_a_renewal_may_be_bound_to_an_index_and_change_the_ttl(timed: Running) -> None:
-    """With ?cas it fails where somebody wrote since; with ?ttl it sets another length."""
+async def test_a_renewal_can_have_a_condition_and_a_new_ttl(timed: Running) -> None:
+    """With `cas` it fails if the key was written since."""
     await timed.json("PUT", TTL, data=b"v")
     index = (await timed.json("GET", "/v1/kv/k"))[0]["ModifyIndex"]
     assert await timed.json("PUT", f"/v1/kv/k?renew&cas={index}") is True
@@ -147,7 +147,7 @@ async def test_a_transaction_sets_and_renews(timed: Running) -> None:
 
 
 async def test_thousands_of_keys_that_end_together_are_all_deleted(timed: Running) -> None:
-    """In commands of bounded size, one after the other."""
+    """They are deleted by several commands of limited size."""
     operations = [
         {"KV": {"Verb": "set", "Key": f"many/{number}", "TTL": "10s"}} for number in range(1_500)
     ]
@@ -179,10 +179,8 @@ async def test_thousands_of_keys_that_end_together_are_all_deleted(timed: Runnin
         ("/v1/kv/forever?renew", b"", 'key "forever" has no TTL to renew'),
     ],
 )
-async def test_what_makes_no_sense_is_refused(
-    api: Running, path: str, data: bytes, text: str
-) -> None:
-    """The text says what is wrong; nothing is written."""
+async def test_invalid_ttls_are_refused(api: Running, path: str, data: bytes, text: str) -> None:
+    """The text gives the reason, and nothing is written."""
     await api.json("PUT", "/v1/kv/forever", data=b"v")
     status, body, _ = await api.ask("PUT", path, data=data)
     assert status == 400

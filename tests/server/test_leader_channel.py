@@ -11,6 +11,7 @@ from raftreg.server.external_ttl import _HEARTBEAT, Heartbeat
 from raftreg.server.leader_channel import STATUS, LeaderRequest, Refusable
 from raftreg.server.renewals import RENEW, NodeRenewal, Renewal
 from tests.server.conftest import Running
+from tests.server.test_call_records import NO_TRAFFIC
 
 _encode = msgspec.msgpack.encode
 NODE = {"name": "n1", "id": "", "digest": "", "ttl_s": 3.0}
@@ -18,9 +19,10 @@ BEAT = {"node": "n1", "check_id": "c", "status": "passing", "output": ""}
 
 
 def test_requests_have_the_bytes_of_version_0_2() -> None:
-    """A prefix, except for renewals, and maps with these fields."""
+    """A prefix, except for renewals, and maps with these fields. Newer fields are ignored there."""
     renewal = Renewal(nodes=(NodeRenewal("n1"),), sessions=("s",))
-    assert RENEW.encode(renewal) == _encode({"nodes": [NODE], "sessions": ["s"]})
+    sent = msgspec.msgpack.decode(RENEW.encode(renewal))
+    assert sent == {"nodes": [NODE | {"chaos": None}], "sessions": ["s"]}
     assert STATUS.encode(None) == b"\xa6status"
     beat = Heartbeat("n1", "c", Status.PASSING)
     assert _HEARTBEAT.encode(beat) == b"external-ttl\n" + _encode(BEAT)
@@ -35,7 +37,7 @@ async def test_requests_of_version_0_2_are_answered(api: Running) -> None:
     refused = msgspec.msgpack.decode(await ask(b"external-ttl\n" + _encode(BEAT)))
     assert (refused["missing"], "Unknown check" in refused["error"]) == (True, True)
     traffic = msgspec.msgpack.decode(await ask(b"mesh\n" + _encode({"kind": "traffic"})))
-    assert traffic["body"] == b'{"Edges":[],"Rows":[]}'
+    assert msgspec.json.decode(traffic["body"]) == NO_TRAFFIC
 
 
 async def test_refusals_are_raised_where_the_request_came_from() -> None:

@@ -18,8 +18,10 @@ class _Meter:
         """See `RequestMeter`."""
 
 
-async def test_who_leaves_before_a_long_answer_begins(caplog: pytest.LogCaptureFixture) -> None:
-    """Its head can't be written any more: the request ends without a word."""
+async def test_a_client_that_leaves_before_a_stream_begins(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The head of the response can't be written any more. The request ends without an error."""
     over = asyncio.Event()
 
     async def stream(request: web.Request) -> web.StreamResponse:

@@ -30,7 +30,7 @@ def _nodes(rows: list[dict[str, Any]]) -> list[str]:
 
 @pytest.mark.parametrize("name", ["shop", "Shop", "SHOP"])
 async def test_all_instances_of_a_service_are_found_together(api: Running, name: str) -> None:
-    """Two spellings are one service for those who look it up; the list keeps both."""
+    """Lookups treat two spellings as one service. The list of services has both."""
     await _shop(api, "n1", "Shop", "a", Tags=["blue"])
     await _shop(api, "n2", "shop", "b", Tags=["green"])
     proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "Shop"}}
@@ -52,7 +52,7 @@ async def test_all_instances_of_a_service_are_found_together(api: Running, name:
 
 
 async def test_a_prepared_query_finds_both_spellings(api: Running) -> None:
-    """By the service that it names."""
+    """The service of a query matches in any letter case."""
     await _shop(api, "n1", "Shop", "a")
     await _shop(api, "n2", "shop", "b")
     await api.json("POST", "/v1/query", json={"Name": "q", "Service": {"Service": "SHOP"}})
@@ -72,7 +72,7 @@ async def test_a_node_is_found_by_any_spelling(api: Running) -> None:
 
 
 async def test_a_watch_wakes_for_another_spelling(api: Running) -> None:
-    """Also when the service had only one spelling before; its index does not go back."""
+    """This also holds if the service had only one spelling before. Its index never falls."""
     await _shop(api, "n1", "Shop", "a")
     path = "/v1/health/service/shop"
     changes = (
@@ -98,8 +98,8 @@ async def test_an_instance_under_another_spelling_is_the_same_one(api: Running) 
     assert [check["Name"] for check in found["Checks"]] == ["alive"]
 
 
-async def test_writes_mean_what_is_there(api: Running) -> None:
-    """A second spelling of a node makes no second node, and removes what the first one has."""
+async def test_writes_use_the_stored_spelling(api: Running) -> None:
+    """Another spelling of a node creates no second node, and deletes rows of the first."""
     await _shop(api, "Host", "web", "Web")
     await _shop(api, "host", "api", "api")
     assert _nodes(await api.json("GET", "/v1/catalog/nodes")) == ["Host"]

@@ -23,8 +23,8 @@ def ids(rows: Any) -> list[str]:
     return [f"{row['Node']['Node']}/{row['Service']['ID']}" for row in rows]
 
 
-async def test_who_speaks_for_a_service(api: Running) -> None:
-    """Its proxies and its native instances, and nobody else."""
+async def test_instances_that_accept_mesh_connections(api: Running) -> None:
+    """These are the proxies and the native instances of a service."""
     await api.register("n1", "web")
     await proxy(api, "n1", Tags=["blue"])
     await proxy(api, "n2", "warning")
@@ -67,8 +67,8 @@ async def test_watchers_of_a_service_learn_of_its_proxies(api: Running) -> None:
     assert await woken_by(gone) == []
 
 
-async def test_what_stands_behind_gateways(api: Running) -> None:
-    """By the gateway's entry; a wildcard stands for all services of the protocol."""
+async def test_services_behind_gateways(api: Running) -> None:
+    """They follow from the gateway's entry. A wildcard selects all services of the protocol."""
     for node, service in (("n1", "web"), ("n2", "api")):
         await api.register(node, service)
     await api.register("n3", Service={"Service": "in", "Kind": "ingress-gateway", "Port": 80})
@@ -101,8 +101,8 @@ async def test_what_stands_behind_gateways(api: Running) -> None:
     }
 
 
-async def test_a_catalog_registration_is_held_to_the_rules_of_its_kind(api: Running) -> None:
-    """As an agent's is."""
+async def test_the_catalog_checks_proxies(api: Running) -> None:
+    """The rules for proxies are those of registrations at an agent."""
     body = {
         "Node": "n1",
         "Address": "10.0.0.1",

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
+
+import pytest
+
+from raftreg.http import metrics_page
+from raftreg.model import BRIDGE_TIMES
 from tests.server.conftest import Running
 
 
-async def test_dashboards_for_consul_find_their_figures(api: Running) -> None:
-    """In Prometheus's form and as JSON, beside our own names."""
+async def test_metrics_have_consuls_names_too(api: Running) -> None:
+    """Both formats contain Consul's names beside our own."""
     await api.json("PUT", "/v1/kv/k", data=b"1")
     async with api.http.get(api.url + "/v1/agent/metrics?format=prometheus") as answer:
         lines = (await answer.text()).splitlines()
@@ -24,3 +31,29 @@ async def test_dashboards_for_consul_find_their_figures(api: Running) -> None:
     gauges = {row["Name"]: row["Value"] for row in body["Gauges"]}
     samples = {row["Name"]: row["Count"] for row in body["Samples"]}
     assert gauges["consul.state.kv_entries"] == samples["consul.kvs.apply"] == 1
+
+
+async def test_metrics_are_streamed(api: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A line of JSON for each interval. The stream ends in order when the server stops."""
+    monkeypatch.setattr(metrics_page, "STREAM_INTERVAL_S", 0.001)
+    async with api.http.get(api.url + "/v1/agent/metrics/stream") as answer:
+        assert answer.content_type == "application/json"
+        for _ in range(3):
+            summary = json.loads(await answer.content.readline())
+            assert "consul.runtime.alloc_bytes" in {row["Name"] for row in summary["Gauges"]}
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(api.server.stop())
+            while await answer.content.readline():
+                pass
+
+
+async def test_the_age_of_a_bridge_rises_while_none_runs(api: Running) -> None:
+    """It counts from the time that the last one has stored. Other values are ignored."""
+    for name, value in (("main", "100"), ("odd", "soon")):
+        await api.json("PUT", f"/v1/kv/{BRIDGE_TIMES}{name}", data=value.encode())
+    async with api.http.get(api.url + "/v1/agent/metrics?format=prometheus") as answer:
+        ages = [row for row in (await answer.text()).splitlines() if "bridge_age_seconds{" in row]
+    (line,) = ages
+    name, value = line.rsplit(" ", 1)
+    assert name == 'raftreg_bridge_age_seconds{bridge="main"}'
+    assert float(value) == pytest.approx(api.clock.wall() - 100, abs=60)

@@ -38,8 +38,8 @@ async def test_autopilots_rules_are_kept(api: Running) -> None:
     }
 
 
-async def test_autopilots_rules_are_set_at_an_index(api: Running) -> None:
-    """0 is that of rules that nobody has set; another one changes nothing."""
+async def test_autopilot_settings_have_a_cas_condition(api: Running) -> None:
+    """Index 0 stands for settings that were never written."""
     path = f"{CONFIGURATION}?cas="
     assert await api.json("PUT", path + "0", json={"MaxTrailingLogs": 1}) is True
     assert await api.json("PUT", path + "0", json={"MaxTrailingLogs": 2}) is False
@@ -87,8 +87,8 @@ def _status() -> ReplicaStatus:
     )
 
 
-def test_the_rules_decide_who_is_healthy() -> None:
-    """By how long the leader has not heard of it, and by how far it is behind."""
+def test_the_settings_decide_about_health() -> None:
+    """They limit the time since the last contact, and the number of missing log entries."""
     for rules, healthy in (
         (AutopilotSettings(), [True, False, False]),
         (AutopilotSettings(last_contact_threshold_s=1.0), [True, True, False]),
@@ -98,8 +98,8 @@ def test_the_rules_decide_who_is_healthy() -> None:
         assert [entry["Healthy"] for entry in health["Servers"]] == healthy
 
 
-def test_the_state_tells_who_leads_and_votes() -> None:
-    """The same judgement, by id."""
+def test_the_state_shows_leader_and_voters() -> None:
+    """It contains the same health as the list, by id."""
     state = state_json(health_json(_status()))
     assert (state["Leader"], state["Voters"], state["Healthy"]) == ("a", ["a", "b", "c"], False)
     assert {name: entry["Status"] for name, entry in state["Servers"].items()} == {
@@ -115,8 +115,8 @@ async def test_the_state_is_served(api: Running) -> None:
     assert (state["Healthy"], state["Leader"]) == (True, "6a3f")
 
 
-async def test_usage_counts_what_is_registered(api: Running) -> None:
-    """Hosts, names, instances; proxies by their kind."""
+async def test_usage_counts_registrations(api: Running) -> None:
+    """It counts nodes, names and instances, and proxies by kind."""
     await api.register("n1", "web", Service={"ID": "web-1"})
     await api.register("n1", "web", Service={"ID": "web-2", "Connect": {"Native": True}})
     proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
@@ -139,7 +139,10 @@ async def test_usage_counts_what_is_registered(api: Running) -> None:
 
 
 async def test_the_keyring_is_empty(api: Running) -> None:
-    """As in a Consul cluster without encryption; a key that was sent is not repeated."""
+    """The error is that of a Consul cluster without encryption.
+
+    It does not repeat a key of the request.
+    """
     path = "/v1/operator/keyring"
     status, text, _ = await api.ask("GET", path)
     assert status == 500
@@ -189,7 +192,7 @@ async def test_bad_requests_to_the_keyring(
     ],
 )
 async def test_access_control_is_disabled(api: Running, method: str, path: str) -> None:
-    """Each endpoint says so in Consul's words, whatever is sent."""
+    """Each endpoint answers with Consul's text, for any body."""
     status, text, _ = await api.ask(method, f"/v1/acl/{path}", data=b"not json")
     assert (status, text) == (401, "ACL support disabled")
 
@@ -200,8 +203,8 @@ async def test_a_wrong_method_of_access_control(api: Running) -> None:
     assert (await api.ask("GET", "/v1/acl/nothing/of/this"))[0] == 404
 
 
-async def test_tokens_are_passed_over(api: Running, caplog: pytest.LogCaptureFixture) -> None:
-    """Wherever they come; nothing of them is logged, not even with a fault."""
+async def test_tokens_are_ignored(api: Running, caplog: pytest.LogCaptureFixture) -> None:
+    """Requests with tokens succeed, and no token appears in the log."""
     for headers, query in (
         ({"X-Consul-Token": "s3cret"}, ""),
         ({"Authorization": "Bearer s3cret"}, ""),

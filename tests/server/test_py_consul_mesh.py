@@ -38,7 +38,7 @@ async def test_config_entries(client: consul.Consul) -> None:
 
 
 async def test_intentions(client: consul.Consul) -> None:
-    """By source and destination."""
+    """py-consul reads and writes intentions by source and destination."""
     intentions = client.connect.intentions
     assert await _call(intentions.upsert, "web", "db", action="deny") is True
     assert (await _call(intentions.read, "web", "db"))["Action"] == "deny"

@@ -89,8 +89,8 @@ async def test_a_change_without_a_name_keeps_it(api: Running) -> None:
     assert (status, text) == (400, "Invalid prepared query: Must be bound to a session")
 
 
-async def test_what_is_not_there_can_not_be_changed(api: Running) -> None:
-    """Neither written nor deleted nor executed nor explained."""
+async def test_unknown_queries_are_errors(api: Running) -> None:
+    """Writing, deleting, executing and explaining an unknown query fails."""
     text = "Cannot modify non-existent prepared query: 'nope'"
     for method, options in (("PUT", {"json": {"Service": {"Service": "a"}}}), ("DELETE", {})):
         assert (await api.ask(method, "/v1/query/nope", **options))[:2] == (404, text)
@@ -154,7 +154,7 @@ async def test_names_are_unique_without_letter_case(api: Running) -> None:
 
 
 async def test_a_query_ends_with_its_session(api: Running) -> None:
-    """It ends when the session is destroyed, or ends with its node."""
+    """The query is deleted when its session is destroyed, also with its node."""
     assert (await refusal(api, Session="none", Service={"Service": "a"})) == (
         500,
         'invalid session "none"',
@@ -214,8 +214,8 @@ async def test_execution_filters_by_tags_and_metadata(api: Running) -> None:
         assert sorted(await nodes_of(api, f"{name}/execute")) == expected
 
 
-async def test_execution_finds_what_speaks_mtls(api: Running) -> None:
-    """Proxies of the service, and native instances."""
+async def test_connect_queries_find_mesh_instances(api: Running) -> None:
+    """The result has the proxies of the service, and its native instances."""
     await api.register("n1", "web")
     await api.register("n2", "web", Service={"Connect": {"Native": True}})
     proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
@@ -227,8 +227,8 @@ async def test_execution_finds_what_speaks_mtls(api: Running) -> None:
     assert sorted(await nodes_of(api, "mesh/execute")) == ["n2", "n3"]
 
 
-async def test_failover_counts_what_it_tried(api: Running) -> None:
-    """Other datacenters are out of reach; targets in this one are found."""
+async def test_failover_counts_the_tried_targets(api: Running) -> None:
+    """Targets in other datacenters fail, those in this one are found."""
     await api.register("n1", "spare")
     far = {"NearestN": 2, "Datacenters": ["dc2", "dc1", "dc3"]}
     await create(api, "far", Service={"Service": "web", "Failover": far})
@@ -283,14 +283,14 @@ async def test_the_list_can_be_watched(api: Running) -> None:
 
 
 async def test_another_datacenter_is_out_of_reach(api: Running) -> None:
-    """As everywhere."""
+    """Requests for another datacenter fail, as for all endpoints."""
     for method, path in (("GET", "/v1/query"), ("POST", "/v1/query"), ("DELETE", "/v1/query/x")):
         status, text, _ = await api.ask(method, f"{path}?dc=dc2")
         assert (status, text) == (500, "No path to datacenter")
 
 
 async def test_an_execution_is_read_only(api: Running) -> None:
-    """As all that is not offered: 405, with what is."""
+    """Other methods than GET give 405 with the allowed ones."""
     await create(api, "web")
     for method in ("PUT", "DELETE", "POST"):
         for verb in ("execute", "explain"):
@@ -315,3 +315,12 @@ async def test_the_name_service_gets_instances(api: Running) -> None:
     empty = await api.server.queries.answer("t-none", "")
     assert empty is not None
     assert (empty.rows, empty.ttl_s) == ((row,), None)
+
+
+async def test_a_query_can_be_created_with_an_id_of_another_registry(api: Running) -> None:
+    """`cas=0` never replaces a query."""
+    path = "/v1/query/6f1b6a0e-0a1e-4d5a-8c1a-0123456789ab?cas=0"
+    body = {"Name": "moved", "Service": {"Service": "web"}}
+    assert (await api.ask("PUT", path, json=body))[0] == 200
+    assert (await api.ask("PUT", path, json=body))[0] != 200
+    assert [row["Name"] for row in await api.json("GET", "/v1/query")] == ["moved"]

@@ -48,6 +48,7 @@ async def test_each_service_with_the_sum_of_its_instances(api: Running) -> None:
     assert [row["Name"] for row in body["Services"]] == ["db", "idle", "web"]
     assert body["Services"][2] == {
         "Name": "web",
+        "Kind": "",
         "Status": "passing",
         "Tags": ["a", "b", "c"],
         "Meta": {"env": ["prod"], "v": ["1", "2"]},
@@ -79,14 +80,14 @@ async def test_each_service_with_the_sum_of_its_instances(api: Running) -> None:
         ("?stale", ["db", "idle", "web"]),
     ],
 )
-async def test_what_is_chosen(api: Running, query: str, names: list[str]) -> None:
-    """Options choose instances, and sums are over those; the filter chooses among services."""
+async def test_services_are_selected(api: Running, query: str, names: list[str]) -> None:
+    """Options select instances, and sums are over those. The filter selects services."""
     await _some(api)
     assert await _names(api, query) == names
 
 
 async def test_instances_on_demand(api: Running) -> None:
-    """In the form of /v1/health/service, the chosen ones alone."""
+    """They are in the form of /v1/health/service, and only the selected ones are included."""
     await _some(api)
     body = await api.json("GET", PATH + "?instances&status=critical&tag=a")
     assert body["Services"][0]["Instances"] == [
@@ -97,8 +98,8 @@ async def test_instances_on_demand(api: Running) -> None:
     assert "Instances" not in (await api.json("GET", PATH + "?instances=false"))["Services"][0]
 
 
-async def test_pages_follow_each_other_whatever_comes_and_goes(api: Running) -> None:
-    """Also when the service that the cursor stands behind is gone; nothing is told twice."""
+async def test_pages_continue_after_changes(api: Running) -> None:
+    """No service is repeated, even if the service of the cursor was deleted."""
     for number in range(5):
         await _instance(api, f"s{number}", "n1")
     first = await api.json("GET", PATH + "?page-size=2")
@@ -140,8 +141,8 @@ async def test_it_blocks_until_anything_changes(api: Running) -> None:
         ("?filter=Nme==x", "Selector"),
     ],
 )
-async def test_what_makes_no_sense_is_refused(api: Running, query: str, text: str) -> None:
-    """With a text that says what is wrong."""
+async def test_invalid_options_are_refused(api: Running, query: str, text: str) -> None:
+    """The text gives the reason."""
     status, body, _ = await api.ask("GET", PATH + query)
     assert status == 400
     assert text in body

@@ -109,8 +109,8 @@ async def test_a_session_lasts_two_ttls(timed: Running) -> None:
     assert timed.server.leases.expired_sessions == 1
 
 
-async def test_wish_06_a_session_expires_when_it_says() -> None:
-    """With a multiplier of 1: alive at its TTL, gone a second later."""
+async def test_wish_06_a_session_expires_after_its_ttl() -> None:
+    """With a multiplier of 1 the session exists at its TTL, and has ended a second later."""
     async with running(ManualClock(), session_ttl_multiplier=1.0, session_ttl_min_s=2.0) as timed:
         session = await _unbound_session(timed, TTL="2s")
         timed.advance(2.0)
@@ -137,8 +137,8 @@ async def test_wish_06_a_new_leader_gives_every_lease_a_full_term(timed: Running
     assert len(await timed.json("PUT", f"/v1/session/renew/{session}")) == 1
 
 
-async def test_a_renewal_waits_for_the_fate_of_an_expiry(timed: Running) -> None:
-    """While an expiry may still commit, a renewal is not answered; then it tells the truth."""
+async def test_a_renewal_waits_for_a_pending_expiry(timed: Running) -> None:
+    """The renewal is answered when the outcome of the expiry is known."""
     session = await _unbound_session(timed, TTL="10s")
     gate, attempts = asyncio.Event(), []
     propose = timed.replica.propose
@@ -214,8 +214,8 @@ async def test_a_lease_is_lost_and_comes_back(timed: Running) -> None:
     assert timed.server.leases.node_count == 1
 
 
-async def test_an_unknown_host_is_told_so(timed: Running) -> None:
-    """A host that the registry has forgotten learns that it must say everything again."""
+async def test_an_unknown_host_must_register_again(timed: Running) -> None:
+    """The response to a renewal shows that the registry does not know the host."""
     body = {"nodes": [{"name": "ghost"}], "sessions": ["none"]}
     answer = await timed.json("PUT", "/v1/internal/renew", json=body)
     assert (answer["nodes"], answer["sessions"]) == ({"ghost": "unknown"}, {"none": False})

@@ -97,7 +97,7 @@ async def test_the_overview_counts_by_health(api: Running) -> None:
 
 
 async def test_the_topology_follows_registrations_and_intentions(api: Running) -> None:
-    """It shows callers and callees, and whether the calls are allowed."""
+    """It shows upstreams and downstreams, and whether the calls are allowed."""
     await _mesh(api)
     body = await api.json("GET", f"{UI}/service-topology/web?kind=")
     assert [row["Name"] for row in body["Upstreams"]] == ["api"]
@@ -143,14 +143,16 @@ async def test_summaries_can_be_watched(api: Running) -> None:
         ("services?filter=x==", 400, "Failed to create boolean expression"),
     ],
 )
-async def test_what_can_not_be_answered(api: Running, path: str, status: int, text: str) -> None:
-    """With Consul's words."""
+async def test_invalid_requests_are_refused(
+    api: Running, path: str, status: int, text: str
+) -> None:
+    """The texts are Consul's."""
     got, body, _ = await api.ask("GET", f"{UI}/{path}")
     assert (got, text in body) == (status, True), body
 
 
-async def test_what_is_behind_a_gateway(api: Running) -> None:
-    """Services of its entry, with or without an instance, and the intentions that cover them."""
+async def test_services_behind_a_gateway(api: Running) -> None:
+    """The list has the services of the entry, with or without instances, and their intentions."""
     await api.register("n1", "gate", Service={"Kind": "ingress-gateway"})
     await _register(api, "n1", {"Service": "web"}, "passing")
     entry: dict[str, Any] = {

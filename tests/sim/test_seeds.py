@@ -1,6 +1,7 @@
 """Whole clusters under random faults. A failing seed prints its trace and how to replay it.
 
-`make sim SEEDS=…` runs as many as one likes; here are enough to notice what was broken today.
+`make sim SEEDS=…` runs as many as one likes, and CI some hundreds. Here are enough to notice what
+was broken today.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import pytest
 from tests.sim.__main__ import main
 from tests.sim.schedule import run_seed
 
-SEEDS = 240
+SEEDS = 40
 CHUNK = 10
 SECONDS = 8.0
 ROOT = Path(__file__).parents[2]

@@ -88,7 +88,7 @@ class World:
         server.poke()
 
         def give_up() -> None:
-            if server.node is node and not answered and not node.abandon(key):
+            if server.node is node and not answered and not node.abandon(key, done):
                 self.invariants.write_refused(command)
 
         self.scheduler.call_later(timeout_s, give_up)

@@ -14,11 +14,13 @@ from typing import Any, Final, Literal, TypedDict
 import msgspec
 from aiohttp import web
 
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import ConfigSet
 from raftreg.core.state import State
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg.http import json
+from raftreg.http.access import Need
 from raftreg.http.discovery import options_of, query_of
 from raftreg.http.fields import Fields
 from raftreg.http.json import dumps
@@ -27,8 +29,9 @@ from raftreg.http.params import Consistency, ReadOptions, parse_uint
 from raftreg.http.reply import FALSE, TRUE, Reply
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaStatus, Role, Server
-from raftreg.server.api.base import Endpoints
+from raftreg.server.api.base import Context, Endpoints
 from raftreg.server.api.status import READ_PARAMS, contact_age_s, last_contact, leaders_status
+from raftreg.server.disks import DiskReport, Disks
 from raftreg.server.json.cluster import ClusterHealthJson, ServerHealthJson
 from raftreg.version import CONSUL_API_VERSION
 
@@ -139,7 +142,16 @@ class UsageJson(TypedDict):
 
 
 class Autopilot(Endpoints):
-    """Endpoints of autopilot and usage."""
+    """Endpoints of autopilot and usage.
+
+    Args:
+        context: The parts of the server.
+        disks: Disks of all servers.
+    """
+
+    def __init__(self, context: Context, disks: Disks) -> None:
+        super().__init__(context)
+        self._disks = disks
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
@@ -152,7 +164,11 @@ class Autopilot(Endpoints):
         ]
 
     @operation(
-        "Reads the autopilot settings", tag="operator", query=READ_PARAMS, answer=AutopilotJson
+        "Reads the autopilot settings",
+        tag="operator",
+        needs=Need(Resource.OPERATOR, Level.READ),
+        query=READ_PARAMS,
+        answer=AutopilotJson,
     )
     async def settings(self, request: web.Request) -> Reply:
         """Return the settings in force."""
@@ -165,6 +181,7 @@ class Autopilot(Endpoints):
     @operation(
         "Replaces the autopilot settings",
         tag="operator",
+        needs=Need(Resource.OPERATOR, Level.WRITE),
         about="`LastContactThreshold` and `MaxTrailingLogs` have an effect; the others are stored.",
         query=(DATACENTER, Param("cas", "only if this is the present ModifyIndex", Unsigned)),
         body=AutopilotBody,
@@ -184,6 +201,7 @@ class Autopilot(Endpoints):
     @operation(
         "Reports the health of the servers",
         tag="operator",
+        needs=Need(Resource.OPERATOR, Level.READ),
         query=READ_PARAMS,
         answer=ClusterHealthJson,
         also={429: ClusterHealthJson},
@@ -192,11 +210,15 @@ class Autopilot(Endpoints):
         """Return the health of each server; status 429 if any is unhealthy, as in Consul."""
         options = options_of(request, self._datacenter)
         body = await self._health(options)
+        disks = await self._disks.known(stale=options.consistency is Consistency.STALE)
+        for server in body["Servers"]:
+            _add_disk(server, disks.get(server["ID"]))
         return Reply(dumps(body, pretty=options.pretty), 200 if body["Healthy"] else 429)
 
     @operation(
         "Reports the health and role of the servers, by id",
         tag="operator",
+        needs=Need(Resource.OPERATOR, Level.READ),
         query=READ_PARAMS,
         answer=AutopilotStateJson,
     )
@@ -209,6 +231,7 @@ class Autopilot(Endpoints):
     @operation(
         "Counts nodes, services and instances",
         tag="operator",
+        needs=Need(Resource.OPERATOR, Level.READ),
         query=(*READ_PARAMS, Param("global", "all datacenters: there is only this one", Flag)),
         answer=UsageJson,
     )
@@ -242,7 +265,7 @@ class Autopilot(Endpoints):
 
 
 def settings_of(state: State) -> AutopilotSettings:
-    """Return the settings in force."""
+    """Return the settings in force: the defaults if none were written, or if they can't be read."""
     entry = state.config.get(SETTINGS_ENTRY)
     if entry is None:
         return DEFAULT_SETTINGS
@@ -342,6 +365,17 @@ def _health_of(
     }
 
 
+def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:
+    """Add the disk of a server to its health, as far as it is known."""
+    if disk is None:
+        return
+    if disk.free_bytes is not None and disk.total_bytes is not None:
+        server["DiskFreeBytes"] = disk.free_bytes
+        server["DiskTotalBytes"] = disk.total_bytes
+    if disk.fsync_ms is not None:
+        server["FsyncP99Ms"] = disk.fsync_ms
+
+
 def state_json(health: ClusterHealthJson) -> AutopilotStateJson:
     """Convert the health to the form of /v1/operator/autopilot/state."""
     servers = {entry["ID"]: _server_json(entry) for entry in health["Servers"]}
@@ -358,6 +392,7 @@ def state_json(health: ClusterHealthJson) -> AutopilotStateJson:
 
 
 def _server_json(entry: ServerHealthJson) -> AutopilotServerJson:
+    """Convert a server's health to the form of /v1/operator/autopilot/state."""
     role: Literal["leader", "voter", "non-voter"] = "voter" if entry["Voter"] else "non-voter"
     if entry["Leader"]:
         role = "leader"

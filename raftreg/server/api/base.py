@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -10,22 +11,27 @@ from aiohttp import web
 
 from raftreg.clock import Clock
 from raftreg.config import ServerSettings
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import TooLarge
 from raftreg.http import json
+from raftreg.http.access import UNCHECKED, Authorization, authorization_of
+from raftreg.http.authorizer import Authorizer, WaitingCaller
 from raftreg.http.delta_streams import DeltaStreams
 from raftreg.http.discovery import options_of, query_of, read_head_bytes
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.params import Query, ReadOptions, uncached
+from raftreg.http.params import DEFAULT_READ, Query, ReadOptions, uncached
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import Reply, json_reply
 from raftreg.http.watch import Topic
 from raftreg.raft.api import ReplicaAPI
+from raftreg.server.access_reports import AccessReports
 from raftreg.server.leader_channel import LeaderChannel
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.reads import Reads
 from raftreg.server.renewals import RenewalQueue
+from raftreg.server.shared_keys import SharedKeyRequests
 from raftreg.server.viewfeed import ViewFeed
 from raftreg.server.writes import Writes
 
@@ -41,10 +47,13 @@ class Context:
     """
 
     settings: ServerSettings
+    authorizer: Authorizer
+    access_reports: AccessReports
     replica: ReplicaAPI
     machine: RegistryMachine
     reads: Reads
     writes: Writes
+    shared_keys: SharedKeyRequests
     leader: LeaderChannel
     renewals: RenewalQueue
     feed: ViewFeed
@@ -55,6 +64,9 @@ class Context:
 
 class Endpoints:
     """Base class of a group of endpoints.
+
+    Handlers raise a `RaftregError` instead of returning an error response: the middleware turns it
+    into one, with the error's status and text.
 
     Args:
         context: The parts of the server.
@@ -76,6 +88,18 @@ class Endpoints:
         """Return the query parameters; see `_check_datacenter` for the error."""
         self._check_datacenter(request)
         return query_of(request)
+
+    async def _access(self, request: web.Request) -> Authorization:
+        """Return the caller's rights, for a write whose permission depends on the present rows.
+
+        So this waits until the state is up to date, unless rights do not matter.
+
+        Raises:
+            NoLeader: No majority confirmed the state in time.
+        """
+        if authorization_of(request) is not UNCHECKED:
+            await self._context.reads.ready(DEFAULT_READ)
+        return WaitingCaller(request).check()
 
     async def _json_body(self, request: web.Request, *, optional: bool = False) -> Any:
         """Read and parse a JSON body. An empty one is {} if it is optional.
@@ -115,14 +139,54 @@ class ReadRequest:
         self.options: ReadOptions = options if cacheable else uncached(options)
         self._reads = context.reads
         self._request = request
+        self._caller = WaitingCaller(request)
+        self._required: list[tuple[Resource, str]] = []
         if self.options.index:
             request[UNTIMED] = True
+
+    @property
+    def access(self) -> Authorization:
+        """The present rights of the caller."""
+        return authorization_of(self._request)
 
     async def find(
         self, topics: tuple[Topic, ...], query: Callable[[State], Found[_T]]
     ) -> Found[_T]:
-        """Run a query, as a blocking one if the options ask for it; see `Reads.find`."""
-        return await self._reads.find(self.options, topics, query)
+        """Run a query, as a blocking one if the options ask for it; see `Reads.find`.
+
+        The query gets a state whose catalog has only the rows that the caller may see. It filters
+        all other rows itself.
+
+        Raises:
+            AclNotFound, PermissionDenied: The caller has lost a permission while it waited.
+        """
+        if self.access is UNCHECKED and not self.options.index:
+            return await self._reads.find(self.options, topics, query)
+
+        def allowed(state: State) -> Found[_T]:
+            self._check()
+            found = query(visible_state(state, self.access))
+            index = self._caller.index(found.index, state.index)
+            return found if index == found.index else Found(index, found.value)
+
+        topics = (*topics, *self._caller.topics)
+        return await self._reads.find(self.options, topics, allowed)
+
+    def require(self, resource: Resource, name: str) -> None:
+        """Check the permission to read an object, now and when it is read.
+
+        Raises:
+            PermissionDenied: The caller does not have it.
+        """
+        self.access.require(resource, name, Level.READ)
+        self._required.append((resource, name))
+
+    def _check(self) -> None:
+        """Check the permissions again if they have changed during a wait."""
+        before, access = self.access, self._caller.check()
+        if access is not before:
+            for resource, name in self._required:
+                access.require(resource, name, Level.READ)
 
     async def ready(self) -> int:
         """Wait until the state is new enough for the options; return its index.
@@ -130,6 +194,7 @@ class ReadRequest:
         For reads without an index of their own, which can't block.
         """
         await self._reads.ready(self.options)
+        self._check()
         return self._reads.state.index
 
     def reply(self, index: int, body: Any) -> Reply:
@@ -139,7 +204,17 @@ class ReadRequest:
 
     def head(self, index: int) -> bytes:
         """Return the header lines of the response."""
-        return read_head_bytes(index, self._reads.head(self.options))
+        return read_head_bytes(index, self._reads.head(self.options)) + self.access.head()
+
+
+def visible_state(state: State, access: Authorization) -> State:
+    """Return a state for reading, whose catalog has only the rows that a caller may see."""
+    catalog = access.visible(state.catalog)
+    if catalog is state.catalog:
+        return state
+    seen = copy(state)
+    seen.catalog = catalog
+    return seen
 
 
 async def read_body(request: web.Request, bytes_max: int, what: str = "Request body") -> bytes:

@@ -9,11 +9,12 @@ from aiohttp import web
 
 from raftreg.dns.labels import NameWarnings
 from raftreg.errors import NotFound
+from raftreg.http.access import BY_HANDLER
 from raftreg.http.checks import OUTPUT_BYTES_MAX
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TRUE, Reply
-from raftreg.model import Status
+from raftreg.model import Check, Status
 from raftreg.server.api.base import Context, Endpoints
 from raftreg.server.external_ttl import ExternalTtls, Heartbeat
 from raftreg.server.json.catalog import (
@@ -23,6 +24,11 @@ from raftreg.server.json.catalog import (
     catalog_registration,
     datacenter_of,
 )
+from raftreg.server.permissions import (
+    require_check,
+    require_deregistration,
+    require_registration,
+)
 from raftreg.server.spelling import as_stored
 from raftreg.server.writes import write_head
 
@@ -30,11 +36,11 @@ _STATUSES = {"pass": Status.PASSING, "warn": Status.WARNING, "fail": Status.CRIT
 
 
 class Catalog(Endpoints):
-    """Endpoints for nodes without an agent.
+    """Endpoints for nodes without an agent: they are registered by other programs.
 
     Args:
         context: The parts of the server.
-        ttls: Takes heartbeats.
+        ttls: Sends heartbeats to the leader.
     """
 
     def __init__(self, context: Context, ttls: ExternalTtls) -> None:
@@ -53,6 +59,7 @@ class Catalog(Endpoints):
     @operation(
         "Registers a node, optionally with a service instance and checks",
         tag="catalog",
+        needs=BY_HANDLER,
         query=(DATACENTER,),
         body=CatalogRegistrationBody,
         answer=bool,
@@ -61,6 +68,7 @@ class Catalog(Endpoints):
         """Write a node, and the instance and checks in the body."""
         command = catalog_registration(await self._body(request), datacenter=self._datacenter)
         command = await as_stored(self._context.reads, command)
+        require_registration(await self._access(request), self._context.reads.catalog(), command)
         outcome = await self._context.writes.run(request, command)
         if command.service is not None:
             self._name_warnings.look_at(command.service.name)
@@ -69,6 +77,7 @@ class Catalog(Endpoints):
     @operation(
         "Deregisters an instance, a check, or a node with everything on it",
         tag="catalog",
+        needs=BY_HANDLER,
         query=(DATACENTER,),
         body=CatalogDeregistrationBody,
         answer=bool,
@@ -77,10 +86,15 @@ class Catalog(Endpoints):
         """Delete an instance, a check, or a node with everything on it. It need not exist."""
         command = catalog_deregistration(await self._body(request))
         command = await as_stored(self._context.reads, command)
+        require_deregistration(await self._access(request), self._context.reads.catalog(), command)
         outcome = await self._context.writes.run(request, command)
         return Reply(TRUE, head=write_head(outcome))
 
     async def _body(self, request: web.Request) -> object:
+        """Return the parsed body of a write.
+
+        Its datacenter and that of the query string must be this one.
+        """
         body = await self._json_body(request)
         check_datacenter(datacenter_of(body), self._datacenter)
         self._check_datacenter(request)
@@ -89,6 +103,7 @@ class Catalog(Endpoints):
     @operation(
         "Reports the status of a TTL check of a node without an agent",
         tag="health",
+        needs=BY_HANDLER,
         about=(
             "Not in Consul. The check is registered through the catalog with a `Definition` that "
             "has a `TTL`, on a node with `external-node: true` in its metadata. Without a report "
@@ -103,11 +118,18 @@ class Catalog(Endpoints):
         also={404: "no such check"},
     )
     async def heartbeat(self, request: web.Request) -> Reply:
-        """Take a heartbeat."""
+        """Set the status of a TTL check and restart its TTL; 404 for an unknown check or verb."""
         note = self._params(request).get("note", "")[:OUTPUT_BYTES_MAX]
         status = _STATUSES.get(request.match_info["verb"])
         if status is None:
             raise NotFound("404 page not found")
         node, check_id = request.match_info["node"], request.match_info["check"]
+        access, catalog = await self._access(request), self._context.reads.catalog()
+        require_check(access, catalog, catalog.check(node, check_id) or _missing(node, check_id))
         await self._ttls.beat(Heartbeat(node, check_id, status, note))
         return Reply(TRUE)
+
+
+def _missing(node: str, check_id: str) -> Check:
+    """Return a check that stands for a missing one, which needs the same permission."""
+    return Check(node=node, check_id=check_id, status=Status.CRITICAL)

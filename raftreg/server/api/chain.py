@@ -7,6 +7,7 @@ from typing import Literal, TypedDict
 from aiohttp import web
 
 from raftreg.core import reads
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.chain import Overrides, compile_chain
 from raftreg.core.config.chain_graph import Chain, ChainError
 from raftreg.core.config.entries.common import Duration, MeshGateway
@@ -14,6 +15,7 @@ from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http import json
+from raftreg.http.access import Need
 from raftreg.http.config_body import typed
 from raftreg.http.discovery import query_of
 from raftreg.http.operation import Param, operation
@@ -60,6 +62,7 @@ class DiscoveryChains(Endpoints):
     @operation(
         "Compiles the discovery chain of a service",
         tag="discovery-chain",
+        needs=Need(Resource.SERVICE, Level.READ, "service"),
         reads=True,
         query=(_COMPILE_DC,),
         answer=ChainJson,
@@ -71,6 +74,7 @@ class DiscoveryChains(Endpoints):
     @operation(
         "Compiles the discovery chain of a service with overrides",
         tag="discovery-chain",
+        needs=Need(Resource.SERVICE, Level.READ, "service"),
         reads=True,
         query=(_COMPILE_DC,),
         body=ChainBody,

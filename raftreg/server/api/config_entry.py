@@ -9,9 +9,11 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from raftreg.core import reads
+from raftreg.core.access.rights import Level
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.config.entries import KINDS
 from raftreg.http import json
+from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.config_body import config_entry, entry_filter, known_kind
 from raftreg.http.config_warnings import config_warnings
 from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation
@@ -21,6 +23,12 @@ from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.model import ConfigEntry
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.config_entry import config_entry_json
+from raftreg.server.permissions import (
+    entry_permission,
+    require_entry,
+    require_entry_write,
+    shows_entry,
+)
 from raftreg.server.writes import write_head
 
 _log = structlog.get_logger(__name__)
@@ -30,11 +38,22 @@ _CAS = Param(
 _ENTRY = AnyOf(tuple(KINDS.values()))
 
 
-def log_unheeded(entry: ConfigEntry, datacenter: str) -> None:
+def log_ineffective(entry: ConfigEntry, datacenter: str) -> None:
     """Log the settings of an entry that have no effect. `raftreg config write` prints them."""
     written = {**entry.body, "Kind": entry.kind}
     for sentence in config_warnings(written, datacenter):
         _log.warning("config_entry_without_effect", name=entry.name, reason=sentence)
+
+
+def require_entry_read(reading: ReadRequest, kind: str, name: str) -> None:
+    """Check the permission to read an entry, now and after each wait.
+
+    Raises:
+        PermissionDenied: The caller does not have it.
+    """
+    needed = entry_permission(kind, name, Level.READ)
+    if needed is not None:
+        reading.require(*needed)
 
 
 class ConfigEntries(Endpoints):
@@ -52,6 +71,7 @@ class ConfigEntries(Endpoints):
     @operation(
         "Writes a configuration entry",
         tag="config",
+        needs=BY_HANDLER,
         about="Keys may be in CamelCase or snake_case. A change that would make a discovery chain "
         "incomplete or contradictory is refused.",
         query=(DATACENTER, _CAS, *STAMP),
@@ -62,17 +82,19 @@ class ConfigEntries(Endpoints):
         """Validate and write an entry; false if the `cas` condition does not hold."""
         data = await read_body(request, self._context.settings.http.body_bytes_max)
         entry = config_entry(json.loads(data))
+        require_entry_write(authorization_of(request), entry)
         stamp = stamp_of(request, self._context.clock.wall())
         entry = replace(entry, name=self._spelling(entry.kind, entry.name))
         command = ConfigSet(entry=entry, cas=self._cas(request), stamp=stamp)
         outcome = await self._context.writes.run(request, command)
         if outcome.result:
-            log_unheeded(entry, self._datacenter)
+            log_ineffective(entry, self._datacenter)
         return Reply(TRUE if outcome.result else FALSE, head=write_head(outcome))
 
     @operation(
         "Lists the configuration entries of a kind",
         tag="config",
+        needs=BY_HANDLER,
         reads=True,
         answer=list[dict[str, Any]],
     )
@@ -84,20 +106,27 @@ class ConfigEntries(Endpoints):
         found = await reading.find(
             reads.topics_config(kind), lambda state: reads.config_list(state, kind)
         )
-        rows = [row for entry in found.value if matches(row := config_entry_json(entry))]
+        rows = [
+            row
+            for entry in found.value
+            if shows_entry(reading.access, kind, entry.name)
+            and matches(row := config_entry_json(entry))
+        ]
         return reading.reply(found.index, rows)
 
     @operation(
         "Reads a configuration entry",
         tag="config",
+        needs=BY_HANDLER,
         reads=True,
         answer=_ENTRY,
         also={404: "no such entry"},
     )
     async def read(self, request: web.Request) -> Reply:
-        """Return an entry."""
+        """Return an entry; 404 if it does not exist. Its name matches in any letter case."""
         kind, name = known_kind(request.match_info["kind"]), request.match_info["name"]
         reading = ReadRequest(self._context, request)
+        require_entry_read(reading, kind, name)
         found = await reading.find(
             reads.topics_config(kind),
             lambda state: reads.config_get(state, kind, state.config.spelling(kind, name)),
@@ -110,14 +139,19 @@ class ConfigEntries(Endpoints):
     @operation(
         "Deletes a configuration entry; it need not exist",
         tag="config",
+        needs=BY_HANDLER,
         about="An entry that other entries need is not deleted. With `cas` the response tells "
         "whether the entry was deleted; without `cas` it is an empty object.",
         query=(DATACENTER, _CAS, *STAMP),
         answer=bool | dict[str, Any],
     )
     async def delete(self, request: web.Request) -> Reply:
-        """Delete an entry, unless another one needs it."""
+        """Delete an entry, which need not exist. It is an error if another entry needs it.
+
+        The body is `{}`, or with `?cas` whether the condition held.
+        """
         kind, name = known_kind(request.match_info["kind"]), request.match_info["name"]
+        require_entry(authorization_of(request), kind, name, Level.WRITE)
         cas = self._cas(request)
         stamp = stamp_of(request, self._context.clock.wall())
         named = self._spelling(kind, name)
@@ -131,6 +165,7 @@ class ConfigEntries(Endpoints):
         return self._context.reads.state.config.spelling(kind, name)
 
     def _cas(self, request: web.Request) -> int | None:
+        """Return the index in `?cas`; None without a condition."""
         params = self._params(request)
         text = params.get("cas", "")
         return parse_uint(text, f"Invalid cas value: {text[:64]!r}") if text else None

@@ -13,22 +13,24 @@ from aiohttp import web
 from msgspec import Meta as Limits
 
 from raftreg.core import reads
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entries.common import Duration
 from raftreg.core.connect_ca import Authority, Root
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.http import json
+from raftreg.http.access import BY_HANDLER, PUBLIC, UNCHECKED, Need, authorization_of
 from raftreg.http.certificate_json import LeafJson, RootJson, RootsJson
 from raftreg.http.config_body import typed
 from raftreg.http.discovery import query_of
 from raftreg.http.json import dumps
-from raftreg.http.operation import DATACENTER, Param, Raw, operation
+from raftreg.http.operation import DATACENTER, Param, Raw, operation, undocumented
 from raftreg.http.params import Consistency, parse_bool
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TEXT, Reply
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.certificate_issuer import CertificateIssuer
-from raftreg.server.certificates import PEM_BYTES_MAX, import_root, new_root
+from raftreg.server.certificates import PEM_BYTES_MAX, import_root, new_root, requested_service
 
 CSR_BYTES_MAX = 16 * 1024
 LEAF_TTL_MIN_S = 60.0
@@ -129,6 +131,7 @@ class ConnectAuthority(Endpoints):
     @operation(
         "Lists the trusted root certificates",
         tag="connect",
+        needs=PUBLIC,
         reads=True,
         query=(Param("pem", "`true` or empty: return only the certificates, as PEM", bool),),
         answer=(RootsJson, _PEM),
@@ -148,6 +151,7 @@ class ConnectAuthority(Endpoints):
     @operation(
         "Reads the settings of the certificate authority",
         tag="connect",
+        needs=Need(Resource.OPERATOR, Level.READ),
         reads=True,
         answer=AuthorityJson,
     )
@@ -162,6 +166,7 @@ class ConnectAuthority(Endpoints):
     @operation(
         "Changes the settings of the certificate authority",
         tag="connect",
+        needs=Need(Resource.OPERATOR, Level.WRITE),
         about="A new root certificate with its key, another key size, or `Rotate` replace the "
         "active root. Previous roots stay trusted until the certificates that they signed have "
         "expired.",
@@ -219,6 +224,7 @@ class ConnectAuthority(Endpoints):
             previous=active,
         )
 
+    @undocumented(BY_HANDLER)
     async def sign(self, request: web.Request) -> Reply:
         """Sign the certificate of a service. The agent has made the private key."""
         data = await read_body(request, CSR_BYTES_MAX, "CSR")
@@ -226,6 +232,9 @@ class ConnectAuthority(Endpoints):
         csr = body.get("CSR") if isinstance(body, dict) else None
         if not isinstance(csr, str):
             raise InvalidRequest("CSR must be set")
+        access = authorization_of(request)
+        if access is not UNCHECKED:
+            access.require(Resource.SERVICE, requested_service(csr), Level.WRITE)
         leaf = await self._issuer.sign(csr)
         index = self._context.machine.state.index
         out = LeafJson(
@@ -269,6 +278,7 @@ def roots_json(authority: Authority) -> RootsJson:
 
 
 def _root_json(root: Root, cluster_id: str, rotated_out_s: int) -> RootJson:
+    """Return a root. `rotated_out_s` is 0 while the root is active, or if the time is unknown."""
     out = RootJson(
         ID=root.id,
         Name=root.name,

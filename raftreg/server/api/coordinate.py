@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from aiohttp import web
 
 from raftreg.core import coordinates
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.vivaldi import origin
 from raftreg.errors import InvalidRequest
 from raftreg.http import json
+from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.coordinate_json import (
     CoordinateBody,
     DatacenterCoordinatesJson,
@@ -58,6 +60,7 @@ class CoordinateRoutes(Endpoints):
     @operation(
         "Lists the coordinates of the servers by datacenter",
         tag="coordinate",
+        needs=BY_HANDLER,
         answer=list[DatacenterCoordinatesJson],
     )
     async def datacenters(self, request: web.Request) -> Reply:
@@ -67,6 +70,7 @@ class CoordinateRoutes(Endpoints):
         state = self._context.reads.state
         servers = {row.node for row in state.catalog.instances(SERVER_SERVICE)}
         rows = [row for node in sorted(servers) for row in state.coordinates.of_node(node)]
+        rows = _readable(request, rows)
         body: list[DatacenterCoordinatesJson] = [
             {
                 "Datacenter": self._datacenter,
@@ -79,6 +83,7 @@ class CoordinateRoutes(Endpoints):
     @operation(
         "Lists the coordinates of all nodes",
         tag="coordinate",
+        needs=BY_HANDLER,
         reads=True,
         query=(_SEGMENT,),
         answer=list[NodeCoordinateJson],
@@ -87,11 +92,13 @@ class CoordinateRoutes(Endpoints):
         """Return the coordinates of all nodes that have one."""
         reading = ReadRequest(self._context, request)
         found = await reading.find(coordinates.topics_coordinates(), coordinates.coordinates)
-        return reading.reply(found.index, coordinates_json(_of_segment(request, found.value)))
+        rows = _readable(request, _of_segment(request, found.value))
+        return reading.reply(found.index, coordinates_json(rows))
 
     @operation(
         "Shows the coordinates of a node",
         tag="coordinate",
+        needs=Need(Resource.NODE, Level.READ, "node"),
         reads=True,
         query=(_SEGMENT,),
         answer=list[NodeCoordinateJson],
@@ -115,6 +122,7 @@ class CoordinateRoutes(Endpoints):
     @operation(
         "Updates the coordinate of a node",
         tag="coordinate",
+        needs=BY_HANDLER,
         about="Updates are written in batches, within about a second. An update for an unknown "
         "node is ignored.",
         query=(Param("dc", "datacenter: only this one"),),
@@ -125,12 +133,15 @@ class CoordinateRoutes(Endpoints):
         self._check_datacenter(request)
         fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
         check_datacenter(fields.text("Datacenter"), self._datacenter)
-        self._queue.put(node_coordinate_of(fields))
+        row = node_coordinate_of(fields)
+        authorization_of(request).require(Resource.NODE, row.node, Level.WRITE)
+        self._queue.put(row)
         return Reply(b"", kind=TEXT)
 
     @operation(
         "Answers at once, for measuring the round-trip time",
         tag="internal",
+        needs=BY_HANDLER,
         query=(Param("node", "the client's node"),),
         answer=PingJson,
     )
@@ -139,12 +150,19 @@ class CoordinateRoutes(Endpoints):
         table = self._context.reads.state.coordinates
         own = self._context.settings.node
         known = table.of_node(own)
+        client = query_of(request).get("node", "")
+        sees_client = authorization_of(request).rights.allows(Resource.NODE, client, Level.READ)
         body: PingJson = {
             "Node": own,
             "Coord": coord_json(known[0].coordinate if known else origin()),
-            "Known": query_of(request).get("node", "") in table.rows,
+            "Known": sees_client and client in table.rows,
         }
         return Reply(dumps(body))
+
+
+def _readable(request: web.Request, rows: list[NodeCoordinate]) -> list[NodeCoordinate]:
+    """Return the coordinates of nodes that the caller may read."""
+    return authorization_of(request).only(Resource.NODE, rows, lambda row: row.node)
 
 
 def _of_segment(request: web.Request, rows: Sequence[NodeCoordinate]) -> list[NodeCoordinate]:

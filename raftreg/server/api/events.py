@@ -9,9 +9,12 @@ from urllib.parse import unquote
 from aiohttp import web
 
 from raftreg.core import reads as core_reads
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import EventFire
 from raftreg.core.events import EVENT_PAYLOAD_BYTES_MAX, Event
 from raftreg.errors import InvalidRequest
+from raftreg.http.access import BY_HANDLER, Need, authorization_of
+from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.discovery import options_of, query_of
 from raftreg.http.json import dumps
 from raftreg.http.operation import BYTES, DATACENTER, Param, operation
@@ -64,6 +67,7 @@ class Events(Endpoints):
     @operation(
         "Fires a user event",
         tag="event",
+        needs=Need(Resource.EVENT, Level.WRITE, "name"),
         about=f"The body is its payload, at most {EVENT_PAYLOAD_BYTES_MAX} bytes. It is written to "
         "the log like any other change; the newest 256 events are kept. `LTime` is 0 in this "
         "response, as in Consul, and set in the list.",
@@ -107,6 +111,7 @@ class Events(Endpoints):
     @operation(
         "Lists the user events for this node, the oldest first",
         tag="event",
+        needs=BY_HANDLER,
         about="`X-Consul-Index` is derived from the id of the last event in the list, so it does "
         "not rise. With `index` the request blocks until the list ends with another event.",
         reads=True,
@@ -119,22 +124,38 @@ class Events(Endpoints):
         name = query_of(request).get("name", "")
         host = unquote(request.headers.get(AGENT_HEADER, "")) or self._context.settings.node
         await reading.ready()
-        events = await self._await_other(name, host, reading.options)
+        events = await self._await_other(request, name, host, reading.options)
         return reading.reply(list_index(events), [event_json(event) for event in events])
 
-    async def _await_other(self, name: str, host: str, options: ReadOptions) -> list[Event]:
-        """Block until the list ends with another event than the client knows, or time is over."""
-        reads = self._context.reads
-        events = self._of_host(name, host)
+    async def _await_other(
+        self, request: web.Request, name: str, host: str, options: ReadOptions
+    ) -> list[Event]:
+        """Return the list of events. A blocking query waits until it ends with another event.
+
+        That is until its index is not the client's, or the time limit is reached.
+        """
+        reads, caller = self._context.reads, WaitingCaller(request)
+        topics = (*core_reads.topics_events(), *caller.topics)
+        events = self._shown(request, name, host)
         until_s = reads.now() + options.wait_s * (1 + reads.jitter() / 16)
         while options.index and list_index(events) == options.index:
-            woken = await reads.hub.wait(core_reads.topics_events(), until_s - reads.now())
-            events = self._of_host(name, host)
+            woken = await reads.hub.wait(topics, until_s - reads.now())
+            caller.check()
+            events = self._shown(request, name, host)
             if not woken:
                 break
         return events
 
+    def _shown(self, request: web.Request, name: str, host: str) -> list[Event]:
+        """Return the events of a node that the caller may read."""
+        events = self._of_host(name, host)
+        return authorization_of(request).only(Resource.EVENT, events, lambda event: event.name)
+
     def _of_host(self, name: str, host: str) -> list[Event]:
+        """Return the events whose filters match a node and its services.
+
+        `name` is "" for all events.
+        """
         state = self._context.machine.state
         services = list(state.catalog.services_of(host))
         return [

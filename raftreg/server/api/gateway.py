@@ -7,10 +7,12 @@ from typing import TypedDict
 from aiohttp import web
 
 from raftreg.core import mesh_reads
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entries import INGRESS_GATEWAY, TERMINATING_GATEWAY
 from raftreg.core.mesh_reads import GatewayService
 from raftreg.errors import InvalidRequest
 from raftreg.http import catalog_json
+from raftreg.http.access import BY_HANDLER, Need
 from raftreg.http.catalog_json import HealthEntryJson
 from raftreg.http.filter import compile_filter
 from raftreg.http.filter_fields import HEALTH_ENTRY
@@ -56,6 +58,7 @@ class Gateways(Endpoints):
     @operation(
         "Lists the services behind a gateway",
         tag="catalog",
+        needs=Need(Resource.SERVICE, Level.READ, "gateway"),
         reads=True,
         answer=list[GatewayServiceJson],
     )
@@ -69,11 +72,13 @@ class Gateways(Endpoints):
             mesh_reads.topics_gateway_services(),
             lambda state: mesh_reads.gateway_services(state, gateway),
         )
-        return reading.reply(found.index, [_gateway_service_json(row) for row in found.value])
+        rows = reading.access.only(Resource.SERVICE, found.value, lambda row: row.service)
+        return reading.reply(found.index, [_gateway_service_json(row) for row in rows])
 
     @operation(
         "Lists the instances of the ingress gateways that expose a service",
         tag="health",
+        needs=BY_HANDLER,
         reads=True,
         query=(Param("passing", "only instances with all checks passing", Flag),),
         answer=list[HealthEntryJson],
@@ -93,11 +98,13 @@ class Gateways(Endpoints):
         rows = [
             catalog_json.health_entry_json(entry.node, entry.service, entry.checks)
             for entry in found.value
+            if reading.access.shows(Resource.SERVICE, service)
         ]
         return reading.reply(found.index, [row for row in rows if matches(row)])
 
 
 def _gateway_service_json(row: GatewayService) -> GatewayServiceJson:
+    """Return a service behind a gateway, with the fields of the gateway's kind only."""
     out = GatewayServiceJson(
         Gateway=NamedJson(Name=row.gateway),
         Service=NamedJson(Name=row.service),

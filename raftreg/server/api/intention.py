@@ -12,6 +12,7 @@ from msgspec import Meta as Limits
 from msgspec.structs import replace
 
 from raftreg.core import reads
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import IntentionDelete, IntentionSet
 from raftreg.core.config import intentions
 from raftreg.core.config.entries import SERVICE_INTENTIONS
@@ -24,6 +25,7 @@ from raftreg.core.results import Outcome
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http import json
+from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.config_body import typed
 from raftreg.http.discovery import query_of
 from raftreg.http.fields import meta_of, name_of
@@ -35,6 +37,7 @@ from raftreg.http.reply import TEXT, TRUE, Reply
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.config_entry import IntentionJson, intention_json
+from raftreg.server.permissions import require_intention, shows_intention
 from raftreg.server.writes import write_head
 
 NAMES_MAX = 256  #: in one `match`
@@ -97,17 +100,29 @@ class Intentions(Endpoints):
 
     # -- reads ---------------------------------------------------------------------------------
 
-    @operation("Lists the intentions", tag="connect", reads=True, answer=list[IntentionJson])
+    @operation(
+        "Lists the intentions",
+        tag="connect",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=list[IntentionJson],
+    )
     async def all(self, request: web.Request) -> Reply:
         """Return all intentions, in order of precedence."""
         reading = ReadRequest(self._context, request)
         matches = compile_filter(reading.options.filter, _FIELDS)
         found = await self._find(reading, intentions.all_intentions)
-        return reading.reply(found.index, _rows(found.value, matches))
+        rows = [
+            row
+            for row in found.value
+            if shows_intention(reading.access, row.source, row.destination)
+        ]
+        return reading.reply(found.index, _rows(rows, matches))
 
     @operation(
         "Reads an intention by its id",
         tag="connect",
+        needs=BY_HANDLER,
         reads=True,
         answer=IntentionJson,
         also={404: "there is none with this id"},
@@ -120,6 +135,7 @@ class Intentions(Endpoints):
     @operation(
         "Reads the intention of a source and a destination",
         tag="connect",
+        needs=BY_HANDLER,
         reads=True,
         query=(_SOURCE, _DESTINATION),
         answer=IntentionJson,
@@ -128,6 +144,7 @@ class Intentions(Endpoints):
     async def read_exact(self, request: web.Request) -> Reply:
         """Return the intention with this source and destination; `*` matches only itself."""
         source, destination = _pair(request)
+        require_intention(authorization_of(request), source, destination)
         return await self._read_one(
             request,
             lambda table: intentions.exact(table, *intentions.spelled(table, source, destination)),
@@ -136,6 +153,7 @@ class Intentions(Endpoints):
     @operation(
         "Lists the intentions for calls from or to services",
         tag="connect",
+        needs=BY_HANDLER,
         reads=True,
         query=(
             Param(
@@ -161,6 +179,8 @@ class Intentions(Endpoints):
         if len(names) > NAMES_MAX:
             raise InvalidRequest(f"at most {NAMES_MAX} names per request")
         plain_names = {name: _plain(name, "name") for name in names}
+        for name in plain_names.values():
+            reading.require(Resource.INTENTION, name)
         found = await self._find(
             reading,
             lambda table: {name: matching(table, plain) for name, plain in plain_names.items()},
@@ -171,6 +191,7 @@ class Intentions(Endpoints):
     @operation(
         "Checks whether a service may call another",
         tag="connect",
+        needs=BY_HANDLER,
         about="`Allowed` is false if the intention has permissions, which decide for each "
         "request. Without an intention it is true, since there are no ACLs.",
         reads=True,
@@ -185,6 +206,7 @@ class Intentions(Endpoints):
         """Report whether a connection is allowed."""
         reading = ReadRequest(self._context, request)
         source, destination = _pair(request)
+        reading.require(Resource.SERVICE, destination)
         found = await self._find(
             reading, lambda table: intentions.deciding(table, source, destination)
         )
@@ -196,6 +218,7 @@ class Intentions(Endpoints):
     @operation(
         "Creates an intention",
         tag="connect",
+        needs=BY_HANDLER,
         query=(DATACENTER, *STAMP),
         body=IntentionBody,
         answer=IdJson,
@@ -210,6 +233,7 @@ class Intentions(Endpoints):
     @operation(
         "Changes an intention by its id",
         tag="connect",
+        needs=BY_HANDLER,
         query=(DATACENTER, *STAMP),
         body=IntentionBody,
         answer=IdJson,
@@ -226,6 +250,7 @@ class Intentions(Endpoints):
     @operation(
         "Deletes an intention by its id",
         tag="connect",
+        needs=BY_HANDLER,
         query=(DATACENTER, *STAMP),
         answer=bool,
     )
@@ -236,6 +261,7 @@ class Intentions(Endpoints):
     @operation(
         "Writes the intention of a source and a destination",
         tag="connect",
+        needs=BY_HANDLER,
         query=(DATACENTER, _SOURCE, _DESTINATION, *STAMP),
         body=IntentionBody,
         answer=bool,
@@ -251,6 +277,7 @@ class Intentions(Endpoints):
     @operation(
         "Deletes the intention of a source and a destination",
         tag="connect",
+        needs=BY_HANDLER,
         query=(DATACENTER, _SOURCE, _DESTINATION, *STAMP),
         answer=bool,
     )
@@ -263,6 +290,8 @@ class Intentions(Endpoints):
     # -- shared parts --------------------------------------------------------------------------
 
     async def _find(self, reading: ReadRequest, ask: Callable[[ConfigTable], Any]) -> Found[Any]:
+        """Run a query over the configuration entries; a blocking one if the options ask for it."""
+
         def query(state: State) -> Found[Any]:
             index = reads.config_list(state, SERVICE_INTENTIONS).index
             return Found(index, ask(state.config))
@@ -272,10 +301,13 @@ class Intentions(Endpoints):
     async def _read_one(
         self, request: web.Request, ask: Callable[[ConfigTable], Intention | None]
     ) -> Reply:
+        """Return the intention that a query finds; 404 if it finds None."""
         reading = ReadRequest(self._context, request)
         found = await self._find(reading, ask)
         if found.value is None:
             return Reply(b"Intention not found", 404, TEXT, reading.head(found.index))
+        named = request.match_info.get("id", "")
+        require_intention(reading.access, found.value.source, found.value.destination, named)
         return reading.reply(found.index, intention_json(found.value))
 
     async def _body(self, request: web.Request) -> dict[str, Any]:
@@ -308,13 +340,27 @@ class Intentions(Endpoints):
     async def _write(
         self, request: web.Request, command: IntentionSet | IntentionDelete
     ) -> Outcome:
-        """Propose a command, with stored names and the author of the request."""
+        """Propose a command with the names as they are stored, and the author of the request."""
+        await self._require_write(request, command)
         if command.destination:  # otherwise the command has only an id
             config = self._context.reads.state.config
             pair = intentions.spelled(config, command.source, command.destination)
             command = replace(command, source=pair[0], destination=pair[1])
         stamp = stamp_of(request, self._context.clock.wall())
         return await self._context.writes.run(request, replace(command, stamp=stamp))
+
+    async def _require_write(
+        self, request: web.Request, command: IntentionSet | IntentionDelete
+    ) -> None:
+        """Check the permission for the destination, also for that of the present intention."""
+        access = await self._access(request)
+        if command.destination:
+            access.require(Resource.INTENTION, command.destination, Level.WRITE)
+        config = self._context.reads.state.config
+        present = intentions.by_id(config, command.id) if command.id else None
+        if present is not None:
+            told = (Resource.INTENTION, command.id)
+            access.require(Resource.INTENTION, present.destination, Level.WRITE, told)
 
     async def _delete(self, request: web.Request, command: IntentionDelete) -> Reply:
         self._check_datacenter(request)
@@ -334,6 +380,10 @@ def _rows(found: Any, matches: Predicate | None = None) -> Any:
 
 
 def _id_of(request: web.Request) -> str:
+    """Return the intention's id in the path, as a UUID in lower case.
+
+    Other texts are an InvalidRequest.
+    """
     text = request.match_info["id"]
     try:
         return str(UUID(text))
@@ -367,6 +417,7 @@ def _plain(text: str, what: str) -> str:
 
 
 def _names_in(body: dict[str, Any]) -> tuple[str, str]:
+    """Return source and destination in a body. A missing one is an InvalidRequest."""
     names = []
     for field in ("SourceName", "DestinationName"):
         if not body.get(field):

@@ -4,22 +4,37 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable, Mapping
+from typing import Any
 
 import msgspec
 from aiohttp import web
 
-from raftreg.core import commands
-from raftreg.core.commands import NodeSync
+from raftreg.core.access.rights import Level, Resource
 from raftreg.decoding import JsonDecoder, MsgpackDecoder
 from raftreg.errors import InvalidRequest, NoLeader
+from raftreg.http.access import (
+    BY_HANDLER,
+    AclNotFound,
+    Authorization,
+    PermissionDenied,
+    authorization_of,
+    denial_text,
+)
+from raftreg.http.authorizer import AUTHORIZER, Authorizer, Token, WaitingCaller
 from raftreg.http.discovery import query_of
 from raftreg.http.json import dumps
 from raftreg.http.middleware import BEGUN, UNTIMED
+from raftreg.http.node_sync import NodeSyncReply, NodeSyncRequest
+from raftreg.http.operation import undocumented
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_origin import address_of, agent_of
+from raftreg.http.view_frames import DECIDES, frame
+from raftreg.model import Node
 from raftreg.server.api.base import Context, Endpoints, read_body
 from raftreg.server.renewals import BATCH_MAX, Renewal
-from raftreg.server.viewfeed import frame
+from raftreg.server.sync_permissions import FindDenial, permitted
 
 BEAT_S = 1.0
 CONFIRM_S = 1.0  #: longest wait for a majority to confirm the state for a new view
@@ -28,7 +43,8 @@ MSGPACK = "application/msgpack"
 
 _json_renewals = JsonDecoder[Renewal](Renewal)
 _msgpack_renewals = MsgpackDecoder[Renewal](Renewal)
-_json_commands: JsonDecoder[commands.Command] = JsonDecoder(commands.Command)
+_json_syncs = JsonDecoder[NodeSyncRequest](NodeSyncRequest)
+_msgpack_syncs = MsgpackDecoder[NodeSyncRequest](NodeSyncRequest)
 
 
 class Internal(Endpoints):
@@ -43,8 +59,13 @@ class Internal(Endpoints):
             web.get("/v1/internal/view-index", self.view_index, allow_head=False),
         ]
 
+    @undocumented(needs=BY_HANDLER)
     async def renew(self, request: web.Request) -> Reply:
-        """Renew the leases of nodes and sessions."""
+        """Renew the leases of nodes and sessions, up to `BATCH_MAX` of them.
+
+        The response tells for each whether it exists, and for a node whether its agent must
+        register again.
+        """
         body = await read_body(request, self._context.settings.http.body_bytes_max)
         try:
             decoder = _msgpack_renewals if _is_msgpack(request) else _json_renewals
@@ -53,30 +74,69 @@ class Internal(Endpoints):
             raise InvalidRequest(f"Request decode failed: {error}") from error
         if len(renewal) > BATCH_MAX:
             raise InvalidRequest(f"at most {BATCH_MAX} renewals per request")
+        for claim in renewal.nodes:
+            authorization_of(request).require(Resource.NODE, claim.name, Level.WRITE)
+        for session_id in renewal.sessions:
+            if session := self._context.machine.state.sessions.get(session_id):
+                authorization_of(request).require(Resource.SESSION, session.node, Level.WRITE)
         answer = await self._context.renewals.renew(renewal)
         # The response may cover more leases, since renewals are sent in batches.
         unknown = "unknown"
-        body_out = {
+        body_out: dict[str, Any] = {
             "nodes": {claim.name: answer.nodes.get(claim.name, unknown) for claim in renewal.nodes},
             "sessions": {name: answer.sessions.get(name, False) for name in renewal.sessions},
             "index": answer.index,
         }
+        orders = [order for claim in renewal.nodes for order in answer.orders.get(claim.name, ())]
+        if orders:
+            body_out["orders"] = msgspec.to_builtins(orders)
         return Reply(dumps(body_out))
 
+    @undocumented(needs=BY_HANDLER)
     async def node_sync(self, request: web.Request) -> Reply:
-        """Replace the registrations of an agent's node."""
+        """Replace the registrations of an agent's node.
+
+        Rows that lack a permission are left out. The response names them.
+        """
         body = await read_body(request, self._context.settings.http.body_bytes_max)
         try:
-            command = commands.decode(body) if _is_msgpack(request) else _json_commands.decode(body)
+            sync = (_msgpack_syncs if _is_msgpack(request) else _json_syncs).decode(body)
         except msgspec.DecodeError as error:
             raise InvalidRequest(f"Request decode failed: {error}") from error
-        if not isinstance(command, NodeSync):
-            raise InvalidRequest("Request decode failed: the body must be a node-sync")
+        command = sync.command()
+        agent = authorization_of(request)
+        if agent.principal is None:
+            await self._context.writes.run(request, command)
+            return Reply(TRUE)
+        self._require_node(agent, command.node)
+        authorizer = request.app[AUTHORIZER]
+        denial = await _service_denial(authorizer, agent, sync.tokens or {})
+        catalog = self._context.machine.state.catalog
+        command, refused = permitted(command, catalog, denial)
+        if refused and sync.tokens is None:
+            raise PermissionDenied(refused[0].reason)
         await self._context.writes.run(request, command)
-        return Reply(TRUE)
+        return Reply(msgspec.json.encode(NodeSyncReply(refused)) if refused else TRUE)
 
+    def _require_node(self, agent: Authorization, node: Node) -> None:
+        """Check that an agent may write its node.
+
+        A node with the id of another one replaces it, as after a change of its name. So this needs
+        the permission for both names.
+
+        Raises:
+            PermissionDenied: The agent may not.
+        """
+        replaced = self._context.machine.state.catalog.node_by_id(node.id) if node.id else None
+        for each in (node, replaced):
+            if each is not None:
+                agent.require(Resource.NODE, each.name, Level.WRITE)
+
+    @undocumented(needs=BY_HANDLER)
     async def view(self, request: web.Request) -> web.StreamResponse:
         """Stream the content of a view (see `raftreg.server.viewfeed`)."""
+        self._require_agent(request)
+        caller = WaitingCaller(request)
         request[UNTIMED] = True
         params = query_of(request)
         index = parse_uint(params.get("index", "0"), "Invalid index")
@@ -85,17 +145,41 @@ class Internal(Endpoints):
         response.content_type = "application/octet-stream"
         await response.prepare(request)
         request[BEGUN] = response
-        with contextlib.suppress(
-            ConnectionError
-        ):  # the agent has disconnected, the normal end of a stream
-            await _Stream(self._context, response).run(index, params.get("epoch", ""))
+        old = self._context.access_reports.followed_by_old_agent(self._agent_of(request))
+        with (
+            contextlib.nullcontext() if DECIDES in params else old,
+            contextlib.suppress(ConnectionError),  # the agent has disconnected
+        ):
+            stream = _Stream(self._context, response, caller.check_stream)
+            await stream.run(index, params.get("epoch", ""))
         return response
 
+    @undocumented(needs=BY_HANDLER)
     async def view_index(self, request: web.Request) -> Reply:
         """Return the index that a view needs to hold everything written before this request."""
-        del request
+        self._require_agent(request)
         await self._context.replica.read_index(self._context.settings.http.read_timeout_s)
         return Reply(dumps({"index": self._context.feed.newest}))
+
+    def _require_agent(self, request: web.Request) -> None:
+        """Check that the caller may write its node.
+
+        Raises:
+            PermissionDenied: It may not.
+        """
+        authorization_of(request).require(Resource.NODE, self._agent_of(request), Level.WRITE)
+
+    def _agent_of(self, request: web.Request) -> str:
+        """Return the node of an agent.
+
+        Agents of earlier versions do not name it. Then it is the node with their address, or else
+        the address.
+        """
+        if name := agent_of(request):
+            return name
+        address = address_of(request)
+        nodes = self._context.machine.state.catalog.nodes.values()
+        return next((node.name for node in nodes if node.address == address), address)
 
     async def _be_new_enough(self, index: int, epoch: str) -> None:
         """Make sure that no view is replaced by an older state, as a restarted server has.
@@ -119,9 +203,13 @@ class _Stream:
     Args:
         context: The parts of the server.
         response: Takes the frames.
+        check: Called with each beat. It raises an error when the rights of the agent have changed.
     """
 
-    def __init__(self, context: Context, response: web.StreamResponse) -> None:
+    def __init__(
+        self, context: Context, response: web.StreamResponse, check: Callable[[], None]
+    ) -> None:
+        self._check = check
         self._context = context
         self._feed = context.feed
         self._response = response
@@ -143,6 +231,7 @@ class _Stream:
             now = self._context.clock.monotonic()
             if now >= self._beat_at_s:
                 self._beat_at_s = now + BEAT_S
+                self._check()
                 frames.append(self._beat(index))
             if frames:
                 await self._write(frames)
@@ -150,6 +239,7 @@ class _Stream:
                 await self._feed.wait(self._beat_at_s - now)
 
     def _beat(self, index: int) -> bytes:
+        """Return a frame that shows that this server is alive, and how old its state may be."""
         status = self._context.replica.status()
         age_s = status.leader_contact_age_s
         return frame(
@@ -162,9 +252,50 @@ class _Stream:
         )
 
     async def _write(self, frames: list[bytes]) -> None:
+        """Send frames, 64 at a time.
+
+        A client that does not read them in time gives a TimeoutError.
+        """
         async with asyncio.timeout(SEND_TIMEOUT_S):
             for start in range(0, len(frames), 64):
                 await self._response.write(b"".join(frames[start : start + 64]))
+
+
+async def _service_denial(
+    authorizer: Authorizer, agent: Authorization, tokens: Mapping[str, str]
+) -> FindDenial:
+    """Return the function that checks `service:write` for the rows of a sync.
+
+    A row may be written if the token of its registration or that of the agent allows it.
+
+    Args:
+        authorizer: Finds the rights of tokens.
+        agent: Rights of the agent.
+        tokens: See `NodeSyncRequest.tokens`.
+    """
+
+    async def owner_of(secret: str) -> Authorization:
+        try:
+            return await authorizer.authorize(Token(secret, "registration"))
+        except AclNotFound:  # it was deleted
+            return agent
+
+    secrets = list(set(tokens.values()))
+    # Together, so that all unknown tokens wait for the same confirmation of the state.
+    found = await asyncio.gather(*map(owner_of, secrets))
+    owners = dict(zip(secrets, found, strict=True))
+
+    def denial(key: str, service: str) -> str:
+        owner = owners.get(tokens.get(key, ""), agent)
+        assert owner.principal is not None
+        assert agent.principal is not None
+        if agent.principal.rights.allows(Resource.SERVICE, service, Level.WRITE):
+            return ""
+        if owner.allows(Resource.SERVICE, service, Level.WRITE):
+            return ""
+        return denial_text(owner.principal, Resource.SERVICE, service, Level.WRITE)
+
+    return denial
 
 
 def _is_msgpack(request: web.Request) -> bool:

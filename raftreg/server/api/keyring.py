@@ -12,8 +12,10 @@ from typing import TypedDict
 
 from aiohttp import web
 
+from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, Rejected
 from raftreg.http import json
+from raftreg.http.access import Need
 from raftreg.http.discovery import options_of, query_of
 from raftreg.http.fields import Fields
 from raftreg.http.operation import DATACENTER, Param, operation
@@ -48,6 +50,7 @@ class Keyring(Endpoints):
     @operation(
         "Lists gossip encryption keys: always an error, since there is no gossip",
         tag="operator",
+        needs=Need(Resource.KEYRING, Level.READ),
         query=(*_QUERY, Param("local-only", "only this datacenter: `true` or `false`")),
     )
     async def list_keys(self, request: web.Request) -> web.Response:
@@ -58,6 +61,7 @@ class Keyring(Endpoints):
     @operation(
         "Installs (POST), uses (PUT) or removes (DELETE) a gossip encryption key: always an error",
         tag="operator",
+        needs=Need(Resource.KEYRING, Level.WRITE),
         query=_QUERY,
         body=KeyBody,
     )
@@ -72,6 +76,7 @@ class Keyring(Endpoints):
         raise self._failed(_NOTHING_TO_CHANGE)
 
     def _check(self, request: web.Request) -> None:
+        """Check the query string as Consul does. The values have no effect."""
         options_of(request, self._context.settings.datacenter)
         params = query_of(request)
         wrong = "Error parsing relay factor: it must be a number from 0 to 5"

@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
+from copy import copy
+from functools import partial
 from urllib.parse import unquote_to_bytes
 
 from aiohttp import web
 from msgspec.structs import replace
 
 from raftreg.core import reads
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import KVOp, KVVerb
+from raftreg.core.reads import Found
 from raftreg.core.results import Outcome
+from raftreg.core.state import State
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, TooLarge
+from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
 from raftreg.http.delta_streams import wants_events
 from raftreg.http.deltas import DeltaQuery
 from raftreg.http.discovery import read_head_fields, shared_reply
@@ -32,6 +38,8 @@ from raftreg.http.reply import FALSE, TEXT, TRUE, Reply, header, json_reply
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, KVEntry
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.json.kv import KVJson, kv_json
+from raftreg.server.reserved_keys import check_not_reserved, users_keys
+from raftreg.server.shared_keys import check_keys
 from raftreg.server.writes import write_head
 
 PREFIX = "/v1/kv/"
@@ -56,6 +64,7 @@ class KV(Endpoints):
     @operation(
         "Reads a key, all keys with a prefix, or key names",
         tag="kv",
+        needs=BY_HANDLER,
         about="`keys` returns a list of names. A missing key, or a prefix without keys, gives "
         "status 404; but `keys` with an empty prefix gives an empty list.",
         reads=True,
@@ -73,6 +82,10 @@ class KV(Endpoints):
     )
     async def get(self, request: web.Request) -> web.StreamResponse:
         """Return a key, all keys with a prefix (`?recurse`), or key names (`?keys`)."""
+        return await self._context.shared_keys.read(request, partial(self._read, request))
+
+    async def _read(self, request: web.Request) -> web.StreamResponse:
+        """Read the state of this server. Raises `OwnedByConsul` if Consul has to answer."""
         key, params = split_target(request, PREFIX)
         options = read_options(params)
         check_datacenter(options.dc, self._datacenter)
@@ -88,8 +101,15 @@ class KV(Endpoints):
     async def _get(
         self, request: web.Request, reading: ReadRequest, key: str, *, raw: bool
     ) -> Reply:
+        """Return one key, or with `raw` its value only; 404 if it does not exist."""
         _check_key(key)
-        found = await reading.find(reads.topics_kv(key), lambda state: reads.kv_get(state, key))
+        reading.require(Resource.KEY, key)
+
+        def find(state: State) -> Found[KVEntry | None]:
+            check_keys(state, key)
+            return reads.kv_get(state, key)
+
+        found = await reading.find(reads.topics_kv(key), find)
         head = reading.head(found.index)
         entry = found.value
         if entry is None:
@@ -101,9 +121,14 @@ class KV(Endpoints):
         return json_reply(request, dumps([kv_json(entry)], pretty=reading.options.pretty), head)
 
     async def _tree(self, request: web.Request, reading: ReadRequest, prefix: str) -> Reply:
+        """Return all keys with a prefix; 404 if there are none.
+
+        Blocking queries share the encoded body.
+        """
         options = reading.options
         found = await reading.find(
-            reads.topics_kv_prefix(prefix), lambda state: reads.kv_list(state, prefix)
+            reads.topics_kv_prefix(prefix),
+            lambda state: reads.kv_list(_visible_keys(state, reading.access, prefix), prefix),
         )
 
         def body() -> bytes:
@@ -112,7 +137,7 @@ class KV(Endpoints):
         head = reading.head(found.index)
         if not found.value:
             return Reply(b"", 404, TEXT, head)
-        if not options.index:
+        if not options.index or reading.access is not UNCHECKED:
             return json_reply(request, body(), head)
         key = ("kv-tree", prefix, options.pretty)
         return shared_reply(self._context.reads.rendered, request, key, found.index, head, body)
@@ -120,26 +145,39 @@ class KV(Endpoints):
     async def _follow(
         self, request: web.Request, prefix: str, options: ReadOptions
     ) -> web.StreamResponse:
-        """Stream the changes of all keys with a prefix as events."""
-        context = self._context
+        """Stream the changes of all keys with a prefix, as server-sent events."""
+        context, access = self._context, authorization_of(request)
 
         def find() -> tuple[int, dict[Hashable, KVEntry]]:
-            found = reads.kv_list(context.machine.state, prefix)
+            found = reads.kv_list(_visible_keys(context.machine.state, access, prefix), prefix)
             return found.index, {entry.key: entry for entry in found.value}
 
-        query = DeltaQuery(("kv", prefix), reads.topics_kv_prefix(prefix), find, kv_json)
+        query = DeltaQuery(
+            ("kv", prefix, access.key),
+            reads.topics_kv_prefix(prefix),
+            find,
+            kv_json,
+            view="" if access.key is None else access.key.digest,
+        )
         return await context.streams.stream(
             request,
             options,
             query,
-            lambda index: read_head_fields(index, context.reads.head(options)),
+            lambda index: read_head_fields(index, context.reads.head(options), access),
         )
 
     async def _keys(self, reading: ReadRequest, prefix: str, params: Query) -> Reply:
+        """Return the names of all keys with a prefix; 404 if there are none.
+
+        With an empty prefix the result is an empty list instead, as in Consul.
+        """
         # Clients of Consul's first versions send the misspelt name.
         separator = params.get("separator") or params.get("seperator", "")
         found = await reading.find(
-            reads.topics_kv_prefix(prefix), lambda state: reads.kv_keys(state, prefix, separator)
+            reads.topics_kv_prefix(prefix),
+            lambda state: reads.kv_keys(
+                _visible_keys(state, reading.access, prefix), prefix, separator
+            ),
         )
         if prefix and not found.value:
             return Reply(b"", 404, TEXT, reading.head(found.index))
@@ -148,6 +186,7 @@ class KV(Endpoints):
     @operation(
         "Writes a key",
         tag="kv",
+        needs=BY_HANDLER,
         about=(
             "The response is `false` if a condition (`cas`, `acquire`, `release`) does not hold, "
             "or if the key to `renew` does not exist. A write without `ttl` removes the key's "
@@ -176,18 +215,22 @@ class KV(Endpoints):
         """Write a key; false if a condition (`?cas`, `?acquire`, `?release`) does not hold."""
         key, params = split_target(request, PREFIX)
         _check_key(key)
+        authorization_of(request).require(Resource.KEY, key, Level.WRITE)
+        check_not_reserved(key)
         _check_conflicts(params, ("cas", "acquire", "release"))
         check_datacenter(params.get("dc", ""), self._datacenter)
         value = await read_value(request)
         if "renew" in params:
-            outcome = await self._context.writes.run(request, _renew_op(key, params, value))
+            outcome = await self._context.shared_keys.run(request, _renew_op(key, params, value))
             # No index header: a renewal does not change the key's ModifyIndex.
             return Reply(TRUE if outcome.result is True else FALSE)
-        return _write_reply(await self._context.writes.run(request, _put_op(key, params, value)))
+        op = _put_op(key, params, value)
+        return _write_reply(await self._context.shared_keys.run(request, op))
 
     @operation(
         "Deletes a key, or all keys with a prefix",
         tag="kv",
+        needs=BY_HANDLER,
         query=(
             DATACENTER,
             Param("recurse", "all keys with this prefix", Flag),
@@ -200,6 +243,12 @@ class KV(Endpoints):
         key, params = split_target(request, PREFIX)
         _check_conflicts(params, ("recurse", "cas"))
         check_datacenter(params.get("dc", ""), self._datacenter)
+        access = authorization_of(request)
+        if "recurse" in params:
+            access.require_below(Resource.KEY, key, Level.WRITE)
+        else:
+            access.require(Resource.KEY, key, Level.WRITE)
+        check_not_reserved(key)
         if "recurse" in params:
             _check_length(key)
             op = KVOp(verb=KVVerb.DELETE_TREE, key=key)
@@ -209,7 +258,22 @@ class KV(Endpoints):
         else:
             _check_key(key)
             op = KVOp(verb=KVVerb.DELETE, key=key)
-        return _write_reply(await self._context.writes.run(request, op))
+        return _write_reply(await self._context.shared_keys.run(request, op))
+
+
+def _visible_keys(state: State, access: Authorization, prefix: str) -> State:
+    """Return a state for reading, whose keys with a prefix are those that a caller may see.
+
+    Raises:
+        OwnedByConsul: Consul has to answer.
+    """
+    check_keys(state, prefix)
+    keys = access.keys(users_keys(state.kv, prefix), prefix)
+    if keys is state.kv:
+        return state
+    seen = copy(state)
+    seen.kv = keys
+    return seen
 
 
 def expires_in_header(context: Context, entry: KVEntry) -> bytes:
@@ -276,6 +340,7 @@ async def read_value(request: web.Request) -> bytes:
 
 
 def _number(params: Query, name: str) -> int:
+    """Return an unsigned number in the query string; 0 without it."""
     text = params.get(name)
     if text is None:
         return 0
@@ -283,17 +348,23 @@ def _number(params: Query, name: str) -> int:
 
 
 def _check_key(key: str) -> None:
+    """Refuse an empty key (InvalidRequest) or one that is too long (TooLarge)."""
     if not key:
         raise InvalidRequest("Missing key name")
     _check_length(key)
 
 
 def _check_length(key: str) -> None:
+    """Raise TooLarge for a long key.
+
+    A UTF-8 character has at most 4 bytes, so few keys are encoded.
+    """
     if len(key) * 4 > KV_KEY_BYTES_MAX and len(key.encode()) > KV_KEY_BYTES_MAX:
         raise TooLarge(f"Key name too long, max size: {KV_KEY_BYTES_MAX} bytes.")
 
 
 def _check_conflicts(params: Query, names: tuple[str, ...]) -> None:
+    """Refuse a request that has more than one of these parameters."""
     if not params:
         return
     given = [name for name in names if name in params]

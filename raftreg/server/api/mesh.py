@@ -1,21 +1,36 @@
-"""/v1/mesh: traffic between services, and learned retry delays. Not in Consul."""
+"""/v1/mesh: traffic between services, breakers, and learned retry delays. Not in Consul."""
 
 from __future__ import annotations
 
+from typing import TypeVar
+
+import msgspec
 from aiohttp import web
 
+from raftreg.core.access.rights import Level, Resource
 from raftreg.http import json
-from raftreg.http.discovery import options_of
+from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, Need, authorization_of
+from raftreg.http.discovery import options_of, query_of
 from raftreg.http.fields import name_of
-from raftreg.http.operation import DATACENTER, Flag, Param, operation
+from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
 from raftreg.http.params import ReadOptions
 from raftreg.http.reply import Reply, json_reply
+from raftreg.http.request_origin import agent_of
+from raftreg.mesh.breaker_view import BreakerCountJson, BreakerJson, BreakersJson
 from raftreg.mesh.report import REPORT_BYTES_MAX
-from raftreg.mesh.traffic_json import LearnedJson, TrafficJson
+from raftreg.mesh.traffic import OTHERS
+from raftreg.mesh.traffic_json import (
+    InstanceCallsJson,
+    LearnedJson,
+    LegJson,
+    TrafficJson,
+    TrafficRowJson,
+)
 from raftreg.server.api.base import Context, Endpoints, read_body
 from raftreg.server.call_records import CallRecords
 
 _PRETTY = Param("pretty", "indent", Flag)
+_Row = TypeVar("_Row", TrafficRowJson, LegJson, BreakerCountJson, BreakerJson)
 
 
 class CallRecordRoutes(Endpoints):
@@ -34,6 +49,7 @@ class CallRecordRoutes(Endpoints):
         """Return the routes."""
         return [
             web.get("/v1/mesh/traffic", self.traffic),
+            web.get("/v1/mesh/breakers", self.breakers),
             web.get("/v1/mesh/retries/{service:(?s:.+)}", self.retries),
             web.put("/v1/internal/mesh/report", self.report),
         ]
@@ -41,19 +57,44 @@ class CallRecordRoutes(Endpoints):
     @operation(
         "Shows the traffic between services: calls, errors and latency",
         tag="mesh",
+        needs=BY_HANDLER,
         about="Not in Consul. Totals of the last 20 seconds from the reports of proxies, the "
         "largest first. They are in the leader's memory, so a new leader starts without any.",
-        query=(DATACENTER, _PRETTY),
+        query=(DATACENTER, _PRETTY, Param("service", "only calls from and to this service")),
         answer=TrafficJson,
     )
     async def traffic(self, request: web.Request) -> Reply:
         """Return the recent traffic."""
         options = options_of(request, self._datacenter)
-        return _reply(request, await self._records.traffic(), options)
+        service = query_of(request).get("service", "")
+        if service:
+            name_of(service, "service name")
+        body, access = await self._records.traffic(service), authorization_of(request)
+        if access is not UNCHECKED:
+            body = _readable_traffic(access, body)
+        return _reply(request, body, options)
+
+    @operation(
+        "Shows the circuit breakers and bulkheads of all proxies, the open ones first",
+        tag="mesh",
+        needs=BY_HANDLER,
+        about="Not in Consul. Proxies report the state of each service that they call every two "
+        "seconds. The leader has the reports in memory, so a new leader starts without any.",
+        query=(DATACENTER, _PRETTY),
+        answer=BreakersJson,
+    )
+    async def breakers(self, request: web.Request) -> Reply:
+        """Return the present states."""
+        options = options_of(request, self._datacenter)
+        body, access = await self._records.breakers(), authorization_of(request)
+        if access is not UNCHECKED:
+            body = _readable_breakers(access, body)
+        return _reply(request, body, options)
 
     @operation(
         "Shows the retry delays of a service, with the data behind them",
         tag="mesh",
+        needs=Need(Resource.SERVICE, Level.READ, "service"),
         about="Not in Consul. Proxies measure how long failures last. From their reports the "
         "leader computes the delays that recover the most calls with the least load.",
         query=(DATACENTER, _PRETTY),
@@ -66,13 +107,76 @@ class CallRecordRoutes(Endpoints):
         name_of(service, "service name")
         return _reply(request, await self._records.retries(service), options)
 
+    @undocumented(BY_HANDLER)
     async def report(self, request: web.Request) -> Reply:
-        """Take the report of an agent's proxies."""
+        """Take the report of an agent's proxies.
+
+        The response holds the retry plans that it asks for.
+        """
+        node = agent_of(request)
+        authorization_of(request).require(Resource.NODE, node, Level.WRITE)
         data = await read_body(request, REPORT_BYTES_MAX, "report")
-        return Reply(await self._records.report(data))
+        # The agent inside a server sends no name.
+        node = name_of(node, "node name") if node else self._context.settings.node
+        return Reply(await self._records.report(data, node))
+
+
+def _readable(access: Authorization, rows: list[_Row]) -> list[_Row]:
+    """Return the rows of services that the caller may read both.
+
+    Sums of small rows have the name `*`, so they need the permission for it.
+    """
+    return [
+        row
+        for row in rows
+        if access.shows(Resource.SERVICE, row["Source"])
+        and access.shows(Resource.SERVICE, row["Destination"])
+    ]
+
+
+def _readable_traffic(access: Authorization, body: bytes) -> bytes:
+    traffic = msgspec.json.decode(body, type=TrafficJson)
+    return json.dumps(
+        TrafficJson(
+            Edges=_readable(access, traffic["Edges"]),
+            Rows=_readable(access, traffic["Rows"]),
+            Legs=_readable(access, traffic.get("Legs", [])),
+            Instances=_readable_instances(access, traffic.get("Instances", [])),
+        )
+    )
+
+
+def _readable_instances(
+    access: Authorization, rows: list[InstanceCallsJson]
+) -> list[InstanceCallsJson]:
+    """Return the calls to readable services, without names of instances on other nodes."""
+    shown = [row for row in rows if access.shows(Resource.SERVICE, row["Destination"])]
+    for row in shown:
+        if not _shows_node_of(access, row["Instance"]):
+            row["Instance"] = OTHERS
+    return shown
+
+
+def _shows_node_of(access: Authorization, instance: str) -> bool:
+    """Return whether the caller may read the node of an instance, "node/id"."""
+    node, slash, _ = instance.partition("/")
+    return not slash or access.shows(Resource.NODE, node)
+
+
+def _readable_breakers(access: Authorization, body: bytes) -> bytes:
+    """Return the breakers of readable services, without names of nodes that are not readable."""
+    found = msgspec.json.decode(body, type=BreakersJson)
+    rows = _readable(access, found["Rows"])
+    for row in rows:
+        if row["Node"] and not access.shows(Resource.NODE, row["Node"]):
+            row["Node"] = ""
+        row["EjectedInstances"] = [
+            key for key in row["EjectedInstances"] if _shows_node_of(access, key)
+        ]
+    return json.dumps(BreakersJson(Edges=_readable(access, found["Edges"]), Rows=rows))
 
 
 def _reply(request: web.Request, body: bytes, options: ReadOptions) -> Reply:
-    return json_reply(
-        request, json.dumps(json.loads(body), pretty=True) if options.pretty else body
-    )
+    """Return a response with JSON from the leader, which is indented with `?pretty`."""
+    body = json.dumps(json.loads(body), pretty=True) if options.pretty else body
+    return json_reply(request, body, authorization_of(request).head())

@@ -5,9 +5,11 @@ from __future__ import annotations
 from aiohttp import web
 
 from raftreg.core import prepared_queries
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import QueryDelete, QuerySet
 from raftreg.errors import InvalidRequest
 from raftreg.http import json
+from raftreg.http.access import BY_HANDLER, Authorization, authorization_of
 from raftreg.http.catalog_json import health_entry_json
 from raftreg.http.discovery import query_of
 from raftreg.http.fields import Fields
@@ -16,6 +18,8 @@ from raftreg.http.operation import Flag, IdJson, Param, Unsigned, operation
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_origin import address_of, agent_of
+from raftreg.model import PreparedQuery
+from raftreg.server.api.acl_base import CREATES, creates
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.json.prepared_query import (
     BODY_BYTES_MAX,
@@ -63,41 +67,68 @@ class PreparedQueries(Endpoints):
 
     # -- writes ------------------------------------------------------------------------------
 
-    @operation("Creates a prepared query", tag="query", query=(_DC,), body=QueryBody, answer=IdJson)
+    @operation(
+        "Creates a prepared query",
+        tag="query",
+        needs=BY_HANDLER,
+        query=(_DC,),
+        body=QueryBody,
+        answer=IdJson,
+    )
     async def create(self, request: web.Request) -> Reply:
         """Create a query and return its id."""
         fields = await self._body(request)
         if fields.text("ID"):
             raise InvalidRequest("ID must be empty when creating a new prepared query")
         query = prepared_query_of(fields, self._context.new_id())
+        _require_write(authorization_of(request), query)
         outcome = await self._context.writes.run(request, QuerySet(query=query))
         return Reply(dumps({"ID": outcome.result}), head=write_head(outcome))
 
     @operation(
         "Replaces a prepared query",
         tag="query",
+        needs=BY_HANDLER,
         about="Without `Name` in the body the query keeps its name.",
-        query=(_DC,),
+        query=(_DC, CREATES),
         body=QueryBody,
         also=_UNKNOWN,
     )
     async def update(self, request: web.Request) -> Reply:
-        """Replace a query. Without `Name` in the body it keeps its name."""
+        """Replace a query, or create it with this id. Without `Name` an old one keeps its own."""
         query_id = _id_of(request)
         fields = await self._body(request)
         query = prepared_query_of(fields, query_id)
-        command = QuerySet(query=query, update=True, keep_name="Name" not in fields)
+        await self._require_present(request, query_id)
+        _require_write(authorization_of(request), query)
+        update = not creates(request, query_id)
+        command = QuerySet(query=query, update=update, keep_name="Name" not in fields)
         outcome = await self._context.writes.run(request, command)
         return Reply(b"", kind=TEXT, head=write_head(outcome))
 
-    @operation("Deletes a prepared query", tag="query", query=(_DC,), also=_UNKNOWN)
+    @operation(
+        "Deletes a prepared query", tag="query", needs=BY_HANDLER, query=(_DC,), also=_UNKNOWN
+    )
     async def delete(self, request: web.Request) -> Reply:
         """Delete a query."""
         self._check_datacenter(request)
-        outcome = await self._context.writes.run(request, QueryDelete(id=_id_of(request)))
+        query_id = _id_of(request)
+        await self._require_present(request, query_id)
+        outcome = await self._context.writes.run(request, QueryDelete(id=query_id))
         return Reply(b"", kind=TEXT, head=write_head(outcome))
 
+    async def _require_present(self, request: web.Request, query_id: str) -> None:
+        """Check the permission to change the present query with an id. A missing one needs none."""
+        access = await self._access(request)
+        query = self._context.reads.state.queries.rows.get(query_id)
+        if query is not None:
+            _require_write(access, query, told=(Resource.QUERY, query_id))
+
     async def _body(self, request: web.Request) -> Fields:
+        """Read the body of a write.
+
+        Its datacenter and that of the query string must be this one.
+        """
         self._check_datacenter(request)
         fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
         check_datacenter(fields.text("Datacenter"), self._datacenter)
@@ -105,15 +136,27 @@ class PreparedQueries(Endpoints):
 
     # -- reads -------------------------------------------------------------------------------
 
-    @operation("Lists the prepared queries", tag="query", reads=True, answer=list[QueryJson])
+    @operation(
+        "Lists the prepared queries",
+        tag="query",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=list[QueryJson],
+    )
     async def all(self, request: web.Request) -> Reply:
         """Return all queries."""
         reading = ReadRequest(self._context, request)
         found = await reading.find(prepared_queries.topics_queries(), prepared_queries.query_list)
-        return reading.reply(found.index, [query_json(row) for row in found.value])
+        rows = [row for row in found.value if _is_listed(reading.access, row)]
+        return reading.reply(found.index, [query_json(row) for row in rows])
 
     @operation(
-        "Shows a prepared query", tag="query", reads=True, answer=list[QueryJson], also=_UNKNOWN
+        "Shows a prepared query",
+        tag="query",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=list[QueryJson],
+        also=_UNKNOWN,
     )
     async def one(self, request: web.Request) -> Reply:
         """Return a query, in a list."""
@@ -125,11 +168,15 @@ class PreparedQueries(Endpoints):
         )
         if found.value is None:
             return Reply(_NOT_FOUND, 404, TEXT, reading.head(found.index))
+        if _has_name(found.value):
+            told = (Resource.QUERY, query_id)
+            reading.access.require(Resource.QUERY, found.value.name, Level.READ, told)
         return reading.reply(found.index, [query_json(found.value)])
 
     @operation(
         "Executes a prepared query, by id or name",
         tag="query",
+        needs=BY_HANDLER,
         reads=True,
         query=(_NEAR, _LIMIT, Param("connect", "only Connect-capable instances", Flag)),
         answer=ExecuteJson,
@@ -145,6 +192,7 @@ class PreparedQueries(Endpoints):
         index = await reading.ready()
         done = self._runner.execute(
             request.match_info["id"],
+            reading.access,
             QueryClient(agent_of(request), address_of(request)),
             near=reading.options.near,
             limit=limit,
@@ -157,6 +205,7 @@ class PreparedQueries(Endpoints):
     @operation(
         "Shows the query that a name matches, rendered",
         tag="query",
+        needs=BY_HANDLER,
         reads=True,
         answer=ExplainJson,
         also=_UNKNOWN,
@@ -165,7 +214,12 @@ class PreparedQueries(Endpoints):
         """Return the query that would be executed."""
         reading = ReadRequest(self._context, request)
         index = await reading.ready()
-        query = self._runner.resolve(request.match_info["id"])
+        name = request.match_info["id"]
+        query = self._runner.resolve(name)
+        # A template has its own name, such as `geo-`. A missing query needs the same permission.
+        if query is None or _has_name(query):
+            of = name if query is None or query.name == "" else query.name
+            reading.access.require(Resource.QUERY, of, Level.READ, (Resource.QUERY, name))
         if query is None:
             return Reply(_NOT_FOUND, 404, TEXT, reading.head(index))
         return reading.reply(index, ExplainJson(Query=query_json(query)))
@@ -182,6 +236,25 @@ class PreparedQueries(Endpoints):
         }
 
 
+def _has_name(query: PreparedQuery) -> bool:
+    """Return whether permissions apply to a query. The id of any other is enough to use it."""
+    return bool(query.name or query.template.type)
+
+
+def _require_write(
+    access: Authorization, query: PreparedQuery, told: tuple[Resource, str] | None = None
+) -> None:
+    if _has_name(query):
+        access.require(Resource.QUERY, query.name, Level.WRITE, told)
+
+
+def _is_listed(access: Authorization, query: PreparedQuery) -> bool:
+    """Return whether a list shows a query: one without a name only to who manages tokens."""
+    if _has_name(query):
+        return access.shows(Resource.QUERY, query.name)
+    return access.rights.allows(Resource.ACL, "", Level.WRITE)
+
+
 def _id_of(request: web.Request) -> str:
     query_id = request.match_info["id"]
     if not query_id:
@@ -190,6 +263,7 @@ def _id_of(request: web.Request) -> str:
 
 
 def _limit_of(request: web.Request) -> int:
+    """Return `?limit`; 0 without it. Zero and negative numbers mean no limit, as in Consul."""
     text = query_of(request).get("limit", "")
     if not text:
         return 0

@@ -2,23 +2,33 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from aiohttp import web
 
 from raftreg.core import reads
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import SessionCreate, SessionDestroy
+from raftreg.core.reads import Found
+from raftreg.core.shared_keys import KIND, MOVED
+from raftreg.core.state import State
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, NotFound, Rejected
+from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.fields import Fields, name_of
 from raftreg.http.json import dumps
 from raftreg.http.operation import DATACENTER, IdJson, operation
+from raftreg.http.params import DEFAULT_READ
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.watch import Topic
 from raftreg.model import SERF_HEALTH, Session, SessionBehavior
 from raftreg.server.api.base import Endpoints, ReadRequest
 from raftreg.server.json.session import SessionBody, SessionJson, session_json
 from raftreg.server.renewals import Renewal
+from raftreg.server.shared_keys import check_sessions
 from raftreg.server.spelling import as_stored
-from raftreg.server.writes import write_head
+from raftreg.server.writes import RefusedByRules, write_head
 
 TTL_MAX_S = 86_400.0
 LOCK_DELAY_DEFAULT_S = 15.0
@@ -44,13 +54,18 @@ class Sessions(Endpoints):
     @operation(
         "Creates a session",
         tag="session",
+        needs=BY_HANDLER,
         query=(DATACENTER,),
         body=SessionBody,
         body_required=False,
         answer=IdJson,
     )
-    async def create(self, request: web.Request) -> Reply:
-        """Create a session and return its id."""
+    async def create(self, request: web.Request) -> web.StreamResponse:
+        """Create a session and return its id.
+
+        The state machine refuses it if its node or a check is not registered, or a check is
+        critical.
+        """
         fields = Fields(await self._json_body(request, optional=True))
         self._check_datacenter(request)
         check_datacenter(fields.text("Datacenter"), self._datacenter)
@@ -61,29 +76,44 @@ class Sessions(Endpoints):
             ttl_min_s=self._context.settings.session_ttl_min_s,
         )
         command = await as_stored(self._context.reads, SessionCreate(session=session))
-        outcome = await self._context.writes.run(request, command)
+        authorization_of(request).require(Resource.SESSION, command.session.node, Level.WRITE)
+        try:
+            outcome = await self._context.writes.run(request, command)
+        except RefusedByRules as refused:
+            return await self._at_consul(request, refused, command.session)
         return Reply(dumps({"ID": outcome.result}), head=write_head(outcome))
 
     @operation(
-        "Destroys a session; it need not exist", tag="session", query=(DATACENTER,), answer=bool
+        "Destroys a session; it need not exist",
+        tag="session",
+        needs=BY_HANDLER,
+        query=(DATACENTER,),
+        answer=bool,
     )
-    async def destroy(self, request: web.Request) -> Reply:
+    async def destroy(self, request: web.Request) -> web.StreamResponse:
         """Destroy a session. It need not exist."""
         self._check_datacenter(request)
-        outcome = await self._context.writes.run(request, SessionDestroy(id=_id_of(request)))
+        session_id = _id_of(request)
+        await self._require(request, session_id)
+        try:
+            outcome = await self._context.writes.run(request, SessionDestroy(id=session_id))
+        except RefusedByRules as refused:
+            return await self._at_consul(request, refused)
         return Reply(TRUE, head=write_head(outcome))
 
     @operation(
         "Renews a session",
         tag="session",
+        needs=BY_HANDLER,
         query=(DATACENTER,),
         answer=list[SessionJson],
         also={404: "the session does not exist"},
     )
-    async def renew(self, request: web.Request) -> Reply:
+    async def renew(self, request: web.Request) -> web.StreamResponse:
         """Renew a session: its TTL starts again. 404 if it does not exist."""
         self._check_datacenter(request)
         session_id = _id_of(request)
+        await self._require(request, session_id)
         answer = await self._context.renewals.renew(Renewal(sessions=(session_id,)))
         if answer.sessions.get(session_id):
             # This server may be behind the leader, which answered the renewal.
@@ -91,36 +121,92 @@ class Sessions(Endpoints):
             session = self._context.machine.state.sessions.get(session_id)
             if session is not None:
                 return Reply(dumps([session_json(session)]))
-        raise NotFound(f"Session id '{session_id[:64]}' not found")
+        await self._context.reads.ready(DEFAULT_READ)
+        if self._context.shared_keys.has_sessions:
+            raise NotFound(f"Session id '{session_id[:64]}' not found")
+        return await self._context.shared_keys.change_session(request)
 
-    @operation("Reads a session, as a list", tag="session", reads=True, answer=list[SessionJson])
-    async def info(self, request: web.Request) -> Reply:
+    @operation(
+        "Reads a session, as a list",
+        tag="session",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=list[SessionJson],
+    )
+    async def info(self, request: web.Request) -> web.StreamResponse:
         """Return a session in a list, which is empty if it does not exist."""
         session_id = _id_of(request)
-        reading = ReadRequest(self._context, request, cacheable=False)
-        found = await reading.find(
-            reads.topics_session(session_id), lambda state: reads.session_info(state, session_id)
-        )
-        return reading.reply(found.index, [session_json(row) for row in (found.value,) if row])
 
-    @operation("Lists the sessions of a node", tag="session", reads=True, answer=list[SessionJson])
-    async def of_node(self, request: web.Request) -> Reply:
+        def find(state: State) -> Found[list[Session]]:
+            found = reads.session_info(state, session_id)
+            return Found(found.index, [] if found.value is None else [found.value])
+
+        return await self._listed(request, reads.topics_session(session_id), find)
+
+    @operation(
+        "Lists the sessions of a node",
+        tag="session",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=list[SessionJson],
+    )
+    async def of_node(self, request: web.Request) -> web.StreamResponse:
         """Return the sessions of a node."""
         node = request.match_info["node"]
         if not node:
             raise InvalidRequest("Missing node name")
-        reading = ReadRequest(self._context, request, cacheable=False)
-        found = await reading.find(
-            reads.topics_sessions_of_node(node), lambda state: reads.sessions_of_node(state, node)
+        return await self._listed(
+            request,
+            reads.topics_sessions_of_node(node),
+            lambda state: reads.sessions_of_node(state, node),
         )
-        return reading.reply(found.index, [session_json(row) for row in found.value])
 
-    @operation("Lists the sessions", tag="session", reads=True, answer=list[SessionJson])
-    async def all(self, request: web.Request) -> Reply:
+    @operation(
+        "Lists the sessions", tag="session", needs=BY_HANDLER, reads=True, answer=list[SessionJson]
+    )
+    async def all(self, request: web.Request) -> web.StreamResponse:
         """Return all sessions."""
-        reading = ReadRequest(self._context, request, cacheable=False)
-        found = await reading.find(reads.topics_sessions(), reads.sessions)
-        return reading.reply(found.index, [session_json(row) for row in found.value])
+        return await self._listed(request, reads.topics_sessions(), reads.sessions)
+
+    async def _require(self, request: web.Request, session_id: str) -> None:
+        """Check the permission to change a session. A missing one needs none."""
+        access = await self._access(request)
+        session = self._context.reads.state.sessions.get(session_id)
+        if session is not None:
+            told = (Resource.SESSION, session_id)
+            access.require(Resource.SESSION, session.node, Level.WRITE, told)
+
+    async def _listed(
+        self,
+        request: web.Request,
+        topics: tuple[Topic, ...],
+        query: Callable[[State], Found[list[Session]]],
+    ) -> web.StreamResponse:
+        """Return the sessions of nodes whose sessions the caller may read."""
+
+        def find(state: State) -> Found[list[Session]]:
+            check_sessions(state)
+            return query(state)
+
+        async def locally() -> web.StreamResponse:
+            reading = ReadRequest(self._context, request, cacheable=False)
+            found = await reading.find((*topics, *reads.topics_config(KIND)), find)
+            shown = reading.access.only(Resource.SESSION, found.value, lambda row: row.node)
+            return reading.reply(found.index, [session_json(row) for row in shown])
+
+        return await self._context.shared_keys.read(request, locally)
+
+    async def _at_consul(
+        self, request: web.Request, refused: RefusedByRules, session: Session | None = None
+    ) -> web.StreamResponse:
+        """Forward a change that the state machine refused because sessions belong to Consul.
+
+        Raises:
+            RefusedByRules: It was refused for another reason.
+        """
+        if refused.code != MOVED:
+            raise refused
+        return await self._context.shared_keys.change_session(request, session)
 
 
 def _id_of(request: web.Request) -> str:
@@ -158,6 +244,7 @@ def session_of(fields: Fields, *, session_id: str, node: str, ttl_min_s: float =
 
 
 def _behavior(text: str) -> SessionBehavior:
+    """Return what happens to the session's locks at its end. By default they are released."""
     if not text:
         return SessionBehavior.RELEASE
     try:

@@ -9,9 +9,11 @@ from typing import IO
 
 from aiohttp import web
 
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import RestoreChunk
 from raftreg.errors import TooLarge
-from raftreg.http.discovery import options_of, read_head_bytes
+from raftreg.http.access import BY_HANDLER, Need, authorization_of
+from raftreg.http.discovery import options_of, query_of, read_head_bytes
 from raftreg.http.middleware import BEGUN
 from raftreg.http.operation import DATACENTER, Flag, Param, Raw, operation
 from raftreg.http.reply import TEXT, Reply
@@ -20,6 +22,7 @@ from raftreg.server.archive import Meta, check_format, extract_state, write_arch
 
 PART_BYTES = 512 * 1024
 SEND_BYTES = 256 * 1024
+_KEEP_TOKENS = Param("keep-tokens", "keep the present tokens, policies and roles", Flag)
 
 
 class Snapshots(Endpoints):
@@ -38,6 +41,7 @@ class Snapshots(Endpoints):
     @operation(
         "Saves the whole state as an archive",
         tag="snapshot",
+        needs=Need(Resource.ACL, Level.WRITE),
         query=(DATACENTER, Param("stale", "the state of this server, even without a leader", Flag)),
         answer=Raw("application/x-gzip"),
     )
@@ -57,22 +61,31 @@ class Snapshots(Endpoints):
     @operation(
         "Replaces the whole state by an archive",
         tag="snapshot",
-        query=(DATACENTER,),
+        needs=BY_HANDLER,
+        query=(DATACENTER, _KEEP_TOKENS),
         body=Raw("application/x-gzip"),
     )
     async def restore(self, request: web.Request) -> Reply:
-        """Replace the whole state by that of an archive, through the log."""
+        """Replace the whole state by that of an archive, through the log.
+
+        With `?keep-tokens` access control stays as it is, so that the tokens of this cluster go on
+        after the restore of another cluster's archive. Otherwise audit mode does not open this: the
+        tokens in the archive would be valid later.
+        """
         options_of(request, self._datacenter)
+        keep_acl = "keep-tokens" in query_of(request)
+        access = authorization_of(request)
+        access.require(Resource.ACL, "", Level.WRITE, strict=not keep_acl)
         limit = self._context.settings.http.snapshot_bytes_max
         async with self._restoring:
             with tempfile.TemporaryFile() as archive, tempfile.TemporaryFile() as state:
                 await _receive(request, archive, limit)
                 sha256 = await asyncio.to_thread(extract_state, archive, state, limit)
                 await asyncio.to_thread(check_format, state)
-                await self._replicate(request, state, sha256)
+                await self._replicate(state, sha256, keep_acl=keep_acl)
         return Reply(b"", 200, TEXT)
 
-    async def _replicate(self, request: web.Request, state: IO[bytes], sha256: str) -> None:
+    async def _replicate(self, state: IO[bytes], sha256: str, *, keep_acl: bool) -> None:
         """Propose state.bin in parts. The last part makes the restore take effect."""
         restore_id = self._context.new_id()
         part = await asyncio.to_thread(state.read, PART_BYTES)
@@ -84,6 +97,7 @@ class Snapshots(Endpoints):
                 data=part,
                 last=not following,
                 sha256=sha256 if not following else "",
+                keep_acl=keep_acl and not following,
             )
             await self._context.writes.propose(chunk)
             if not following:
@@ -91,6 +105,7 @@ class Snapshots(Endpoints):
             part = following
 
     def _meta(self) -> Meta:
+        """Describe the state as it is now. Call it in the same step as `machine.snapshot`."""
         status = self._context.replica.status()
         now_s = self._context.clock.wall()
         return Meta(

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, NotFound
+from raftreg.http.access import PUBLIC, Need
 from raftreg.http.discovery import options_of, query_of
 from raftreg.http.json import dumps
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
@@ -52,6 +54,7 @@ class Operator(Endpoints):
     @operation(
         "Returns the leader's host:port; empty if there is none",
         tag="status",
+        needs=PUBLIC,
         query=(DATACENTER,),
         answer=str,
     )
@@ -64,7 +67,13 @@ class Operator(Endpoints):
                 return Reply(dumps(server.address))
         return Reply(b'""')
 
-    @operation("Lists host:port of all voters", tag="status", query=(DATACENTER,), answer=list[str])
+    @operation(
+        "Lists host:port of all voters",
+        tag="status",
+        needs=PUBLIC,
+        query=(DATACENTER,),
+        answer=list[str],
+    )
     async def peers(self, request: web.Request) -> Reply:
         """Return `"ip:port"` of all voters."""
         options_of(request, self._datacenter)
@@ -74,6 +83,7 @@ class Operator(Endpoints):
     @operation(
         "Lists the members of the cluster",
         tag="operator",
+        needs=Need(Resource.OPERATOR, Level.READ),
         query=READ_PARAMS,
         answer=RaftConfigurationJson,
     )
@@ -91,6 +101,7 @@ class Operator(Endpoints):
     @operation(
         "Removes a member",
         tag="operator",
+        needs=Need(Resource.OPERATOR, Level.WRITE),
         query=(
             DATACENTER,
             Param("id", "the server's id or name"),
@@ -99,7 +110,7 @@ class Operator(Endpoints):
         also={500: "there is no such member"},
     )
     async def remove(self, request: web.Request) -> Reply:
-        """Remove the member named by `?id=` or `?address=`."""
+        """Remove the member named by `?id=` or `?address=`. The response has no body."""
         options_of(request, self._datacenter)
         server = self._named(request)
         await self._context.replica.remove_server(server.id)
@@ -108,6 +119,7 @@ class Operator(Endpoints):
     @operation(
         "Adds a member, which votes once it has caught up",
         tag="operator",
+        needs=Need(Resource.OPERATOR, Level.WRITE),
         query=(
             DATACENTER,
             Param("id", "the server's id", required=True),
@@ -117,7 +129,10 @@ class Operator(Endpoints):
         answer=bool,
     )
     async def add(self, request: web.Request) -> Reply:
-        """Add a member: `?id=`, `?address=host:port`, `?name=`. It votes once it has caught up."""
+        """Add a member: `?id=`, `?address=host:port`, `?name=`. It votes once it has caught up.
+
+        See `ReplicaAPI.add_server` for the errors.
+        """
         options_of(request, self._datacenter)
         params = query_of(request)
         server_id, address = params.get("id", ""), params.get("address", "")
@@ -133,6 +148,7 @@ class Operator(Endpoints):
     @operation(
         "Transfers the leadership",
         tag="operator",
+        needs=Need(Resource.OPERATOR, Level.WRITE),
         query=(
             DATACENTER,
             Param("id", "the server's id or name"),

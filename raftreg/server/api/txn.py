@@ -7,8 +7,10 @@ from binascii import Error as Base64Error
 from typing import TypeVar
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from raftreg.core import txn
+from raftreg.core.access.rights import Resource
 from raftreg.core.changes import Changes
 from raftreg.core.commands import (
     CatalogVerb,
@@ -22,18 +24,35 @@ from raftreg.core.commands import (
 from raftreg.core.registration import MISSING_NODE
 from raftreg.core.results import Refused, Result, TxnItem, TxnResult, quoted
 from raftreg.errors import InvalidRequest, TooLarge
+from raftreg.http.access import (
+    BY_HANDLER,
+    UNCHECKED,
+    Authorization,
+    PermissionDenied,
+    authorization_of,
+)
+from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.catalog_json import Json, check_json, node_json, node_service_json
 from raftreg.http.discovery import options_of, read_head_bytes
 from raftreg.http.fields import Fields, key_ttl_ms_of
 from raftreg.http.json import dumps
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
-from raftreg.http.params import Consistency
+from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reply import Reply, json_reply
-from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, Node
+from raftreg.model import (
+    KV_KEY_BYTES_MAX,
+    KV_VALUE_BYTES_MAX,
+    TXN_OPERATIONS_MAX,
+    Node,
+    ServiceInstance,
+)
 from raftreg.server.api.base import Endpoints
 from raftreg.server.json.catalog import check_row, node_row, service_row
 from raftreg.server.json.kv import kv_json
 from raftreg.server.json.transaction import TxnBody, TxnJson
+from raftreg.server.permissions import is_hidden, require_operation
+from raftreg.server.reserved_keys import check_not_reserved
+from raftreg.server.shared_keys import MixedOwners
 from raftreg.server.spelling import as_stored
 from raftreg.server.writes import RefusedByRules, write_head
 
@@ -56,7 +75,10 @@ _KEYLESS_VERBS = frozenset({KVVerb.GET_TREE, KVVerb.DELETE_TREE})
 
 
 class _Unfit(Exception):
-    """An operation that can't take effect in any state. The text gives the reason."""
+    """An operation that can't take effect in any state. The text gives the reason.
+
+    The client gets it in the list of errors, with status 409, like an operation that failed.
+    """
 
 
 class Transactions(Endpoints):
@@ -69,6 +91,7 @@ class Transactions(Endpoints):
     @operation(
         "Runs operations atomically: all take effect, or none",
         tag="txn",
+        needs=BY_HANDLER,
         query=(
             DATACENTER,
             Param("stale", "only for a transaction that only reads", Flag),
@@ -87,21 +110,70 @@ class Transactions(Endpoints):
         if isinstance(operations, TxnResult):
             return _answer(request, operations, b"", pretty=options.pretty)
         command = await as_stored(self._context.reads, Txn(operations=operations), options)
-        reads = all(operation.verb in _READ_VERBS for operation in command.operations)
+        if authorization_of(request) is not UNCHECKED:
+            return await self._run_allowed(request, command, options)
+        result, head, reads = await self._result(request, command, options)
+        return _answer(request, result, head, pretty=options.pretty, reads=reads)
+
+    async def _run_allowed(self, request: web.Request, command: Txn, options: ReadOptions) -> Reply:
+        """Run a transaction without the reads of rows that the caller may not see.
+
+        As in Consul, each other operation without permission is an error in the response.
+        """
+        reads = self._context.reads
+        await reads.ready(options)
+        access = WaitingCaller(request).check()
+        catalog, services = reads.catalog(), _instances(command.operations)
+        errors: list[tuple[int, str]] = []
+        numbers: list[int] = []
+        for number, part in enumerate(command.operations):
+            try:
+                require_operation(access, catalog, part, services)
+            except PermissionDenied as denied:
+                errors.append((number, denied.message))
+            if not is_hidden(access, catalog, part):
+                numbers.append(number)
+        if errors:
+            result = TxnResult(ok=False, errors=tuple(errors))
+            return _answer(request, result, b"", pretty=options.pretty, reads=_only_reads(command))
+        kept = Txn(operations=tuple(command.operations[number] for number in numbers))
+        result, head, only_reads = await self._result(request, kept, options)
+        result = replace(
+            result,
+            results=tuple(item for item in result.results if _is_shown(access, item)),
+            errors=tuple((numbers[number], what) for number, what in result.errors),
+        )
+        head += access.head()
+        return _answer(request, result, head, pretty=options.pretty, reads=only_reads)
+
+    async def _result(
+        self, request: web.Request, command: Txn, options: ReadOptions
+    ) -> tuple[TxnResult, bytes, bool]:
+        """Run a transaction.
+
+        Returns:
+            The result, the header lines, and whether the transaction only reads.
+        """
+        reads = _only_reads(command)
+        if options.consistency is Consistency.STALE and not reads:
+            raise InvalidRequest("?stale is only allowed for a read-only transaction")
         if reads:
             await self._context.reads.ready(options)
-            result = self._read(command)
-            head = read_head_bytes(
-                self._context.machine.state.index, self._context.reads.head(options)
-            )
-        elif options.consistency is Consistency.STALE:
-            raise InvalidRequest("?stale is only allowed for a read-only transaction")
-        else:
-            outcome = await self._context.writes.run(request, command)
-            result, head = outcome.result, write_head(outcome)
+        result: Result
+        try:
+            if reads and not self._context.shared_keys.are_consuls(command):
+                result = self._read(command)
+                head = read_head_bytes(
+                    self._context.machine.state.index, self._context.reads.head(options)
+                )
+            else:
+                outcome = await self._context.shared_keys.run(request, command)
+                result, head = outcome.result, write_head(outcome)
+        except MixedOwners as error:
+            result, head = TxnResult(ok=False, errors=((0, error.message),)), b""
         if not isinstance(result, TxnResult):
             raise TypeError(f"the result of a transaction is {type(result).__name__}")
-        return _answer(request, result, head, pretty=options.pretty, reads=reads)
+        return result, head, reads
 
     def _read(self, command: Txn) -> Result:
         """Run a read-only transaction on this server's state, without the log."""
@@ -111,9 +183,32 @@ class Transactions(Endpoints):
         return result
 
 
+def _only_reads(command: Txn) -> bool:
+    """Return whether a transaction changes nothing."""
+    return all(operation.verb in _READ_VERBS for operation in command.operations)
+
+
+def _instances(operations: tuple[Operation, ...]) -> list[ServiceInstance]:
+    """Return the instances that a transaction writes. Its checks may belong to them."""
+    return [
+        operation.service
+        for operation in operations
+        if isinstance(operation, ServiceOp) and operation.verb in (CatalogVerb.SET, CatalogVerb.CAS)
+    ]
+
+
+def _is_shown(access: Authorization, item: TxnItem) -> bool:
+    """Return whether the caller sees a row. Only `get-tree` finds rows that it did not name."""
+    return item.kv is None or access.shows(Resource.KEY, item.kv.key)
+
+
 def _answer(
     request: web.Request, result: TxnResult, head: bytes, *, pretty: bool, reads: bool = False
 ) -> Reply:
+    """Return the response: status 200 with results, or 409 with errors.
+
+    With `reads` it has the extra fields of a read-only transaction.
+    """
     errors = [{"OpIndex": index, "What": what} for index, what in result.errors]
     rows = [_item_json(item) for item in result.results]
     body: Json = {"Results": rows if result.ok else None, "Errors": errors or None}
@@ -123,6 +218,7 @@ def _answer(
 
 
 def _item_json(item: TxnItem) -> Json:
+    """Return the result of one operation. A service without its node's name, as in Consul."""
     if item.kv is not None:
         return {"KV": kv_json(item.kv)}
     if item.node is not None:
@@ -187,6 +283,11 @@ def _kv_operation(fields: Fields, number: int) -> KVOp:
     key = fields.text("Key")
     if not key and verb not in _KEYLESS_VERBS:
         raise _Unfit("Must provide key")
+    if verb not in _READ_VERBS:
+        try:
+            check_not_reserved(key)
+        except InvalidRequest as error:
+            raise _Unfit(error.message) from None
     if len(key.encode()) > KV_KEY_BYTES_MAX:
         raise TooLarge(f"operation {number}: Key name too long, max size: {KV_KEY_BYTES_MAX} bytes")
     return KVOp(
@@ -201,6 +302,10 @@ def _kv_operation(fields: Fields, number: int) -> KVOp:
 
 
 def _ttl_ms(fields: Fields, number: int) -> int:
+    """Return the `TTL` of a key in milliseconds; 0 without it.
+
+    An error gives the operation's number.
+    """
     if "TTL" not in fields:
         return 0
     seconds = fields.duration_s("TTL")
@@ -211,6 +316,7 @@ def _ttl_ms(fields: Fields, number: int) -> int:
 
 
 def _value(fields: Fields, key: str, number: int) -> bytes:
+    """Decode the value of a key, which is base64; b"" without it."""
     try:
         value = b64decode(fields.text("Value"), validate=True)
     except (Base64Error, ValueError):
@@ -223,6 +329,10 @@ def _value(fields: Fields, key: str, number: int) -> bytes:
 
 
 def _node_operation(fields: Fields, number: int, datacenter: str) -> NodeOp:
+    """Parse an operation on a node.
+
+    With `ID` and without `Node` the id names it: the name stays "".
+    """
     row = fields.fields("Node")
     if row is None:
         raise InvalidRequest(f"operation {number}: Missing Node")
@@ -258,6 +368,7 @@ def _service_operation(fields: Fields, number: int) -> ServiceOp:
 
 
 def _check_operation(fields: Fields, number: int) -> CheckOp:
+    """Parse an operation on a check. Its node is named in the check, or else beside it."""
     row = fields.fields("Check")
     if row is None:
         raise InvalidRequest(f"operation {number}: Missing Check")
@@ -271,6 +382,7 @@ def _check_operation(fields: Fields, number: int) -> CheckOp:
 
 
 def _verb(kind: type[_Verb], fields: Fields, what: str) -> _Verb:
+    """Return the verb; an unknown one is `_Unfit`, not an InvalidRequest, as in Consul."""
     text = fields.text("Verb")
     try:
         return kind(text)

@@ -12,12 +12,14 @@ from typing import Any, TypedDict
 from aiohttp import web
 
 from raftreg.core import mesh_reads, reads
+from raftreg.core.access.rights import Resource
 from raftreg.core.catalog import Catalog
 from raftreg.core.config import intentions
 from raftreg.core.mesh_reads import GatewayService
 from raftreg.core.reads import ServiceEntry
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound
+from raftreg.http.access import BY_HANDLER
 from raftreg.http.catalog_json import health_entry_json, node_json
 from raftreg.http.catalog_queries import CatalogQuery
 from raftreg.http.discovery import answer, options_of, query_of
@@ -36,6 +38,7 @@ from raftreg.server.json.overview import (
     NodeDumpJson,
     SummaryJson,
 )
+from raftreg.server.permissions import shows_intention
 
 PREFIX = "/v1/internal/ui"
 _KINDS = ("", "ingress-gateway")
@@ -88,6 +91,7 @@ class UserInterface(Endpoints):
     @operation(
         "Lists the nodes with their services and checks",
         tag="internal",
+        needs=BY_HANDLER,
         reads=True,
         answer=list[NodeDumpJson],
     )
@@ -107,6 +111,7 @@ class UserInterface(Endpoints):
     @operation(
         "Reads a node with its services and checks",
         tag="internal",
+        needs=BY_HANDLER,
         reads=True,
         answer=NodeDumpJson,
         also={404: "no such node"},
@@ -130,6 +135,7 @@ class UserInterface(Endpoints):
     @operation(
         "Lists the services with the numbers of their instances and checks",
         tag="internal",
+        needs=BY_HANDLER,
         reads=True,
         answer=list[ListedServiceJson],
     )
@@ -150,6 +156,7 @@ class UserInterface(Endpoints):
     @operation(
         "Lists the services exported to a peer: none",
         tag="internal",
+        needs=BY_HANDLER,
         reads=True,
         answer=list[ListedServiceJson],
     )
@@ -161,6 +168,7 @@ class UserInterface(Endpoints):
     @operation(
         "Counts nodes, services and checks by status",
         tag="internal",
+        needs=BY_HANDLER,
         reads=True,
         answer=CatalogOverviewJson,
     )
@@ -172,6 +180,7 @@ class UserInterface(Endpoints):
     @operation(
         "Shows the upstreams and downstreams of a service",
         tag="internal",
+        needs=BY_HANDLER,
         about="From the upstreams in the registrations of proxies, with the intentions for the "
         "calls.",
         reads=True,
@@ -196,12 +205,16 @@ class UserInterface(Endpoints):
             )
             return reads.Found(index, topology_json(state, name))
 
+        reading.require(Resource.SERVICE, name)
         found = await reading.find(topics, find)
+        if reading.access.head():
+            found.value["FilteredByACLs"] = True
         return reading.reply(found.index, found.value)
 
     @operation(
         "Lists the services behind a gateway, with the numbers of their instances and checks",
         tag="internal",
+        needs=BY_HANDLER,
         reads=True,
         answer=list[SummaryJson],
     )
@@ -209,6 +222,7 @@ class UserInterface(Endpoints):
         """Return the services in the gateway's configuration entry."""
         name = _named(request, "gateway")
         reading = ReadRequest(self._context, request)
+        reading.require(Resource.SERVICE, name)
         domain = self._context.settings.dns.domain
         suffix = f"ingress.{self._datacenter}.{domain}"
         topics = (*mesh_reads.topics_gateway_services(), *_ALL_TOPICS)
@@ -216,7 +230,8 @@ class UserInterface(Endpoints):
         def find(state: State) -> reads.Found[list[SummaryJson]]:
             services = mesh_reads.gateway_services(state, name)
             index = max(services.index, state.catalog.last_change(_ALL_TOPICS))
-            return reads.Found(index, gateway_json(state.catalog, services.value, suffix))
+            rows = reading.access.only(Resource.SERVICE, services.value, lambda row: row.service)
+            return reads.Found(index, gateway_json(state.catalog, rows, suffix))
 
         found = await reading.find(topics, find)
         return reading.reply(found.index, found.value)
@@ -224,6 +239,7 @@ class UserInterface(Endpoints):
     @operation(
         "Lists the intentions of the services behind a gateway",
         tag="internal",
+        needs=BY_HANDLER,
         reads=True,
         answer=list[IntentionJson],
     )
@@ -231,6 +247,7 @@ class UserInterface(Endpoints):
         """Return the intentions for calls to any of these services."""
         name = _named(request, "gateway")
         reading = ReadRequest(self._context, request)
+        reading.require(Resource.SERVICE, name)
         own = reads.topics_config("service-intentions")
 
         def find(state: State) -> reads.Found[list[IntentionJson]]:
@@ -240,6 +257,7 @@ class UserInterface(Endpoints):
                 (one.source, one.destination): one
                 for row in services.value
                 for one in intentions.matching_destination(state.config, row.service)
+                if shows_intention(reading.access, one.source, one.destination)
             }
             return reads.Found(index, [intention_json(one) for one in found.values()])
 
@@ -249,6 +267,7 @@ class UserInterface(Endpoints):
     @operation(
         "Queries mesh metrics: always an error, since there is no backend",
         tag="internal",
+        needs=BY_HANDLER,
         also={404: "Metrics proxy is not enabled"},
     )
     async def metrics(self, request: web.Request) -> Reply:
@@ -257,6 +276,7 @@ class UserInterface(Endpoints):
         raise NotFound("Metrics proxy is not enabled")
 
     def _options(self, request: web.Request) -> ReadOptions:
+        """Return the read options. The wait of a blocking query is no latency in the metrics."""
         options = options_of(request, self._datacenter)
         if options.index:
             request[UNTIMED] = True
@@ -269,6 +289,7 @@ class UserInterface(Endpoints):
         key: tuple[str, ...],
         render: Callable[[Catalog], Any],
     ) -> Reply:
+        """Answer a read of the catalog from the cache of responses, where `key` identifies it."""
         query = CatalogQuery(key, _ALL_TOPICS, render)
         return await answer(self._context.reads, request, options, query)
 
@@ -278,7 +299,7 @@ _ALL_TOPICS = (*reads.topics_instances(), *reads.topics_checks_in_state(reads.AN
 
 
 def topology_json(state: State, service: str) -> TopologyJson:
-    """Return the upstreams and downstreams of a service."""
+    """Return the upstreams and downstreams of a service; empty lists for an unknown one."""
     upstreams, downstreams = overview.neighbours(state.catalog, service)
 
     def neighbour(summary: SummaryJson, source: str, destination: str) -> NeighbourJson:
@@ -328,7 +349,10 @@ def gateway_json(
 
 
 def decision_json(state: State, source: str, destination: str) -> DecisionJson:
-    """Return the intention that decides over calls from one service to another."""
+    """Report whether calls from one service to another are allowed, and by which kind of intention.
+
+    Without an intention they are. If permissions decide for each request, `Allowed` is false.
+    """
     deciding = intentions.deciding(state.config, source, destination)
     return {
         "DefaultAllow": True,

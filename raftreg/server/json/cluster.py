@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 
 class RaftServerJson(TypedDict):
@@ -32,7 +32,12 @@ class TransferJson(TypedDict):
 
 
 class ServerHealthJson(TypedDict):
-    """Health of a server."""
+    """Health of a server.
+
+    The last three fields are not in Consul. They are missing if they are unknown: with a server of
+    an earlier version, or with a log in memory. 99 of 100 log syncs (fsync) of the last minute
+    took at most `FsyncP99Ms`.
+    """
 
     ID: str
     Name: str
@@ -45,6 +50,9 @@ class ServerHealthJson(TypedDict):
     LastIndex: int
     Healthy: bool
     Voter: bool
+    DiskFreeBytes: NotRequired[int]
+    DiskTotalBytes: NotRequired[int]
+    FsyncP99Ms: NotRequired[float]
 
 
 class ClusterHealthJson(TypedDict):

@@ -9,13 +9,16 @@ from msgspec import Meta as Limits
 
 from raftreg.core import reads
 from raftreg.core.commands import ConfigDelete, ConfigSet
+from raftreg.core.config.entries.rollout import ROLLOUT
 from raftreg.core.config.entry_history import SECRETS, Version, body_of, in_force
 from raftreg.core.config.entry_writes import OPERATIONS_MAX
 from raftreg.core.results import quoted
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound, RaftregError
 from raftreg.http.config_body import config_entry, known_kind, typed
+from raftreg.mesh.rollback_plan import ROUTING_KINDS, last_change, steps_back
 from raftreg.model import ConfigEntry
+from raftreg.server.json.config_entry import version_json
 
 Operation = ConfigSet | ConfigDelete
 
@@ -63,6 +66,16 @@ def operations(obj: object, state: State) -> tuple[Operation, ...]:
     """
     body = typed(BatchBody, obj)
     return tuple(_with_index(at, each, state) for at, each in enumerate(body["Operations"]))
+
+
+def restored_entries(obj: object) -> list[tuple[str, str]]:
+    """Return kind and name of the entries that a `BatchBody` restores, which `operations` looks up.
+
+    Raises:
+        InvalidRequest: The body is malformed.
+    """
+    given = (each.get("Restore") for each in typed(BatchBody, obj)["Operations"])
+    return [(key["Kind"], key["Name"]) for key in given if key is not None]
 
 
 def version_at(
@@ -125,7 +138,54 @@ def restore_operation(state: State, kind: str, name: str, revision: int) -> Oper
     return ConfigSet(entry=again, restored=version.revision)
 
 
+def undo_operations(state: State, service: str) -> tuple[int, tuple[Operation, ...]]:
+    """Return the operations that undo the last change of a service's router, splitter and resolver.
+
+    Each requires the present ModifyIndex of its entry.
+
+    Args:
+        state: The state.
+        service: Name of the service.
+
+    Returns:
+        The revision of the newest change of these entries, and the operations.
+
+    Raises:
+        NotFound: No earlier version is known.
+        InvalidRequest: See `restore_operation`.
+    """
+    known = {
+        kind: [version_json(each) for each in reads.config_versions(state, kind, service).value]
+        for kind in ROUTING_KINDS
+    }
+    steps = steps_back(known)
+    if not steps:
+        raise NotFound(
+            f"no earlier version of the router, splitter or resolver of {quoted(service)} is known"
+        )
+    found = []
+    for kind, revision in steps.items():
+        entry = state.config.get((kind, service))
+        operation = restore_operation(state, kind, service, revision)
+        cas = 0 if entry is None else entry.modify_index
+        found.append(msgspec.structs.replace(operation, cas=cas))
+    return last_change(known), tuple(found)
+
+
+def is_of_rollout(state: State, service: str, revision: int) -> bool:
+    """Return whether a rollout changed the routing of a service at a revision.
+
+    Rollouts write their own entry together with the routing.
+    """
+    versions = reads.config_versions(state, ROLLOUT, service).value
+    return any(version.revision == revision for version in versions)
+
+
 def _with_index(at: int, given: OperationBody, state: State) -> Operation:
+    """Parse an operation with its `Cas`.
+
+    Errors keep their type and start with the position `at`.
+    """
     try:
         found = _operation(given, state)
     except RaftregError as error:
@@ -134,6 +194,10 @@ def _with_index(at: int, given: OperationBody, state: State) -> Operation:
 
 
 def _operation(given: OperationBody, state: State) -> Operation:
+    """Parse an operation without its `Cas`.
+
+    A restore becomes the write or deletion that it causes.
+    """
     if len(given.keys() - {"Cas"}) != 1:
         raise InvalidRequest("give one of Write, Delete and Restore")
     if "Write" in given:

@@ -8,7 +8,8 @@ from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS
 from raftreg.core.config.entries.access import Permission
 from raftreg.core.config.entries.common import Pairs
 from raftreg.core.config.entry_history import SECRETS, Version
-from raftreg.core.config.intentions import Intention, timestamp
+from raftreg.core.config.intentions import Intention
+from raftreg.durations import timestamp
 from raftreg.model import ConfigEntry
 
 Json = dict[str, Any]
@@ -61,7 +62,7 @@ class IntentionJson(TypedDict):
 
 
 def config_entry_json(entry: ConfigEntry) -> Json:
-    """Return an entry for /v1/config."""
+    """Return an entry for /v1/config. Private keys in it are replaced by "hidden"."""
     out: Json = {"Kind": entry.kind, "Name": entry.name}
     if entry.kind in (SERVICE_DEFAULTS, PROXY_DEFAULTS):
         out |= {field: {} for field in _ALWAYS}

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from raftreg.http.access import PUBLIC
 from raftreg.http.json import dumps
 from raftreg.http.operation import (
     DATACENTER,
@@ -79,7 +80,7 @@ class OpenApi:
         """Return the routes."""
         return [web.get(PATH, self.show)]
 
-    @operation("Describes this API", tag="openapi", answer=dict[str, Any])
+    @operation("Describes this API", tag="openapi", needs=PUBLIC, answer=dict[str, Any])
     async def show(self, request: web.Request) -> Reply:
         """Return the document. It is made once, as routes do not change."""
         if not self._body:
@@ -141,6 +142,7 @@ _Schemas = Mapping[int, dict[str, Any]]
 
 
 def _described(routes: Iterable[web.AbstractRoute]) -> Iterator[tuple[str, str, Operation]]:
+    """Yield path, method and description of each route that has one."""
     for route in routes:
         described = operation_of(route.handler)
         if described is not None and route.method in _METHODS:
@@ -167,6 +169,7 @@ def _schemas(described: Iterable[Operation]) -> tuple[_Schemas, dict[str, Any]]:
 
 
 def _forms(kind: Any) -> tuple[Any, ...]:
+    """Return the alternatives that a type stands for; itself if it is only one."""
     if isinstance(kind, AnyOf):
         return kind.kinds
     return kind if isinstance(kind, tuple) else (kind,)
@@ -177,6 +180,7 @@ def _has_schema(kind: Any) -> bool:
 
 
 def _operation_object(path: str, method: str, each: Operation, schemas: _Schemas) -> dict[str, Any]:
+    """Return the description of one method of a path (OpenAPI's "Operation Object")."""
     described = {param.name: param for param in each.query}
     in_path = _PATH_PARAMETER.findall(path)
     parameters = [
@@ -216,6 +220,7 @@ def _operation_id(path: str, method: str) -> str:
 
 
 def _parameter(param: Param, schemas: _Schemas, *, where: str = "") -> dict[str, Any]:
+    """Return the description of a parameter. `where` replaces its own place: "path" or "query"."""
     place = where or param.where
     out: dict[str, Any] = {"name": param.name, "in": place}
     if param.about:
@@ -231,6 +236,7 @@ def _parameter(param: Param, schemas: _Schemas, *, where: str = "") -> dict[str,
 
 
 def _content(kind: Any, schemas: _Schemas) -> dict[str, Any]:
+    """Return the schema of a body for each of its media types."""
     if isinstance(kind, tuple):
         return {media: found for each in kind for media, found in _content(each, schemas).items()}
     if isinstance(kind, AnyOf):
@@ -243,6 +249,7 @@ def _content(kind: Any, schemas: _Schemas) -> dict[str, Any]:
 
 
 def _responses(each: Operation, schemas: _Schemas) -> dict[str, Any]:
+    """Return the responses by status: success, the common errors, and the operation's own ones."""
     done: dict[str, Any] = {"description": "done"}
     if each.answer is not None:
         done["content"] = _content(each.answer, schemas)

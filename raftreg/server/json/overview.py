@@ -230,6 +230,7 @@ def overview(catalog: Catalog) -> CatalogOverviewJson:
 
 
 def _count(counts: Counter[Status]) -> HealthCountJson:
+    """Return the counters of statuses with their total."""
     return {
         "Total": counts.total(),
         "Passing": counts[Status.PASSING],
@@ -245,17 +246,17 @@ def _named(name: str, counts: Counter[Status]) -> HealthCountJson:
 # -- topology --------------------------------------------------------------------------------------
 
 
-def destination_of(proxy: ServiceInstance) -> str:
-    """Return the service of a proxy; "" for an instance that is no proxy."""
-    if proxy.kind != PROXY_KIND:
+def destination_of(instance: ServiceInstance) -> str:
+    """Return the service that an instance is a proxy of; "" for an instance that is no proxy."""
+    if instance.kind != PROXY_KIND:
         return ""
-    name = _field(proxy.proxy, "DestinationServiceName", "destination_service_name")
+    name = _field(instance.proxy, "DestinationServiceName", "destination_service_name")
     return name if isinstance(name, str) else ""
 
 
-def upstreams_of(proxy: ServiceInstance) -> set[str]:
-    """Return the services in the upstreams of a proxy."""
-    listed = _field(proxy.proxy, "Upstreams", "upstreams")
+def upstreams_of(instance: ServiceInstance) -> set[str]:
+    """Return the services in the upstreams of an instance; empty for one that is no proxy."""
+    listed = _field(instance.proxy, "Upstreams", "upstreams")
     names = [
         _field(each, "DestinationName", "destination_name")
         for each in (listed if isinstance(listed, list) else [])

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NotRequired, TypedDict
 
+from raftreg.core.access.records import stored_secret
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.http.catalog_json import HealthEntryJson
@@ -166,7 +167,7 @@ def query_of(fields: Fields, query_id: str) -> PreparedQuery:
         id=query_id,
         name=name_of(fields.text("Name"), "query name"),
         session=name_of(fields.text("Session"), "session ID"),
-        token=name_of(token, "token"),
+        token=stored_secret(name_of(token, "token")) if token else "",
         template=_template(fields.fields("Template")),
         service=_service(fields.fields("Service") or Fields({})),
         dns_ttl=_ttl(fields.fields("DNS")),
@@ -185,6 +186,7 @@ def _invalid(reason: str) -> InvalidRequest:
 
 
 def _template(fields: Fields | None) -> QueryTemplate:
+    """Read the template settings. Without them the query is no template."""
     if fields is None:
         return QueryTemplate()
     return QueryTemplate(
@@ -195,6 +197,7 @@ def _template(fields: Fields | None) -> QueryTemplate:
 
 
 def _service(fields: Fields) -> QueryService:
+    """Read the service and the conditions for its instances. Only the name is required."""
     name = _text(fields, "Service")
     if not name:
         raise _invalid("Must provide a Service name to query")
@@ -214,6 +217,7 @@ def _service(fields: Fields) -> QueryService:
 
 
 def _failover(fields: Fields) -> QueryFailover:
+    """Read the failover targets: either `Targets`, or `NearestN` and `Datacenters`."""
     nearest_n = fields.integer("NearestN")
     if nearest_n < 0:
         raise _invalid(f"Bad NearestN '{nearest_n}', must be >= 0")
@@ -239,6 +243,7 @@ def _target(item: object) -> QueryTarget:
 
 
 def _ttl(fields: Fields | None) -> str:
+    """Return the TTL for DNS as it was written, once it is known to be valid; "" without one."""
     text = "" if fields is None else fields.text("TTL")
     if not text:
         return ""
@@ -252,6 +257,7 @@ def _ttl(fields: Fields | None) -> str:
 
 
 def _text(fields: Fields, *names: str) -> str:
+    """Return a text of limited length, from the first of these fields that is set; "" without."""
     text = fields.text(*names)
     if len(text.encode()) > TEXT_BYTES_MAX:
         raise _invalid(f"{names[0]} is longer than {TEXT_BYTES_MAX} bytes")
@@ -259,6 +265,7 @@ def _text(fields: Fields, *names: str) -> str:
 
 
 def _items(fields: Fields, name: str) -> list[Any]:
+    """Return a list of limited length; empty without one."""
     items = fields.items(name)
     if len(items) > LIST_ITEMS_MAX:
         raise _invalid(f"{name} holds {len(items)} items, at most {LIST_ITEMS_MAX} are allowed")
@@ -266,6 +273,7 @@ def _items(fields: Fields, name: str) -> list[Any]:
 
 
 def _texts(fields: Fields, name: str) -> tuple[str, ...]:
+    """Return a list of texts. Their number and lengths are limited."""
     _items(fields, name)
     texts = fields.texts(name)
     if any(len(text.encode()) > TEXT_BYTES_MAX for text in texts):

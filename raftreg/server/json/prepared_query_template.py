@@ -93,6 +93,7 @@ def render(query: PreparedQuery, name: str, *, segment: str = "") -> PreparedQue
 
 
 def _suffix(name: str, prefix: str) -> str:
+    """Return the rest of a name after a prefix, which matches in any letter case."""
     return name[len(prefix) :] if name.lower().startswith(prefix.lower()) else name
 
 
@@ -108,6 +109,8 @@ def _matches(regexp: str, name: str) -> Sequence[str]:
 
 
 def _filled(text: str, values: _Values) -> str:
+    """Replace the expressions in a text by their values, and an escaped `${` by itself."""
+
     def fill(piece: re.Match[str]) -> str:
         if piece[1] is None:
             return "${"
@@ -148,6 +151,7 @@ def _mapped(service: QueryService, fill: _Fill) -> QueryService:
 
 
 def _mapped_failover(failover: QueryFailover, fill: _Fill) -> QueryFailover:
+    """Return the failover targets with `fill` applied to all their texts."""
     targets = [
         QueryTarget(
             service=fill(f".Failover.Targets[{number}].Service", target.service),

@@ -46,6 +46,7 @@ class SessionBody(TypedDict, total=False):
     TTL: Annotated[str, Limit(pattern=r"^[1-9][0-9]s$")]
     Checks: list[str]
     NodeChecks: list[str]
+    ServiceChecks: list[ServiceCheckJson]
 
 
 def session_json(session: Session) -> SessionJson:

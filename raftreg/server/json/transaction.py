@@ -6,14 +6,15 @@ from typing import Annotated, Any, Literal, Required, TypedDict
 
 from msgspec import Meta as Limit
 
+from raftreg.core.txn import OPERATIONS_MAX
 from raftreg.http.catalog_json import CheckJson, NodeJson, NodeServiceJson
 from raftreg.http.fields import Base64, Name
-from raftreg.http.operation import Unsigned
+from raftreg.http.operation import Duration, Unsigned
 from raftreg.server.json.kv import KVJson
 
 
 class KVOperationBody(TypedDict, total=False):
-    """Operation on a key."""
+    """Operation on a key. `TTL` and the verb `renew` are not in Consul."""
 
     Verb: Required[
         Literal[
@@ -29,6 +30,7 @@ class KVOperationBody(TypedDict, total=False):
             "delete",
             "delete-tree",
             "delete-cas",
+            "renew",
         ]
     ]
     Key: Required[Annotated[str, Limit(min_length=1, max_length=1024)]]
@@ -36,6 +38,7 @@ class KVOperationBody(TypedDict, total=False):
     Flags: Unsigned
     Index: Unsigned
     Session: str
+    TTL: Duration
 
 
 CatalogVerbName = Literal["set", "cas", "get", "delete", "delete-cas"]
@@ -72,7 +75,8 @@ class TxnOperationBody(TypedDict, total=False):
     Check: CheckOperationBody
 
 
-TxnBody = Annotated[list[TxnOperationBody], Limit(max_length=64)]
+#: The limit is that of a cluster whose servers all run this version.
+TxnBody = Annotated[list[TxnOperationBody], Limit(max_length=OPERATIONS_MAX)]
 
 
 class TxnErrorJson(TypedDict):

@@ -33,7 +33,10 @@ bodies = st.fixed_dictionaries(
 
 @given(st.lists(bodies, max_size=3) | values)
 def test_a_batch_is_read_or_refused(found: Any) -> None:
-    """By one of our errors; what is read can be tried, and goes through the log."""
+    """Any JSON gives operations or a RaftregError.
+
+    Operations can be tried, and encoded for the log.
+    """
     try:
         read = operations({"Operations": found}, State())
     except RaftregError:

@@ -64,8 +64,8 @@ def filled(text: str, asked: str, **fields: Any) -> str:
         ("plain", "plain"),
     ],
 )
-def test_what_stands_for_what(text: str, expected: str) -> None:
-    """As the documentation of Consul has it."""
+def test_expressions_are_replaced(text: str, expected: str) -> None:
+    """The examples of Consul's documentation give its results."""
     regexp = r"^geo-db-(.*?)-([^\-]+?)$"
     asked = "geo-db-customer-primary"
     assert filled(text, asked, name="geo-db", regexp=regexp) == expected
@@ -103,8 +103,8 @@ def test_all_texts_of_a_service_are_filled() -> None:
     )
 
 
-def test_what_does_not_match_is_empty() -> None:
-    """Also a group that took no part in a match; empty tags can be dropped."""
+def test_missing_matches_are_empty() -> None:
+    """A group without a match gives an empty text. Empty tags can be removed."""
     assert filled("${match(0)}", "b", regexp="^a$") == ""
     assert filled("${match(1)}${match(2)}", "b", regexp="(a)?(b)?") == "b"
     query = template(tags=("${match(1)}", "t"), regexp="^a(.)$")
@@ -115,7 +115,7 @@ def test_what_does_not_match_is_empty() -> None:
 
 
 def test_the_prefix_is_compared_without_letter_case() -> None:
-    """As names are."""
+    """The suffix begins after the prefix, in any letter case."""
     assert filled("${name.suffix}", "GEO-x", name="geo") == "-x"
 
 
@@ -153,18 +153,16 @@ def test_bad_templates_are_refused(query: PreparedQuery, reason: str) -> None:
 
 
 @given(good_texts, texts, texts, st.sampled_from(["", "(.)(.)?", "^$", "[a-z]+(-)"]))
-def test_what_was_let_through_can_be_rendered(
-    text: str, name: str, asked: str, regexp: str
-) -> None:
-    """For any name; the length of what comes out is bounded."""
+def test_checked_templates_can_be_rendered(text: str, name: str, asked: str, regexp: str) -> None:
+    """A template that `check_template` accepts renders for any name. The length is limited."""
     query = template(text, name=name, regexp=regexp)
     check_template(query)
     assert len(render(query, asked).service.service) <= RENDERED_CHARS_MAX
 
 
 @given(texts, texts)
-def test_nothing_raises_but_a_refusal(text: str, asked: str) -> None:
-    """Neither the check nor the rendering of what was never checked (of another version)."""
+def test_invalid_templates_raise_nothing_else(text: str, asked: str) -> None:
+    """Invalid templates give an InvalidRequest or, if they were never checked, some text."""
     query = template(text, regexp=text)
     with contextlib.suppress(InvalidRequest):
         check_template(query)
@@ -173,7 +171,7 @@ def test_nothing_raises_but_a_refusal(text: str, asked: str) -> None:
 
 @given(st.text(alphabet="ab${}", max_size=12), st.text(max_size=8))
 def test_prefix_and_suffix_make_the_whole(prefix: str, rest: str) -> None:
-    """Of a name that begins with the prefix."""
+    """Prefix and suffix together are the requested name."""
     asked = prefix + rest
     assert filled("${name.prefix}${name.suffix}", asked, name=prefix) == asked
 

@@ -18,7 +18,7 @@ import dns.message
 import dns.rcode
 import dns.rdatatype
 
-from jepsen_like.client import NoResponse, NotSent, Response
+from jepsen_like.client import TOKEN_HEADER, NoResponse, NotSent, Response
 
 _CONNECT_S = 1.0
 _HTTP_PORT, _DNS_PORT = 8500, 8600
@@ -114,6 +114,7 @@ class SimClient:
         addresses: IP address by name; read at every request.
         now: Simulated time.
         told: Receives each response: path, request body, time of sending, response.
+        token: Token for requests that have none; "" for no token.
     """
 
     def __init__(
@@ -121,7 +122,9 @@ class SimClient:
         addresses: Mapping[str, str],
         now: Callable[[], float],
         told: Callable[[str, bytes, float, Response], None],
+        token: str = "",
     ) -> None:
+        self._headers = {TOKEN_HEADER: token} if token else {}
         self._addresses = addresses
         self._now = now
         self._told = told
@@ -150,7 +153,7 @@ class SimClient:
         timeout_s: float = 5.0,
     ) -> Response:
         """See `Client.request`."""
-        raw = _request(node, method, path, params, headers, body)
+        raw = _request(node, method, path, params, {**self._headers, **(headers or {})}, body)
         transport, sent_at = None, self._now()
         try:
             async with asyncio.timeout(timeout_s):
@@ -176,7 +179,9 @@ class SimClient:
         self, node: str, path: str, *, params: Mapping[str, str] | None = None
     ) -> AsyncIterator[AsyncIterator[bytes]]:
         """See `Client.stream`."""
-        transport, exchange = await self._open(node, _request(node, "GET", path, params, None, b""))
+        transport, exchange = await self._open(
+            node, _request(node, "GET", path, params, self._headers, b"")
+        )
         assert isinstance(transport, asyncio.Transport)
         try:
             try:

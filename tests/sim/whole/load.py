@@ -86,6 +86,7 @@ class SimLoad:
                 world.addresses(),
                 lambda: world.timeline.now,
                 world.witness.invariants.leases.answered,
+                world.operator,
             ),
             servers=tuple(world.servers)[: world.size],
             agents=tuple(world.agents),

@@ -231,6 +231,12 @@ class ProcessLoop(asyncio.AbstractEventLoop):
             sock = await connect(self, host, port)
         return await sock.begin(protocol_factory)
 
+    async def create_unix_connection(  # type: ignore[override]
+        self, protocol_factory: Callable[[], Any], *, sock: Dialled
+    ) -> tuple[asyncio.Transport, Any]:
+        """See asyncio; only for a socket that is connected already."""
+        return await sock.begin(protocol_factory)
+
     async def create_server(  # type: ignore[override]
         self, protocol_factory: Callable[[], Any], host: str, port: int, **_: Any
     ) -> Served:

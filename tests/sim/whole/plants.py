@@ -33,12 +33,14 @@ class Plant(msgspec.Struct, frozen=True):
         plant: Enables it.
         workload: Workload that must find it.
         says: Part of the expected report.
+        seed: A seed that finds it today.
         faults: Faults to inject; empty for any.
     """
 
     plant: Callable[[Patch], None]
     workload: str
     says: str
+    seed: int = 0
     faults: tuple[str, ...] = ()
 
     @property
@@ -116,13 +118,13 @@ def snapshot_without_sessions(patch: Patch) -> None:
 
 
 PLANTS: tuple[Plant, ...] = (
-    Plant(session_not_renewed, "lock", "the lease of"),
+    Plant(session_not_renewed, "lock", "the lease of", 2),
     Plant(no_term_after_an_election, "catalog", "the lease of"),
-    Plant(watchers_not_woken, "watch", "watch: "),
+    Plant(watchers_not_woken, "watch", "watch: ", 3),
     Plant(feed_drops_changes, "watch", "watch: "),
-    Plant(view_forgotten, "answers", "answers: "),
+    Plant(view_forgotten, "answers", "answers: ", 2),
     Plant(blind_cas, "unique", "unique: "),
-    Plant(snapshot_without_sessions, "lock", ""),
-    Plant(reads_without_echo, "register", "register: ", ("cut_off_leader", "pause_leader")),
-    Plant(requests_repeated, "once", "once: ", ("kill_leader", "resets", "slow_links")),
+    Plant(snapshot_without_sessions, "lock", "", 4),
+    Plant(reads_without_echo, "register", "register: ", 7, ("cut_off_leader", "pause_leader")),
+    Plant(requests_repeated, "once", "once: ", 17, ("kill_leader", "resets", "slow_links")),
 )

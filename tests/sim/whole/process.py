@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from raftreg.config import AgentSettings, ServerSettings
+from raftreg.config.acl import AccessSettings, AclTokens
 from raftreg.errors import RaftregError
 from raftreg.raft.compaction import CompactionLimits
 from raftreg_agent.app import AgentApp
@@ -228,6 +229,11 @@ class ServerProcess(Process):
             join=tuple(world.server_addresses()),
             bootstrap_expect=self.expect,
             dns_port=8600 if world.with_dns else -1,
+            acl=AccessSettings(
+                enabled=bool(world.operator),
+                enforce=True,
+                tokens=AclTokens(initial_management=world.operator, agent=world.operator),
+            ),
         )
 
     def main(self, rng: Random) -> Coroutine[Any, Any, None]:

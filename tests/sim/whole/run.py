@@ -21,6 +21,7 @@ from tests.sim.whole.seams import installed
 from tests.sim.whole.world import WholeWorld
 
 SECONDS = 12.0
+OPERATOR = "6f1b6a0e-0a1e-4d5a-8c1a-222222222222"
 TRACE_LINES_MAX = 60
 HISTORY_LINES_MAX = 30
 #: A storm may let so little through that there is nothing to judge. Any other doubt is a violation.
@@ -103,6 +104,7 @@ def run_whole_seed(
         spares=plan.spares,
         agents=kind.agents,
         with_dns=kind.agents > 0,
+        operator=OPERATOR if kind.access_control else "",
     )
     run = _Run(world, plan, kind(), faults)
     collecting = gc.isenabled()

@@ -19,10 +19,12 @@ import aiohttp.connector
 import structlog
 
 from raftreg.client import http as client_http
+from raftreg.config import HTTP_PORT_DEFAULT
 from raftreg.dns import datagram
 from raftreg.raft import replica
 from raftreg.raft.network import listener
 from raftreg_agent.lease import LeaseKeeper
+from raftreg_cli.processes import server_process
 from tests.sim.server import SimJournal
 from tests.sim.whole import udp
 from tests.sim.whole.stream import Dialled, connect
@@ -85,6 +87,7 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (aiohttp.connector, "Connection", _QuietConnection),
             (client_http.HttpTransport, "_open", open_session),
             (LeaseKeeper, "renew", renew),
+            (server_process._OwnServer, "connect", _connect_to_own_server),
         ):
             stack.enter_context(mock.patch.object(target, name, instead))
         stack.enter_context(_logging_to(world.logged))
@@ -106,6 +109,11 @@ async def _bind(bind: Any) -> Any:
 async def _start_connection(addr_infos: Any, **_: Any) -> Dialled:
     host, port = addr_infos[0][4][:2]
     return await connect(_loop(), host, port)
+
+
+async def _connect_to_own_server(_: object) -> Dialled:
+    """Connect by the simulated network: there are no socket pairs."""
+    return await connect(_loop(), _loop().machine.address, HTTP_PORT_DEFAULT)
 
 
 class _Complaints(logging.Handler):

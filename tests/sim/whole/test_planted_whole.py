@@ -13,8 +13,8 @@ SECONDS = 10.0
 
 
 def run_seeds(bug: Plant) -> None:
-    """Runs seeds until one reports a violation."""
-    for seed in range(SEEDS_MAX):
+    """Runs seeds until one reports a violation; first the one that does so today."""
+    for seed in dict.fromkeys([bug.seed, *range(SEEDS_MAX)]):
         run_whole_seed(seed, SECONDS, bug.workload, bug.faults)
 
 

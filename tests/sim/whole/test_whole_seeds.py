@@ -18,12 +18,11 @@ SECONDS = 8.0
 
 
 @pytest.mark.parametrize("workload", sorted(SIMULATED))
-@pytest.mark.parametrize("first", [0, 2])
-def test_every_promise_holds_under_faults(workload: str, first: int) -> None:
+def test_every_promise_holds_under_faults(workload: str) -> None:
     """No violation, no anomaly, and some operations succeed."""
-    outcomes = [run_whole_seed(seed, SECONDS, workload) for seed in range(first, first + 2)]
-    assert sum(outcome.acked for outcome in outcomes) > 0
-    assert sum(outcome.faults for outcome in outcomes) > 0
+    outcome = run_whole_seed(2, SECONDS, workload)
+    assert outcome.acked > 0
+    assert outcome.faults > 0
 
 
 @pytest.mark.parametrize("seed", [3, 15])

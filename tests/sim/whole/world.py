@@ -61,6 +61,7 @@ class WholeWorld:
         spares: Number of servers that join later.
         agents: Number of hosts with only an agent.
         with_dns: Let servers and agents answer DNS.
+        operator: Management token of the clients; "" turns access control off.
 
     Attributes:
         servers, agents: By name.
@@ -71,10 +72,18 @@ class WholeWorld:
     """
 
     def __init__(
-        self, seed: int, *, size: int = 3, spares: int = 0, agents: int = 0, with_dns: bool = False
+        self,
+        seed: int,
+        *,
+        size: int = 3,
+        spares: int = 0,
+        agents: int = 0,
+        with_dns: bool = False,
+        operator: str = "",
     ) -> None:
         self.seed = seed
         self.with_dns = with_dns
+        self.operator = operator
         self.rng = Random(f"{seed}/world")
         self.timeline = Timeline()
         self.began = self.timeline.now

@@ -1,0 +1,230 @@
+"""Denials of all processes, and agents that are too old for access control, at the leader.
+
+Each server reports its own denials and those agents that follow its feed. Agents report theirs to
+any server. A report is complete: it replaces the earlier one of the same process. So a new leader
+soon knows everything again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, OrderedDict
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from heapq import nlargest
+from typing import Final
+
+import msgspec
+import structlog
+
+from raftreg.clock import Clock
+from raftreg.core.changes import Topic
+from raftreg.errors import Conflict, RaftregError
+from raftreg.http.denials import GROUPS_MAX, KEPT_S, Denial, Denials
+from raftreg.raft.api import ReplicaAPI
+from raftreg.server.leader_channel import LeaderChannel, LeaderRequest
+from raftreg.server.machine import RegistryMachine
+from raftreg.server.reads import ACCESS_SETTINGS
+
+PERIOD_S: Final = 10.0
+#: Changes within this time are reported together.
+GATHER_S: Final = 0.2
+#: A server without a report for this long may have old agents that the leader does not know.
+SILENT_S: Final = 3 * PERIOD_S
+#: Limit for the denials of all nodes together. The nodes with the oldest reports are forgotten.
+ROWS_MAX: Final = 50 * GROUPS_MAX
+#: Limit for the denials in a response.
+SHOWN_MAX: Final = 2 * GROUPS_MAX
+
+_log = structlog.get_logger(__name__)
+
+
+class Report(msgspec.Struct, frozen=True, kw_only=True):
+    """Report of a process.
+
+    Attributes:
+        node: Name of its node.
+        denials: Its denials.
+        old_agents: Nodes of agents without access control that follow the feed of this server.
+        server: Id of the server; "" for an agent.
+    """
+
+    node: str
+    denials: tuple[Denial, ...] = ()
+    old_agents: tuple[str, ...] = ()
+    server: str = ""
+
+
+class Known(msgspec.Struct, frozen=True):
+    """Content of the reports that the leader has.
+
+    Attributes:
+        denials: The newest denials with the names of their nodes, the newest first.
+        old_agents: See `Report`.
+        silent: Names of servers without a recent report.
+    """
+
+    denials: tuple[tuple[str, Denial], ...]
+    old_agents: tuple[str, ...]
+    silent: tuple[str, ...]
+
+
+_REPORT: Final = LeaderRequest(b"access-report\n", Report, bool)
+_KNOWN: Final = LeaderRequest(b"access-known\n", type(None), Known)
+
+
+class AccessReports:
+    """Sends reports to the leader, and keeps them while this server leads.
+
+    Args:
+        replica: Knows the servers.
+        leader: Carries the reports.
+        denials: Denials of this server.
+        machine: Tells whether access control is on. Otherwise nothing is reported.
+        clock: Source of time.
+        node: Name of this server's node.
+    """
+
+    def __init__(
+        self,
+        replica: ReplicaAPI,
+        leader: LeaderChannel,
+        denials: Denials,
+        machine: RegistryMachine,
+        clock: Clock,
+        node: str,
+    ) -> None:
+        self._replica = replica
+        self._leader = leader
+        self._denials = denials
+        self._machine = machine
+        self._wake = asyncio.Event()
+        self._clock = clock
+        self._node = node
+        #: Streams of old agents at this server, by node.
+        self._old_agents: Counter[str] = Counter()
+        #: Reports by node, with the time of their arrival; the oldest first.
+        self._reports: OrderedDict[str, tuple[float, Report]] = OrderedDict()
+        self._rows = 0  # size of all reports together, see `_size`
+        leader.handle(_REPORT, self._take)
+        leader.handle(_KNOWN, self._known)
+        machine.on_change(self._changed)
+
+    def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
+        if ACCESS_SETTINGS in topics:
+            self._wake.set()
+
+    @contextmanager
+    def followed_by_old_agent(self, node: str) -> Iterator[None]:
+        """Note that an agent without access control follows the feed, until the block ends.
+
+        Args:
+            node: Its node, or its address if the node is unknown.
+        """
+        self._old_agents[node] += 1
+        self._wake.set()
+        try:
+            yield
+        finally:
+            self._old_agents[node] -= 1
+            self._old_agents += Counter()  # drops those at 0
+            self._wake.set()
+
+    async def send(self, report: Report) -> None:
+        """Send a report to the leader.
+
+        Raises:
+            NoLeader: No leader took it.
+        """
+        await self._leader.send(_REPORT, report)
+
+    async def known(self) -> Known:
+        """Return the reports of all nodes, with the present one of this server.
+
+        Raises:
+            NoLeader: No leader answered.
+        """
+        await self.send(self._own())
+        return await self._leader.send(_KNOWN, None)
+
+    async def require_new_agents(self) -> None:
+        """Check that all agents know access control, and would enforce it.
+
+        Raises:
+            Conflict: Some do not; the text names them.
+            NoLeader: No leader answered.
+        """
+        known = await self.known()
+        if old := known.old_agents:
+            verb = "is" if len(old) == 1 else "are"
+            raise Conflict(
+                f"refused: {_listed('agent', old)} {verb} too old to enforce; upgrade first"
+            )
+        if known.silent:
+            names = _listed("server", known.silent)
+            raise Conflict(f"refused: no report from {names} about old agents yet; try again soon")
+
+    async def run(self) -> None:
+        """Report regularly, and soon after old agents have come or gone, until cancelled."""
+        while True:
+            self._wake.clear()
+            if self._machine.state.acl.is_on:
+                try:
+                    await self.send(self._own())
+                except RaftregError as error:
+                    _log.debug("access_not_reported", reason=error.message)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PERIOD_S):
+                    await self._wake.wait()
+                    await asyncio.sleep(GATHER_S)
+
+    def _own(self) -> Report:
+        return Report(
+            node=self._node,
+            denials=tuple(self._denials.all()),
+            old_agents=tuple(sorted(self._old_agents)),
+            server=self._replica.status().id,
+        )
+
+    # -- on the leader ---------------------------------------------------------------------------
+
+    async def _take(self, report: Report) -> bool:
+        key = report.server or f"agent {report.node}"  # the agent of a server has the same node
+        if key in self._reports:
+            self._forget(key)
+        self._reports[key] = (self._clock.monotonic(), report)
+        self._rows += _size(report)
+        while self._rows > ROWS_MAX:
+            self._forget(next(iter(self._reports)))
+        return True
+
+    def _forget(self, key: str) -> None:
+        _, report = self._reports.pop(key)
+        self._rows -= _size(report)
+
+    async def _known(self, _: None) -> Known:
+        now_s = self._clock.monotonic()
+        for key in [key for key, (at_s, _) in self._reports.items() if now_s - at_s > KEPT_S]:
+            self._forget(key)
+        recent = {key for key, (at_s, _) in self._reports.items() if now_s - at_s <= SILENT_S}
+        servers = self._replica.status().servers
+        reports = [report for _, report in self._reports.values()]
+        denials = ((report.node, denial) for report in reports for denial in report.denials)
+        old = {name for key in recent for name in self._reports[key][1].old_agents}
+        return Known(
+            denials=tuple(nlargest(SHOWN_MAX, denials, key=lambda row: row[1].last_ms)),
+            old_agents=tuple(sorted(old)),
+            silent=tuple(sorted(server.name for server in servers if server.id not in recent)),
+        )
+
+
+def _size(report: Report) -> int:
+    """Return the number of rows that a report counts for: its denials and itself."""
+    return len(report.denials) + 1
+
+
+def _listed(noun: str, names: tuple[str, ...]) -> str:
+    """Return "agent a", or "agents a, b and c"."""
+    if len(names) == 1:
+        return f"{noun} {names[0]}"
+    return f"{noun}s {', '.join(names[:-1])} and {names[-1]}"

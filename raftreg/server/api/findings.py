@@ -1,0 +1,45 @@
+"""/v1/mesh/findings: what would not survive a failure. Not in Consul."""
+
+from __future__ import annotations
+
+from copy import copy
+
+from aiohttp import web
+
+from raftreg.http.access import BY_HANDLER
+from raftreg.http.operation import DATACENTER, Param, operation
+from raftreg.http.reply import Reply
+from raftreg.mesh.chaos.findings import FindingsJson, findings
+from raftreg.server.api.base import Endpoints, ReadRequest, visible_state
+from raftreg.server.certificates import is_generated
+
+
+class Findings(Endpoints):
+    """Endpoint of findings about services."""
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [web.get("/v1/mesh/findings", self.findings)]
+
+    @operation(
+        "Lists weaknesses of services, each with its remedy",
+        tag="mesh",
+        needs=BY_HANDLER,
+        about="Not in Consul. Such as services with one instance, and keys that nobody has written "
+        "for 90 days. Changes nothing.",
+        query=(DATACENTER, Param("service", "only findings about this service")),
+        answer=FindingsJson,
+    )
+    async def findings(self, request: web.Request) -> Reply:
+        """Return the findings about services and keys that the caller may read."""
+        service = self._params(request).get("service", "")
+        reading = ReadRequest(self._context, request, cacheable=False)
+        index = await reading.ready()
+        state = self._context.reads.state
+        seen = copy(visible_state(state, reading.access))
+        seen.kv = reading.access.keys(state.kv, "")
+        now_ms = int(self._context.clock.wall() * 1000)
+        root = state.connect.active
+        if root is not None and is_generated(root, state.connect.cluster_id):
+            root = None
+        return reading.reply(index, findings(seen, now_ms, service, root))

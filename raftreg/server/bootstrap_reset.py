@@ -1,0 +1,52 @@
+"""The file that permits one more bootstrap of access control, after all management tokens are lost.
+
+A user who can write into the data directory of a server may become the administrator. Name and
+format of the file are Consul's: the index of the last bootstrap. `raftreg acl reset` writes `LAST`
+instead.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from raftreg.errors import RaftregError
+
+NAME: Final = "acl-bootstrap-reset"
+#: Stands for the index of the last bootstrap, whatever it is.
+LAST: Final = "last"
+_BYTES_MAX: Final = 64
+
+
+class BootstrapReset:
+    """Reads the file.
+
+    Args:
+        data_dir: Data directory of the server.
+    """
+
+    def __init__(self, data_dir: str) -> None:
+        self._file = Path(data_dir) / NAME
+
+    def take(self, last_index: int) -> int:
+        """Return the index of the bootstrap that may be repeated; 0 without a file.
+
+        A file with the index of the last bootstrap is deleted first, so it counts only once.
+
+        Args:
+            last_index: Index of the last bootstrap.
+
+        Raises:
+            RaftregError: The file can't be read or deleted.
+        """
+        try:
+            with self._file.open("rb") as opened:
+                text = opened.read(_BYTES_MAX).decode("ascii", "replace").strip()
+            if text not in (LAST, str(last_index)):
+                return 0
+            self._file.unlink()
+        except FileNotFoundError:
+            return 0
+        except OSError as problem:
+            raise RaftregError(f"can't use {self._file}: {problem.strerror}") from None
+        return last_index

@@ -1,0 +1,119 @@
+"""Permissions for the rows that an agent registers. Pure.
+
+The agent's own token needs `node:write`. That is enough to remove rows, to write checks of the
+host, and to update existing checks of services. A new or changed service and a new check of a
+service need `service:write`, by the token of their registration or by the agent's own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import msgspec
+
+from raftreg.core.catalog import Catalog
+from raftreg.core.commands import NodeSync
+from raftreg.core.rows import written_services
+from raftreg.http.node_sync import RefusedRow, check_key, service_key
+from raftreg.model import Check, ServiceInstance
+
+#: Returns why a row may not be written, or "". Its arguments are the row's key and service name.
+FindDenial = Callable[[str, str], str]
+
+
+class Permitted(NamedTuple):
+    """The allowed part of a sync.
+
+    Attributes:
+        command: The sync without refused rows. Rows that the registry has instead of them stay.
+        refused: The refused rows.
+    """
+
+    command: NodeSync
+    refused: tuple[RefusedRow, ...]
+
+
+def permitted(command: NodeSync, catalog: Catalog, denial: FindDenial) -> Permitted:
+    """Separate the rows that may be written from those that may not."""
+    services = _Services(command, catalog, denial)
+    checks = _Checks(command, catalog, denial, services)
+    refused = (*services.refused, *checks.refused)
+    if not refused:
+        return Permitted(command, ())
+    allowed = msgspec.structs.replace(
+        command, services=tuple(services.allowed), checks=tuple(checks.allowed)
+    )
+    return Permitted(allowed, refused)
+
+
+class _Services:
+    """The services of a sync.
+
+    Attributes:
+        allowed, refused: The result.
+        names: Names of the services in the sync, by id.
+        missing: Ids of refused services that the registry does not have.
+    """
+
+    def __init__(self, command: NodeSync, catalog: Catalog, denial: FindDenial) -> None:
+        self.allowed: list[ServiceInstance] = []
+        self.refused: list[RefusedRow] = []
+        self.names = {row.id: row.name for row in command.services}
+        self.missing: set[str] = set()
+        for row in command.services:
+            key, held = service_key(row.id), catalog.service(command.node.name, row.id)
+            names = () if _same_service(row, held) else written_services(row)
+            denied = [(why, _rule(name)) for name in names if (why := denial(key, name))]
+            if not denied:
+                self.allowed.append(row)
+                continue
+            why, rule = denied[0]
+            self.refused.append(RefusedRow(key=key, reason=why, rule=rule, service=held))
+            if held is None:
+                self.missing.add(row.id)
+            elif command.full:  # a full sync deletes what it does not name
+                self.allowed.append(held)
+
+
+class _Checks:
+    """The checks of a sync.
+
+    Attributes:
+        allowed, refused: The result.
+    """
+
+    def __init__(
+        self, command: NodeSync, catalog: Catalog, denial: FindDenial, services: _Services
+    ) -> None:
+        self.allowed: list[Check] = []
+        self.refused: list[RefusedRow] = []
+        for row in command.checks:
+            held = catalog.check(command.node.name, row.check_id)
+            if not row.service_id or (held is not None and held.service_id == row.service_id):
+                self.allowed.append(row)
+                continue
+            service = catalog.service(command.node.name, row.service_id)
+            name = services.names.get(row.service_id, "" if service is None else service.name)
+            key = check_key(row.check_id)
+            why = denial(key, name)
+            if row.service_id in services.missing:
+                why = why or f"its service {row.service_id!r} was refused"
+            if not why:
+                self.allowed.append(row)
+                continue
+            self.refused.append(RefusedRow(key=key, reason=why, rule=_rule(name), check=held))
+            if held is not None and command.full:
+                self.allowed.append(held)
+
+
+def _same_service(row: ServiceInstance, held: ServiceInstance | None) -> bool:
+    """Return whether the registry has a row with this content."""
+    return held is not None and held == msgspec.structs.replace(
+        row, create_index=held.create_index, modify_index=held.modify_index
+    )
+
+
+def _rule(name: str) -> str:
+    quoted = msgspec.json.encode(name).decode()
+    return f'service {quoted} {{ policy = "write" }}'

@@ -1,0 +1,33 @@
+"""Authors of configuration changes: claimed by the writer, or the name of the token."""
+
+from __future__ import annotations
+
+from urllib.parse import quote
+
+from raftreg.core.access.records import MANAGEMENT_ID
+from tests.server.access_rig import MANAGEMENT, by, let_anonymous, put_token, turn_on
+
+SECRET = "0b0f5c1e-8f5e-4d8b-9d55-5d3f2c1a7e10"
+TOKEN = {"Description": "deploys of shop", "Policies": [{"Name": "global-management"}]}
+
+
+async def author_of(api, protocol, **options):
+    """Change an entry; return the recorded author."""
+    entry = {"Kind": "service-defaults", "Name": "api", "Protocol": protocol}
+    assert await api.json("PUT", "/v1/config", json=entry, **options) is True
+    path = "/v1/mesh/config/service-defaults/api/versions"
+    return (await api.json("GET", path, **by(MANAGEMENT)))[0]["Author"]
+
+
+async def test_the_token_is_the_author_if_none_is_named(api):
+    """By its description, or else by its public id. The anonymous token names nobody."""
+    await turn_on(api)
+    await let_anonymous(api, 'service_prefix "" { policy = "write" }')
+    assert await author_of(api, "http") == ""
+    accessor = await put_token(api, SECRET, [MANAGEMENT_ID])
+    assert await author_of(api, "grpc", **by(SECRET)) == f"token {accessor}"
+    made = await api.json("PUT", "/v1/acl/token", json=TOKEN, **by(MANAGEMENT))
+    assert await author_of(api, "http2", **by(made["SecretID"])) == "deploys of shop"
+    named = by(made["SecretID"])
+    named["headers"]["X-Raftreg-Author"] = quote("Zoë")
+    assert await author_of(api, "tcp", **named) == "Zoë"
