@@ -1,12 +1,17 @@
-"""Permission to register: the servers belong to this datacenter, and the node name is free.
+"""Permission to register: the servers belong to this datacenter, and name and id are free.
 
 The registry itself refuses a second agent with the same name (`raftreg.core.registration`). Servers
 of version 0.1 do not: the second agent would overwrite the first one's registration.
+
+Two hosts with one id are copies of each other, data directory included. The registry takes them for
+one host that is renamed again and again, and deletes the other one's services each time.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 from urllib.parse import quote
 
@@ -15,6 +20,7 @@ import structlog
 from raftreg.client import records
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
+from raftreg.client.http import Response
 from raftreg.clock import Clock
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.model import SERF_HEALTH, Node, Status
@@ -37,6 +43,7 @@ class Admission:
         client: Client for the servers.
         clock: Source of time.
         lease_ttl_s: Duration of a lease in seconds.
+        replace_id: Gives this host a new id.
 
     Attributes:
         granted: Set while this host may register.
@@ -44,12 +51,20 @@ class Admission:
         refusal: The error that tells why; None before.
     """
 
-    def __init__(self, client: RegistryClient, clock: Clock, lease_ttl_s: float) -> None:
+    def __init__(
+        self,
+        client: RegistryClient,
+        clock: Clock,
+        lease_ttl_s: float,
+        replace_id: Callable[[], Awaitable[None]],
+    ) -> None:
         self._client = client
         self._clock = clock
+        self._replace_id = replace_id
         # A lease that is not renewed ends within this time, even if the leader changes meanwhile.
         self._patience_s = 1.5 * lease_ttl_s + 1.0
         self._taken_since_s: float | None = None
+        self._overwritten = ""
         self.granted = asyncio.Event()
         self.refused = asyncio.Event()
         self.refusal: NotAdmitted | None = None
@@ -59,17 +74,25 @@ class Admission:
 
         An earlier installation of this host (whose data directory is lost) may still hold the name.
         Its lease ends without renewals, so a name counts as taken for good only after longer than a
-        lease lasts.
+        lease lasts. The same goes for a host with this id and another name, which may be this host
+        before it was renamed. If it lives on, this host gets a new id.
 
         Raises:
             RaftregError: No server answered.
         """
         if not self.granted.is_set() and not await self._is_of_datacenter(node):
             return False
-        holder = await other_holder(self._client, node)
-        if holder is not None:
+        holder = await registered_as(self._client, node.name)
+        if holder is not None and holder.id == node.id:
+            self._compare_address(node, holder)
+        elif holder is not None and holder.id and await is_alive(self._client, holder):
             self.granted.clear()
             self._wait_for_name(node, holder)
+            return False
+        twin = await other_with_id(self._client, node)
+        if twin is not None:
+            self.granted.clear()
+            await self._wait_for_id(node, twin)
             return False
         if self._taken_since_s is not None:
             log.info("node_name_free", node=node.name)
@@ -120,6 +143,37 @@ class Admission:
                 f"{holder.id}), which is alive: give this one another --node"
             )
 
+    def _compare_address(self, node: Node, registered: Node) -> None:
+        """Log once if somebody else has written another address for this host since it registered.
+
+        It may be a client of the catalog, so this host goes on: it writes its own address again.
+        """
+        if self.granted.is_set() and registered.address not in {node.address, self._overwritten}:
+            self._overwritten = registered.address
+            log.warning(
+                "node_address_overwritten",
+                node=node.name,
+                address=registered.address,
+                remedy="if that is a host with a copy of this data directory, give it another "
+                "--node",
+            )
+
+    async def _wait_for_id(self, node: Node, twin: Node) -> None:
+        """Record that another host has the id; replace the id if it has it for too long."""
+        now_s = self._clock.monotonic()
+        if self._taken_since_s is None:
+            self._taken_since_s = now_s
+        elif now_s - self._taken_since_s > self._patience_s:
+            log.warning(
+                "node_id_replaced",
+                reason=f"{twin.name!r} ({twin.address}) has the same id {node.id} and is alive",
+                consequence="this data directory is a copy: services that API clients registered "
+                "on the other host are registered here, too",
+                remedy="deregister them here, and copy hosts without the data directory",
+            )
+            self._taken_since_s = None
+            await self._replace_id()
+
     def _refuse(self, reason: str) -> None:
         if not self.refused.is_set():
             log.error("registration_refused", reason=reason)
@@ -127,30 +181,63 @@ class Admission:
             self.refused.set()
 
 
-async def other_holder(client: RegistryClient, node: Node) -> Node | None:
-    """Return the other living host that is registered under the name of `node`.
+async def registered_as(client: RegistryClient, name: str) -> Node | None:
+    """Return the host that is registered under a name.
 
     Returns:
-        None if the name is free, belongs to this host, or to a host whose lease has ended. None
-        also if the server does not know the endpoints: then it refuses a second agent itself.
+        None if the name is free. None also if the server does not know the endpoint: then it
+        refuses a second agent itself.
 
     Raises:
         RaftregError: No server answered.
     """
-    name = quote(node.name, safe="")
+    with _only_transient():
+        entry = records.node_entry(await _get(client, f"/v1/catalog/node/{quote(name, safe='')}"))
+        return None if entry is None else entry.node
+    return None
+
+
+async def other_with_id(client: RegistryClient, node: Node) -> Node | None:
+    """Return the living host that is registered with the id of `node` and another name.
+
+    Returns:
+        None if there is none, or if this agent may not see it. Then the registry refuses this host.
+
+    Raises:
+        RaftregError: No server answered.
+    """
+    with _only_transient():
+        for found in records.nodes(await _get(client, "/v1/catalog/nodes", f'ID == "{node.id}"')):
+            is_other = found.id == node.id and found.name.lower() != node.name.lower()
+            if is_other and await is_alive(client, found):
+                return found
+    return None
+
+
+async def is_alive(client: RegistryClient, node: Node) -> bool:
+    """Return whether the lease of a host is valid; False if the server does not know the endpoint.
+
+    Raises:
+        RaftregError: No server answered.
+    """
+    with _only_transient():
+        checks = records.checks(await _get(client, f"/v1/health/node/{quote(node.name, safe='')}"))
+        return any(
+            check.check_id == SERF_HEALTH and check.status is Status.PASSING for check in checks
+        )
+    return False
+
+
+async def _get(client: RegistryClient, path: str, expression: str = "") -> Response:
+    params = {"filter": expression} if expression else None
+    return await client.request("GET", path, params=params, deadline_s=_DEADLINE_S)
+
+
+@contextlib.contextmanager
+def _only_transient() -> Iterator[None]:
+    """Suppress errors that a repetition would not change."""
     try:
-        response = await client.request("GET", f"/v1/catalog/node/{name}", deadline_s=_DEADLINE_S)
-        entry = records.node_entry(response)
-        holder = entry.node if entry is not None else None
-        if holder is None or not holder.id or holder.id == node.id:
-            return None
-        response = await client.request("GET", f"/v1/health/node/{name}", deadline_s=_DEADLINE_S)
-        checks = records.checks(response)
+        yield
     except RaftregError as error:
         if transient(error):
             raise
-        return None
-    alive = any(
-        check.check_id == SERF_HEALTH and check.status is Status.PASSING for check in checks
-    )
-    return holder if alive else None

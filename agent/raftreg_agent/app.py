@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from functools import partial
+from pathlib import Path
 from random import Random
+from urllib.parse import quote
 
 import structlog
 from aiohttp import web
@@ -16,12 +19,22 @@ from raftreg.config import AgentSettings, join_host_port
 from raftreg.config.addresses import why_not_bound
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
+from raftreg.dns.visible_view import VisibleView
 from raftreg.errors import ConfigurationError, NotProposed
+from raftreg.http.access import PUBLIC
+from raftreg.http.authorizer import AUTHORIZER, TOKEN_HEADER
+from raftreg.http.certificates import CertificateCollector
+from raftreg.http.exposure import warn_if_open
 from raftreg.http.fastpath.listener import HttpListener, http_listener
+from raftreg.http.fastpath.router import FastRouter
 from raftreg.http.meter import HttpMeter
 from raftreg.http.metrics_page import MetricsPage
 from raftreg.http.middleware import answer_errors
+from raftreg.http.operation import undocumented
 from raftreg.http.problems import path_not_found
+from raftreg.http.reply import AGENT_HEADER
+from raftreg.http.ui.routes import page_routes
+from raftreg_agent.access import AgentAuthorizer, DnsIdentity, report_denials
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.discovery import ViewSource, agent_discovery_routes
 from raftreg_agent.dns_backends import IngressGatewayClient, PreparedQueryClient, ViewFreshness
@@ -31,6 +44,9 @@ from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
 from raftreg_agent.metrics import AgentCollector
 from raftreg_agent.proxy import WATCHES_MAX, ServerProxy
+from raftreg_agent.replace_consul import ConsulAgent, until_free
+from raftreg_agent.saved_view import SavedView
+from raftreg_agent.server_tls import server_tls
 from raftreg_agent.view import CatalogView
 
 #: Time limit for one server to answer a sync; then the next server is tried.
@@ -51,18 +67,28 @@ class AgentApp:
     Attributes:
         view: Copy of the catalog; discovery and DNS read it.
         local: Services and checks of this host.
+        access: Decides what callers may do.
         proxy: Forwards all other requests to servers.
         dns_ready: Set once the DNS listener is open.
 
     Raises:
-        ConfigurationError: The data directory can't be used.
+        ConfigurationError: The data directory or a certificate can't be used.
     """
 
     def __init__(self, settings: AgentSettings, clock: Clock, rng: Random) -> None:
         self.settings = settings
         # Each kind of request has its own connections: forwarded requests and blocking queries must
         # not delay syncs and renewals of the lease.
-        client = partial(RegistryClient, settings.join, clock=clock, rng=rng, may_be_empty=True)
+        self._tls = server_tls(settings)
+        client = partial(
+            RegistryClient,
+            settings.join,
+            token="",
+            clock=clock,
+            rng=rng,
+            tls=self._tls,
+            may_be_empty=True,
+        )
         self._sync_client = client(attempt_timeout_s=ATTEMPT_S)
         self._lease_client = client(attempt_timeout_s=settings.lease_ttl_s / 3)
         self._request_client = client()
@@ -91,18 +117,62 @@ class AgentApp:
                 ready=self.view.ready.wait,
             ),
         )
+        tokens = self.local.tokens
+
+        def clock_ms() -> int:
+            return int(clock.wall() * 1000)
+
+        freshness = ViewFreshness(self.view, self._sync_client, settings.http.read_timeout_s)
+        self.access = AgentAuthorizer(
+            self.view,
+            freshness,
+            tokens,
+            datacenter=settings.datacenter,
+            node=settings.node,
+            now_ms=clock_ms,
+        )
+        # The clients for forwarded requests have no token: those carry that of their callers.
         self.proxy = ServerProxy(
-            self._request_client, self._watch_client, settings.http, settings.node
+            self._request_client,
+            self._watch_client,
+            settings.http,
+            settings.node,
+            lambda: self.access.forwarded(tokens.default),
+        )
+        self._consul = (
+            ConsulAgent(settings, self.local, clock, rng) if settings.replace_consul else None
+        )
+        self._saved = (
+            SavedView(Path(settings.data_dir), self.view, clock) if settings.data_dir else None
         )
         self.metrics = CollectorRegistry()
         self._meter = HttpMeter()
         self.metrics.register(self._meter)
+        self.metrics.register(CertificateCollector(settings))
         self.metrics.register(AgentCollector(self.local, self.view, self.proxy))
         self._source = ViewSource(self.view, settings.datacenter, clock, rng)
         self._clock = clock
         self._http: HttpListener | None = None
-        self._dns = DnsServer(
-            lambda: self.view.catalog,
+
+        self._dns_identity = DnsIdentity(self.access, tokens, clock_ms)
+        self._dns_view = VisibleView(lambda: self.view.catalog, self._dns_identity.rights)
+        self._dns = self._dns_server(clock, rng, freshness)
+        self.dns_ready = asyncio.Event()
+        self._loops: list[asyncio.Task[None]] = []
+        self._router: FastRouter | None = None
+        tokens.on_change(self._identify)
+        self._identify()
+        self.view.on_access(self._access_changed)
+
+    def _dns_server(self, clock: Clock, rng: Random, freshness: ViewFreshness) -> DnsServer:
+        """Create the DNS server. It asks a server for what the view does not hold."""
+        settings, client = self.settings, self._request_client
+
+        def token() -> str:
+            return self.access.forwarded(self.local.tokens.dns)
+
+        return DnsServer(
+            self._dns_view,
             settings.dns,
             host=settings.client,
             port=max(settings.dns_port, 0),
@@ -110,15 +180,28 @@ class AgentApp:
             rng=rng,
             registry=self.metrics,
             backends=Backends(
-                queries=PreparedQueryClient(self._request_client, settings.node),
-                ingress=IngressGatewayClient(self._request_client, settings.node),
-                freshness=ViewFreshness(
-                    self.view, self._request_client, settings.http.read_timeout_s
-                ),
+                queries=PreparedQueryClient(client, settings.node, token),
+                ingress=IngressGatewayClient(client, settings.node, token),
+                freshness=freshness,
             ),
         )
-        self.dns_ready = asyncio.Event()
-        self._loops: list[asyncio.Task[None]] = []
+
+    def _identify(self) -> None:
+        """Give the clients for the agent's own requests its name and token."""
+        headers = {AGENT_HEADER: quote(self.settings.node)}
+        if token := self.local.tokens.agent:
+            headers[TOKEN_HEADER] = token
+        self._sync_client.use_headers(headers)
+        self._lease_client.use_headers(headers)
+        self._access_changed()
+
+    def _access_changed(self) -> None:
+        """Let changed rights take effect on DNS, on the fast path, and on refused registrations."""
+        self._dns_view.refresh()
+        if self._router is not None and self.access.lacks_tables():
+            self._router.forget_routes()
+        self.local.ledger.retry_denied()
+        self.local.registrar.kick()
 
     @property
     def dns_port(self) -> int:
@@ -129,12 +212,14 @@ class AgentApp:
     def http_port(self) -> int:
         """Port of the HTTP listener. The system chooses it if the settings have port 0."""
         assert self._http is not None
-        return self._http.port
+        return self.settings.http_port if self._http.port < 0 else self._http.port
 
     @property
     def http_address(self) -> str:
-        """Address of the HTTP listener, as "host:port"."""
-        return f"{self.settings.client}:{self.http_port}"
+        """Address of the HTTP listener: "host:port", or a URL if there is no plain HTTP."""
+        if self.settings.http_port < 0:
+            return self.settings.local_http
+        return join_host_port(self.settings.client, self.http_port)
 
     async def start(self, tasks: asyncio.TaskGroup) -> None:
         """Open the HTTP listener, register this host and its services, and follow the catalog.
@@ -146,8 +231,20 @@ class AgentApp:
         Raises:
             ConfigurationError: A definition file can't be used, or the HTTP address is taken.
         """
+        if self._saved is not None:
+            self._saved.load()
+            self._loops.append(tasks.create_task(self._saved.run()))
+        replaces = self._consul is not None and self._consul.runs
+        if self._consul is not None and replaces:
+            await self._consul.adopt()
         await self.local.start(tasks)
-        await self._listen(tasks)
+        await self._prepare(tasks)
+        if self._consul is not None and replaces:
+            self._loops.append(tasks.create_task(self._replace(self._consul, tasks)))
+        else:
+            await self._listen()
+        self._loops.append(tasks.create_task(self._dns_identity.keep_fresh(self._dns_view)))
+        self._loops.append(tasks.create_task(report_denials(self.access, self._sync_client)))
         self._loops.append(tasks.create_task(self.view.run()))
         self._loops.append(tasks.create_task(self._end_when_refused()))
         if self.settings.dns_port >= 0:
@@ -158,19 +255,28 @@ class AgentApp:
             log.warning(
                 "no_server_configured",
                 consequence="nothing is registered or resolved yet",
-                remedy=f"start with --join SERVER, or PUT http://{self.http_address}"
-                "/v1/agent/join/SERVER",
+                remedy="start with --join SERVER, or PUT /v1/agent/join/SERVER",
             )
 
-    async def _listen(self, tasks: asyncio.TaskGroup) -> None:
-        """Open the HTTP listener.
+    async def _replace(self, consul: ConsulAgent, tasks: asyncio.TaskGroup) -> None:
+        """Open the HTTP listener as soon as Consul's agent on this host has closed its own."""
+        async with consul.following(tasks):
+            for port in (self.settings.http_port, self.settings.https_port):
+                await until_free(self.settings.client, port, socket.SOCK_STREAM)
+        await self._listen()
+        await consul.finish()
 
-        Raises:
-            ConfigurationError: The address can't be used.
-        """
+    async def _prepare(self, tasks: asyncio.TaskGroup) -> None:
+        """Create the HTTP listener."""
         settings = self.settings
-        router = agent_router(
-            self.local, self.view, self._source, self.proxy, self._meter, tasks.create_task
+        router = self._router = agent_router(
+            self.local,
+            self.view,
+            self._source,
+            self.proxy,
+            self._meter,
+            tasks.create_task,
+            self.access,
         )
         self._http = http_listener(
             settings,
@@ -180,6 +286,15 @@ class AgentApp:
             self._clock.monotonic,
         )
         await self._http.setup()
+
+    async def _listen(self) -> None:
+        """Open the HTTP listener.
+
+        Raises:
+            ConfigurationError: The address can't be used.
+        """
+        settings = self.settings
+        assert self._http is not None
         try:
             await self._http.listen(settings.client, settings.http_port)
         except OSError as error:
@@ -204,8 +319,12 @@ class AgentApp:
         for loop in self._loops:
             loop.cancel()
         await asyncio.gather(*self._loops, return_exceptions=True)
+        if self._saved is not None:
+            await self._saved.save()
         for client in self._clients:
             await client.close()
+        if self._consul is not None:
+            await self._consul.close()
 
     async def _log_ready(self) -> None:
         """Log the addresses once HTTP and DNS serve the catalog."""
@@ -215,6 +334,7 @@ class AgentApp:
             await self.dns_ready.wait()
             dns = join_host_port(self.settings.client, self.dns_port)
         log.info("agent_ready", node=self.settings.node, http=http, dns=dns)
+        warn_if_open(self.settings, checks_permissions=self.view.acl.is_on)
 
     async def _end_when_refused(self) -> None:
         """End the agent if the registry refuses it before its first registration.
@@ -229,6 +349,9 @@ class AgentApp:
     async def _serve_dns(self) -> None:
         """Serve DNS once the view has content: before that, every name would get NXDOMAIN."""
         await self.view.ready.wait()
+        if self._consul is not None and self._consul.runs:
+            kinds = (socket.SOCK_STREAM, socket.SOCK_DGRAM)
+            await until_free(self.settings.client, self.settings.dns_port, *kinds)
         try:
             await self._dns.start()
         except OSError as error:
@@ -248,9 +371,10 @@ class AgentApp:
         These are the agent's own routes, then reads from the view, then all others for the servers.
         """
         app = web.Application(
-            middlewares=[answer_errors(self._meter, clock.monotonic)],
+            middlewares=[answer_errors(self._meter, clock.monotonic, self.access)],
             client_max_size=self.settings.http.body_bytes_max,
         )
+        app[AUTHORIZER] = self.access
         app.add_routes(
             agent_routes(
                 self.local,
@@ -259,7 +383,8 @@ class AgentApp:
                 proxy_configs=self.proxy_configs,
             )
         )
-        app.add_routes(MetricsPage(self.metrics, clock).routes())
+        app.add_routes(MetricsPage(self.metrics, clock, self.view.hub).routes())
+        app.router.add_post("/v1/internal/acl/authorize", self.proxy.handle)
         app.router.add_route("*", "/v1/internal/ui/{tail:(?s:.*)}", self.proxy.handle)
         app.router.add_route("*", "/v1/agent/{tail:(?s:.*)}", _unknown)
         app.router.add_route("*", "/v1/internal/{tail:(?s:.*)}", _unknown)
@@ -269,15 +394,17 @@ class AgentApp:
             )
         )
         app.router.add_route("*", "/v1/{tail:(?s:.*)}", self.proxy.handle)
+        app.add_routes(page_routes())
         return app
 
     async def _join(self, address: str) -> None:
         """Add a server for all requests, after a check that it is a server of this datacenter."""
-        await check_server(address, self.settings.datacenter)
+        await check_server(address, self.settings.datacenter, self._tls)
         for client in self._clients:
             client.add(http_address(address))
 
 
+@undocumented(needs=PUBLIC)
 async def _unknown(request: web.Request) -> web.StreamResponse:
     del request
     return path_not_found()

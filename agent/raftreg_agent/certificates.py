@@ -21,9 +21,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer
+from raftreg.client.http import TOKEN_HEADER
 from raftreg.client.options import Params
 from raftreg.client.retry import Backoff
 from raftreg.clock import Clock
+from raftreg.core.access.records import ANONYMOUS_SECRET
 from raftreg.core.spiffe import ServiceIdentity
 from raftreg.errors import RaftregError
 from raftreg.http.certificate_json import LeafJson, RootsJson
@@ -158,17 +160,24 @@ class MeshCertificates:
             found = self._roots or found
         return found
 
-    async def leaf(self, service: str, index: int = 0, wait_s: float = 0.0) -> LeafJson:
+    async def leaf(
+        self, service: str, index: int = 0, wait_s: float = 0.0, *, token: str = ANONYMOUS_SECRET
+    ) -> LeafJson:
         """Return the leaf of a service.
 
-        If `index` is the present one, wait up to `wait_s` for a newer one.
+        Args:
+            service: The service.
+            index: If this is the index of the present leaf, wait for a newer one.
+            wait_s: Longest wait in seconds.
+            token: Token of the caller, which needs `service:write`. The server checks it before it
+                signs; for leaves in memory the caller of this method does.
 
         Raises:
             RaftregError: There is none in memory, and no server answers.
         """
         until_s = self._clock.monotonic() + wait_s
         while True:
-            leaf = await self._current(service)
+            leaf = await self._current(service, token)
             left_s = until_s - self._clock.monotonic()
             if leaf.json["ModifyIndex"] != index or left_s <= 0:
                 return leaf.json
@@ -177,7 +186,7 @@ class MeshCertificates:
             due_s = RETRY_S if self._is_due(leaf, now_s) else leaf.renew_s - now_s
             await self.hub.wait([ROOTS_CHANGED], min(left_s, max(due_s, RETRY_S)))
 
-    async def _current(self, service: str) -> Leaf:
+    async def _current(self, service: str, token: str) -> Leaf:
         """Return a leaf that need not be renewed yet, or an older one if the renewal fails."""
         roots = await self.roots()
         async with self._lock(service):
@@ -187,7 +196,7 @@ class MeshCertificates:
                 self._leaves.move_to_end(service)
                 return leaf
             try:
-                return await self._sign(service, roots, leaf)
+                return await self._sign(service, roots, leaf, token)
             except RaftregError as error:
                 if leaf is None or leaf.ends_s <= now_s:
                     raise
@@ -221,7 +230,7 @@ class MeshCertificates:
             return True
         return now_s >= leaf.renew_s and self._clock.monotonic() >= leaf.rests_until_s
 
-    async def _sign(self, service: str, roots: Roots, previous: Leaf | None) -> Leaf:
+    async def _sign(self, service: str, roots: Roots, previous: Leaf | None, token: str) -> Leaf:
         """Create a key, have a server sign its certificate, and keep both in memory.
 
         The index of the new leaf is higher than that of the previous one, even if the server's is
@@ -234,7 +243,11 @@ class MeshCertificates:
         key = ec.generate_private_key(ec.SECP256R1())
         csr = request_of(identity, key)
         response = await self._client.request(
-            "PUT", SIGN_PATH, json={"CSR": csr}, deadline_s=DEADLINE_S
+            "PUT",
+            SIGN_PATH,
+            json={"CSR": csr},
+            headers={TOKEN_HEADER: token},
+            deadline_s=DEADLINE_S,
         )
         signed: LeafJson = response.json(LeafJson)
         chain = x509.load_pem_x509_certificates(signed["CertPEM"].encode())

@@ -22,6 +22,7 @@ import structlog
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer
+from raftreg.client.tls import ClientTls
 from raftreg.clock import Clock
 from raftreg.core.catalog import Catalog
 from raftreg.core.vivaldi import Position
@@ -106,10 +107,12 @@ class HttpProber:
         node: Name of this host.
         clock: Source of time.
         rng: Source of ids.
+        tls: TLS of the connections.
     """
 
-    def __init__(self, node: str, clock: Clock, rng: Random) -> None:
+    def __init__(self, node: str, clock: Clock, rng: Random, tls: ClientTls | None = None) -> None:
         self._node = node
+        self._tls = tls
         self._clock = clock
         self._rng = rng
         self._clients: dict[str, RegistryClient] = {}
@@ -135,7 +138,12 @@ class HttpProber:
             if len(self._clients) >= TARGETS_MAX:
                 await self.close()
             client = RegistryClient(
-                [address], connections_max=1, clock=self._clock, rng=Random(self._rng.random())
+                [address],
+                token="",
+                connections_max=1,
+                tls=self._tls,
+                clock=self._clock,
+                rng=Random(self._rng.random()),
             )
             self._clients[address] = client
         return client
@@ -196,9 +204,12 @@ def pace_s(rounds: int) -> float:
 
 
 def servers_of(catalog: Catalog) -> list[str]:
-    """Return the HTTP addresses of the servers in a catalog, from their metadata."""
+    """Return the HTTP addresses of the servers in a catalog, from their metadata.
+
+    A server that serves only a Unix socket has none.
+    """
     rows = catalog.instances(SERVER_SERVICE)
-    return list(dict.fromkeys(row.meta[HTTP_META] for row in rows if HTTP_META in row.meta))
+    return list(dict.fromkeys(row.meta[HTTP_META] for row in rows if row.meta.get(HTTP_META)))
 
 
 class CoordinateKeeper:

@@ -16,6 +16,8 @@ from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.http.checks import CheckDefinition, check_definition
 from raftreg.http.coerce import suggestion
 from raftreg.http.definition_files import Defined, DefinitionFile, definitions_in
+from raftreg.http.fields import Fields
+from raftreg.http.node_sync import check_key, service_key
 from raftreg.http.registration_warnings import check_warnings, service_warnings
 from raftreg.http.service_definition import ServiceDefinition, service_definition
 
@@ -26,11 +28,14 @@ _T = TypeVar("_T")
 class Definitions(msgspec.Struct, frozen=True):
     """All services and checks that the files of a directory define, by id.
 
-    `checks` are those outside of services.
+    Attributes:
+        checks: Those outside of services.
+        tokens: Secrets with which they are registered, by `service_key` or `check_key`.
     """
 
     services: dict[str, ServiceDefinition] = {}
     checks: dict[str, CheckDefinition] = {}
+    tokens: dict[str, str] = {}
 
     def all_checks(self) -> Iterator[CheckDefinition]:
         """Yield the checks of the host and those within services."""
@@ -53,7 +58,7 @@ def load(directory: Path, node: str) -> Definitions:
     if files.passed_over:
         names = ", ".join(path.name for path in files.passed_over)
         log.warning("definition_files_ignored", files=names, folder=str(directory))
-    found = Definitions(services={}, checks={})
+    found = Definitions(services={}, checks={}, tokens={})
     for path in files.read:
         try:
             _add_file(found, path, node)
@@ -66,7 +71,7 @@ def _add_file(found: Definitions, path: Path, node: str) -> None:
     """Add the definitions of a file. Settings of Consul's agent in it are skipped.
 
     Raises:
-        InvalidRequest: A field is unknown, a definition is invalid, or an id is defined twice.
+        InvalidRequest: A field is unknown, or a definition is invalid.
     """
     file = definitions_in(decoded_file(path))
     for name in file.others:
@@ -75,12 +80,19 @@ def _add_file(found: Definitions, path: Path, node: str) -> None:
             raise InvalidRequest(f"unknown field {name!r}{hint}")
     for each in file.services:
         service = _read(each, partial(service_definition, node=node))
-        _add(found.services, service.service.id, service, f"{each.place}: service")
+        _add(found.services, service.service.id, service, path, f"{each.place}: service")
+        found.tokens[service_key(service.service.id)] = _token_of(each)
     for each in file.checks:
-        check = _read(each, check_definition)
-        _add(found.checks, check.check_id, check, f"{each.place}: check")
+        name = Fields(each.body).text("CheckID", "ID")
+        check = _read(each, partial(check_definition, default_name=name))
+        _add(found.checks, check.check_id, check, path, f"{each.place}: check")
+        found.tokens[check_key(check.check_id)] = _token_of(each)
     for remark in _remarks(file):
         log.warning("definition_remark", file=str(path), reason=remark)
+
+
+def _token_of(defined: Defined) -> str:
+    return Fields(defined.body).text("Token")
 
 
 def _remarks(file: DefinitionFile) -> Iterator[str]:
@@ -100,7 +112,14 @@ def _read(defined: Defined, convert: Callable[[object], _T]) -> _T:
         raise InvalidRequest(f"{defined.place}: {error.message}") from error
 
 
-def _add(table: dict[str, _T], key: str, value: _T, what: str) -> None:
+def _add(table: dict[str, _T], key: str, value: _T, path: Path, what: str) -> None:
+    """Add a definition. As in Consul, the last one of an id counts."""
     if key in table:
-        raise InvalidRequest(f"{what} {key!r} is defined twice")
+        log.warning(
+            "defined_twice",
+            file=str(path),
+            definition=f"{what} {key!r}",
+            consequence="this definition replaces the former one",
+            remedy="give each its own id",
+        )
     table[key] = value

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from random import Random
+from typing import Any
 
 from aiohttp import web
 
@@ -14,6 +15,7 @@ from raftreg.http.cache_control import NO_CONTROL, read_cache_control
 from raftreg.http.delta_queries import can_follow, catalog_follower
 from raftreg.http.delta_streams import DeltaStreams, Followed, wants_events
 from raftreg.http.discovery import ReadHead, discovery_routes, query_of
+from raftreg.http.operation import describe, operation_of
 from raftreg.http.params import Consistency, ReadOptions, read_options
 from raftreg.http.service_pages import service_pages_routes
 from raftreg.http.watch import RenderedCache, WatchHub
@@ -54,7 +56,7 @@ class ViewSource:
         """
         del options
         if not self._view.ready.is_set():
-            raise NoLeader("No cluster leader: this agent has not seen the catalog yet")
+            raise NoLeader("this agent has not seen the catalog yet")
 
     def catalog(self) -> Catalog:
         """Return the view's catalog. Clear the rendered rows if it was replaced."""
@@ -111,15 +113,29 @@ def agent_discovery_routes(
         epoch=lambda: view.epoch,
         newest=lambda: view.catalog.index,
     )
-    follow = catalog_follower(DeltaStreams(followed, streams_max), source)
+    streams = DeltaStreams(followed, streams_max)
+    routes = discovery_routes(source, catalog_follower(streams, source))
     return [
         web.route(
             route.method,
             route.path,
-            _view_or_server(view, route.handler, ask_server, streams=can_follow(route.path)),
+            _as_described(
+                route.handler,
+                _view_or_server(view, route.handler, ask_server, streams=has_streams),
+            ),
         )
-        for route in (*discovery_routes(source, follow), *service_pages_routes(source))
+        for route, has_streams in (
+            *((route, can_follow(route.path)) for route in routes),
+            *((route, True) for route in service_pages_routes(source, streams)),
+        )
     ]
+
+
+def _as_described(original: Any, handler: Handler) -> Handler:
+    """Give a handler the description, and so the permission, of the one that it calls."""
+    described = operation_of(original)
+    assert described is not None, "each of these routes has a description"
+    return describe(handler, described)
 
 
 def _view_or_server(

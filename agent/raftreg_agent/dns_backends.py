@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from urllib.parse import quote
 
 import msgspec
@@ -15,13 +15,15 @@ import structlog
 
 from raftreg.client import records
 from raftreg.client.api import RegistryClient
+from raftreg.client.http import TOKEN_HEADER
 from raftreg.client.options import Consistency, Read, segment
+from raftreg.core.changes import ACL
 from raftreg.dns.backends import QueryAnswer, QueryRow
 from raftreg.durations import parse_duration
-from raftreg.errors import InvalidRequest, RaftregError
+from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.request_origin import FORWARDED_HEADER
-from raftreg_agent.view import CatalogView
+from raftreg_agent.view import CATALOG, CatalogView
 
 DEADLINE_S = 2.0
 KEPT_MAX = 1024
@@ -30,8 +32,6 @@ INDEX_PATH = "/v1/internal/view-index"
 #: Longest wait for one wake-up of the view's hub: a missed one delays `confirm` by no more.
 WAIT_S = 1.0
 _READ = Read(consistency=Consistency.STALE)
-#: Topics of which one is published with every change of the catalog.
-_ANY_CHANGE = (("nodes", ""), ("instances", ""), ("check-state", ""))
 
 log = structlog.get_logger(__name__)
 
@@ -45,30 +45,39 @@ class PreparedQueryClient:
     Args:
         client: Client for the servers.
         node: Name of this host; `_agent` in a query's `Near` refers to it.
+        token: Returns the secret of the DNS identity; "" for none.
     """
 
-    def __init__(self, client: RegistryClient, node: str) -> None:
+    def __init__(
+        self, client: RegistryClient, node: str, token: Callable[[], str] = lambda: ""
+    ) -> None:
         self._client = client
         self._node = node
-        self._kept: OrderedDict[str, QueryAnswer | None] = OrderedDict()
+        self._token = token
+        #: By the identity that got the answer, and the name.
+        self._kept: OrderedDict[tuple[str, str], QueryAnswer | None] = OrderedDict()
 
     async def __call__(self, name: str, source_address: str) -> QueryAnswer | None:
-        """Execute the query with this name or id; return None if there is none.
+        """Execute the query with this name or id.
+
+        Returns:
+            None if there is no such query, or none that the DNS identity may execute.
 
         Raises:
             RaftregError: No server answers, and there is no earlier answer for this name.
         """
+        key = (self._token(), name)
         try:
             answer = await self._execute(name, source_address)
-        except InvalidRequest:
-            answer = None  # the id of a template: only names can match a template
+        except (InvalidRequest, Forbidden):
+            answer = None  # InvalidRequest: the id of a template, which only names can match
         except RaftregError as error:
-            if name not in self._kept:
+            if key not in self._kept:
                 raise
             log.info("dns_lookup_from_cache", name=name, reason=error.message)
-            self._kept.move_to_end(name)
-            return self._kept[name]
-        self._keep(name, answer)
+            self._kept.move_to_end(key)
+            return self._kept[key]
+        self._keep(key, answer)
         return answer
 
     async def _execute(self, name: str, source_address: str) -> QueryAnswer | None:
@@ -80,13 +89,17 @@ class PreparedQueryClient:
         """
         headers = {AGENT_HEADER: quote(self._node), FORWARDED_HEADER: source_address}
         found = await self._client.query.execute(
-            name, read=_READ, headers=headers, deadline_s=DEADLINE_S
+            name, read=_READ, headers=headers | self._identity(), deadline_s=DEADLINE_S
         )
         return None if found is None else answer_of(found)
 
-    def _keep(self, name: str, answer: QueryAnswer | None) -> None:
-        self._kept[name] = answer
-        self._kept.move_to_end(name)
+    def _identity(self) -> dict[str, str]:
+        token = self._token()
+        return {TOKEN_HEADER: token} if token else {}
+
+    def _keep(self, key: tuple[str, str], answer: QueryAnswer | None) -> None:
+        self._kept[key] = answer
+        self._kept.move_to_end(key)
         if len(self._kept) > KEPT_MAX:
             self._kept.popitem(last=False)
 
@@ -111,6 +124,7 @@ class IngressGatewayClient(PreparedQueryClient):
             "GET",
             f"/v1/health/ingress/{segment(name)}",
             params=_READ.params(),
+            headers=self._identity(),
             deadline_s=DEADLINE_S,
         )
         rows = _rows(records.health_entries(response))
@@ -158,4 +172,4 @@ class ViewFreshness:
             answer = await self._client.request("GET", INDEX_PATH, deadline_s=self._timeout_s)
             newest: int = answer.json(_NewestIndex).index
             while self._view.catalog.index < newest:
-                await self._view.hub.wait(_ANY_CHANGE, WAIT_S)
+                await self._view.hub.wait((*CATALOG, ACL), WAIT_S)

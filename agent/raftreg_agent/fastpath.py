@@ -13,6 +13,7 @@ from typing import Any, Final
 import structlog
 
 from raftreg.errors import RaftregError
+from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.catalog import catalog_endpoints
 from raftreg.http.fastpath.gate import Spawn
 from raftreg.http.fastpath.reads import ReadContext
@@ -24,7 +25,9 @@ from raftreg.http.fastpath.responses import (
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute, FastRouter
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import query_from
+from raftreg_agent.access import AgentAuthorizer
 from raftreg_agent.api.checks import CHECK_VERBS, check_update
+from raftreg_agent.api.permissions import may_change_check
 from raftreg_agent.discovery import ViewSource, allows
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.shared_reads import ServerReader, SharedReads
@@ -47,6 +50,7 @@ def agent_router(
     servers: ServerReader,
     meter: RequestMeter,
     spawn: Spawn,
+    access: AgentAuthorizer,
 ) -> FastRouter:
     """Build the fast routes of an agent.
 
@@ -57,8 +61,12 @@ def agent_router(
         servers: Send reads that the view may not answer.
         meter: Counts responses.
         spawn: Runs a coroutine in the agent's task group.
+        access: Finds the rights of callers. While it lacks the tables, all requests are left to the
+            ordinary routes.
     """
-    context = ReadContext(source.hub, meter, source.now, source.jitter)
+    authorizer = FastAuthorizer(access)
+    view.on_access(authorizer.forget)
+    context = ReadContext(source.hub, meter, source.now, source.jitter, authorizer)
     shared = SharedReads(context, source, servers, spawn, lambda: _is_current(view))
     reads = catalog_endpoints(
         context,
@@ -67,7 +75,7 @@ def agent_router(
         lambda options: allows(options, 0.0),
         shared.route,
     )
-    return FastRouter((*check_endpoints(local)(context, spawn), *reads))
+    return FastRouter((*check_endpoints(local)(context, spawn), *reads), access.lacks_tables)
 
 
 def _is_current(view: CatalogView) -> bool:
@@ -145,6 +153,9 @@ class CheckStatusRoute:
 
     def serve(self, caller: Caller) -> bool:
         """See `FastRoute.serve`."""
+        access = self._context.authorizer.find_for_change(caller.token)
+        if access is None or not may_change_check(access, self._local.state, self._check_id):
+            return False
         try:
             change = self._take(caller.body)
         except RaftregError as error:

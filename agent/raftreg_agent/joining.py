@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from raftreg.client.api import RegistryClient
+from raftreg.client.tls import ClientTls
 from raftreg.core.catalog import Catalog
-from raftreg.errors import ConfigurationError, RaftregError, Rejected
+from raftreg.errors import ConfigurationError, NotFound, RaftregError, Rejected
+from raftreg_agent.coordinates import PING_PATH
 
 CHECK_DEADLINE_S = 2.0
+DATACENTERS_PATH = "/v1/catalog/datacenters"
 #: Consul's gossip port. `consul join` uses it, so it stands for the server on that host.
 _GOSSIP_PORT = ":8301"
 
@@ -24,25 +25,36 @@ def is_member(catalog: Catalog, address: str) -> bool:
     return any(host == node.address for node in catalog.nodes.values())
 
 
-async def check_server(address: str, datacenter: str) -> None:
+async def check_server(address: str, datacenter: str, tls: ClientTls) -> None:
     """Check that a server of this datacenter answers at `address`.
+
+    The requests need no permission: a token must not be sent to an address that a caller chose.
 
     Raises:
         Rejected: Nothing answers, it is no server, or it belongs to another datacenter.
     """
     shown = address[:128]
     try:
-        async with RegistryClient([http_address(address)]) as client:
-            response = await client.request("GET", "/v1/agent/self", deadline_s=CHECK_DEADLINE_S)
-            config = _config(response.json(dict))
+        async with RegistryClient([http_address(address)], token="", tls=tls) as client:
+            found = await _datacenters(client)
     except (RaftregError, ConfigurationError) as error:
         raise Rejected(f"Failed to join {shown}: {error.message}") from error
-    if config.get("Server") is not True:
+    if found is None:
         raise Rejected(f"Failed to join {shown}: this is not a server")
-    if config.get("Datacenter") != datacenter:
-        raise Rejected(f"Failed to join {shown}: its datacenter is {config.get('Datacenter')!r}")
+    if datacenter not in found:
+        raise Rejected(f"Failed to join {shown}: its datacenter is {', '.join(map(repr, found))}")
 
 
-def _config(body: dict[str, Any]) -> dict[str, Any]:
-    config = body.get("Config")
-    return config if isinstance(config, dict) else {}
+async def _datacenters(client: RegistryClient) -> list[str] | None:
+    """Return the datacenters that a server knows; None if another program answers.
+
+    Raises:
+        RaftregError: Nothing answers.
+    """
+    response = await client.request("GET", DATACENTERS_PATH, deadline_s=CHECK_DEADLINE_S)
+    found: list[str] = response.json(list[str])
+    try:
+        await client.request("GET", PING_PATH, deadline_s=CHECK_DEADLINE_S)
+    except NotFound:  # an agent has no such route
+        return None
+    return found

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from email.utils import parsedate_to_datetime
 
 import structlog
@@ -20,6 +20,7 @@ from raftreg.clock import Clock
 from raftreg.errors import RaftregError
 from raftreg.mesh.clock_offset import OFF_S, offset_text
 from raftreg_agent.admission import Admission
+from raftreg_agent.chaos import HostChaos
 from raftreg_agent.outage import Outage
 from raftreg_agent.registration.ledger import HostRegistrations, SyncLedger
 from raftreg_agent.registration.registrar import Registrar
@@ -41,10 +42,12 @@ class LeaseKeeper:
         clock: Source of time.
         renew_s: Seconds between renewals.
         ttl_s: Duration of the lease in seconds.
+        replace_id: Gives this host a new id; see `Admission`.
 
     Attributes:
         admission: Decides if this host may register.
         renewed_at_s: Monotonic time of the last renewal; None before the first.
+        chaos: Gets the orders that come with responses.
     """
 
     def __init__(
@@ -57,6 +60,7 @@ class LeaseKeeper:
         *,
         renew_s: float,
         ttl_s: float,
+        replace_id: Callable[[], Awaitable[None]],
     ) -> None:
         self._client = client
         self._ledger = ledger
@@ -65,11 +69,12 @@ class LeaseKeeper:
         self._clock = clock
         self._renew_s = renew_s
         self._ttl_s = ttl_s
+        self.chaos: HostChaos | None = None
         self.renewed_at_s: float | None = None
         self.renewals_total = 0
         self.failures_total = 0
         self._clock_watch = ClockWatch(clock)
-        self.admission = Admission(client, clock, ttl_s)
+        self.admission = Admission(client, clock, ttl_s, replace_id)
         registrar.may_send = self.admission.granted
         self._outage = Outage(
             log,
@@ -130,6 +135,9 @@ class LeaseKeeper:
             "digest": (self._ledger.digest() or "") if quiet else "",
             "ttl_s": self._ttl_s,
         }
+        if self.chaos is not None and (report := self.chaos.report()) is not None:
+            claim["chaos"] = report
+        asked_s = self._clock.monotonic()
         response = await self._client.request(
             "PUT",
             RENEW_PATH,
@@ -139,7 +147,10 @@ class LeaseKeeper:
             deadline_s=0.75 * self._ttl_s,
         )
         self._clock_watch.compare(response.headers)
-        result = _result(response.json(dict), node.name)
+        body = response.json(dict)
+        result = _result(body, node.name)
+        if self.chaos is not None:
+            self.chaos.take(body.get("orders"), asked_s)
         self.renewed_at_s = self._clock.monotonic()
         self.renewals_total += 1
         self._outage.ends()

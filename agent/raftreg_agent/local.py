@@ -1,7 +1,7 @@
 """`LocalAgent`: services and checks of this host, and their registration at the servers.
 
-It is the same in `raftreg agent` and in a server process, whose client connects to the server's own
-HTTP address.
+`raftreg agent` and server processes use the same class. In a server process its client connects to
+the server in that process.
 """
 
 from __future__ import annotations
@@ -14,15 +14,19 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import msgspec
 import structlog
 
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
+from raftreg.config.tls import TlsSettings
 from raftreg.core.catalog import Catalog
 from raftreg.core.results import quoted
 from raftreg.errors import NotFound, NotProposed, RaftregError, Rejected
+from raftreg.http.certificates import certificate_files
 from raftreg.http.checks import CheckDefinition, CheckKind
+from raftreg.http.node_sync import check_key, service_key
 from raftreg.http.service_definition import ServiceDefinition
 from raftreg.model import (
     NODE_MAINTENANCE,
@@ -35,6 +39,7 @@ from raftreg.version import CONSUL_API_VERSION
 from raftreg_agent.alias_checks import AliasChecks
 from raftreg_agent.background_tasks import BackgroundTasks
 from raftreg_agent.certificates import MeshCertificates
+from raftreg_agent.chaos import HostChaos
 from raftreg_agent.checks.docker import DockerRunner
 from raftreg_agent.checks.grpc import GrpcRunner
 from raftreg_agent.checks.h2ping import H2PingRunner
@@ -58,9 +63,15 @@ from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.registrar import Registrar
 from raftreg_agent.registration.registrations import Registrations
+from raftreg_agent.registration.row_tokens import RowTokens
 from raftreg_agent.registration.state import LocalState, Source
 from raftreg_agent.registration.store import Store, StoredRegistrations
+from raftreg_agent.server_tls import server_tls
+from raftreg_agent.tokens import ProcessTokens
 
+#: Node metadata of an agent that replaces Consul's. A bridge then copies its services to Consul,
+#: although Consul's agent has them, too.
+REPLACES_META = "raftreg-replaces"
 REAP_EVERY_S = 30.0
 #: Longest time that a registration request waits until the catalog has it. Then it succeeds anyway.
 SYNC_WAIT_S = 5.0
@@ -110,6 +121,8 @@ class LocalAgent:
         damping: Settings of flap damping; None: the defaults.
 
     Attributes:
+        catalog: See the argument.
+        tokens: Tokens of this process.
         left: Set when the agent has deregistered this host.
     """
 
@@ -129,13 +142,26 @@ class LocalAgent:
         self.client = client
         self.left = asyncio.Event()
         self._clock = clock
-        self._store = Store(Path(settings.data_dir) if settings.data_dir else None)
+        self._rng = rng
+        data_dir = Path(settings.data_dir) if settings.data_dir else None
+        self._store = Store(data_dir)
         self._stored = self._store.open()
+        self.tokens = ProcessTokens(settings.acl, data_dir, settings.node)
+        self.tokens.load()
         self.ledger = SyncLedger()
         self.state = LocalState(
             node_row(settings, self._store.node_id(rng)), self.ledger, damping=damping
         )
-        self.registrar = Registrar(client, self.ledger, self.state, clock, rng)
+        self._persistence = RegistrationPersistence(self._store, self.state)
+        row_tokens = RowTokens(
+            self.state,
+            self._persistence,
+            self.tokens,
+            lambda: self.registrations.defined_tokens,
+        )
+        self.registrar = Registrar(
+            client, self.ledger, self.state, clock, rng, tokens=row_tokens.of_rows
+        )
         self.state.on_output(self.registrar.kick_soon)
         self.lease = LeaseKeeper(
             lease_client or client,
@@ -145,6 +171,7 @@ class LocalAgent:
             clock,
             renew_s=settings.renew_s,
             ttl_s=settings.lease_ttl_s,
+            replace_id=self._replace_id,
         )
         self.scheduler = CheckScheduler(
             default_runners(programs=settings.enable_script_checks) if runners is None else runners,
@@ -156,7 +183,6 @@ class LocalAgent:
         self._loops: list[asyncio.Task[None]] = []
         self.background = BackgroundTasks()
         self._stopped = False
-        self._persistence = RegistrationPersistence(self._store, self.state)
         self._aliases = AliasChecks(self.state, catalog or Catalog, clock.monotonic, self._edge)
         self.registrations = Registrations(
             settings,
@@ -167,9 +193,18 @@ class LocalAgent:
             clock,
             self._notify,
         )
-        self._catalog = catalog or Catalog
+        self.chaos = HostChaos(
+            settings.chaos, self.state, self.registrations, clock, self.registrar.kick
+        )
+        self.lease.chaos = self.chaos
+        self.catalog = catalog or Catalog
         self.coordinates = CoordinateKeeper(
-            settings.node, client, self._servers, HttpProber(settings.node, clock, rng), clock, rng
+            settings.node,
+            client,
+            self._servers,
+            HttpProber(settings.node, clock, rng, server_tls(settings)),
+            clock,
+            rng,
         )
         self.certificates = MeshCertificates(client, settings.datacenter, clock, rng)
         self.reports = ReportForwarder(client, clock, rng)
@@ -198,6 +233,13 @@ class LocalAgent:
         self._changed.append(callback)
 
     # -- life --------------------------------------------------------------------------------
+
+    def adopt(self, found: StoredRegistrations) -> None:
+        """Add registrations of another agent to those from before a restart, before `start`.
+
+        They are not stored: `register_service` and `register_check` do that.
+        """
+        self._stored = self._stored.merged(found)
 
     async def start(self, tasks: asyncio.TaskGroup) -> None:
         """Restore registrations, then start checks, syncs and the lease.
@@ -236,6 +278,8 @@ class LocalAgent:
             self.certificates.run(),
             self.reports.run(),
             self._clean_up(),
+            self.tokens.run(),
+            self.chaos.run(),
         ]
 
     def _servers(self) -> list[str]:
@@ -243,8 +287,14 @@ class LocalAgent:
 
         These are the servers in `join`, and on a server also all others in the catalog.
         """
-        fellows = servers_of(self._catalog()) if self.settings.server else []
+        fellows = servers_of(self.catalog()) if self.settings.server else []
         return list(dict.fromkeys((*self.settings.join, *fellows)))
+
+    async def _replace_id(self) -> None:
+        """Give this host a new id, and register it anew."""
+        node_id = await asyncio.to_thread(self._store.new_node_id, self._rng)
+        self.state.node = msgspec.structs.replace(self.state.node, id=node_id)
+        self.registrar.require_full()
 
     async def stop(self) -> None:
         """End checks, syncs and renewals. The host stays registered until its lease ends."""
@@ -286,20 +336,24 @@ class LocalAgent:
     async def reload(self) -> None:
         """Read the definition files again: register changes, deregister what they no longer define.
 
-        Nothing happens without a directory for them. The sync runs in the background.
+        Tokens and certificates are read again too. The sync runs in the background.
 
         Raises:
-            ConfigurationError: A file can't be used. Nothing was changed.
+            ConfigurationError: A file can't be used. Nothing that it defines was changed.
         """
+        self.tokens.reload()
+        if self.settings.tls != TlsSettings():
+            certificate_files(self.settings).reload()
         if not self.settings.config_dir:
             return
         await self.registrations.reload()
+        self.ledger.retry_denied()  # a definition may have another token now
         self.registrar.kick()
 
     # -- registrations -----------------------------------------------------------------------
 
     async def register_service(
-        self, definition: ServiceDefinition, *, replace_checks: bool = False
+        self, definition: ServiceDefinition, *, replace_checks: bool = False, token: str = ""
     ) -> None:
         """Register an instance for an API client; return when the catalog has it.
 
@@ -309,6 +363,7 @@ class LocalAgent:
         Args:
             definition: The instance with its checks and sidecar.
             replace_checks: Remove checks of the instance that the definition does not name.
+            token: Secret with which the servers register it; "" for the tokens of this process.
 
         Raises:
             InvalidRequest: A check can't run on this host.
@@ -323,7 +378,8 @@ class LocalAgent:
             if each is not None:
                 self.registrations.put_service(each, Source.API, replace_checks=replace_checks)
                 self._persistence.put_service(each.service.id)
-        await self._settle(f"service {service_id}")
+                self._persistence.put_token(service_key(each.service.id), token)
+        await self._settle(service_key(service_id))
 
     async def deregister_service(self, service_id: str) -> None:
         """Remove an instance with its checks and sidecar; return when the catalog has it no more.
@@ -338,12 +394,13 @@ class LocalAgent:
             raise unknown_id("service", service_id, known)
         await self._settle()
 
-    async def register_check(self, check: CheckDefinition) -> None:
+    async def register_check(self, check: CheckDefinition, *, token: str = "") -> None:
         """Register a check for an API client; see `register_service`."""
         self.registrations.admit(check)
         self.registrations.put_check(check, Source.API)
         self._persistence.put_check(check.check_id)
-        await self._settle(f"check {check.check_id}")
+        self._persistence.put_token(check_key(check.check_id), token)
+        await self._settle(check_key(check.check_id))
 
     async def deregister_check(self, check_id: str) -> None:
         """Remove a check; return when the catalog does not have it any more.
@@ -410,7 +467,7 @@ class LocalAgent:
         """Wait until a change is on disk and in the catalog.
 
         Args:
-            what: Key of the row in `SyncLedger.refused`, such as "check ID"; "" ignores refusals.
+            what: Key of the row in `SyncLedger.refused`; "" ignores refusals.
 
         Raises:
             NotProposed: The agent is stopping, so the change will not reach the catalog.
@@ -469,6 +526,7 @@ class LocalAgent:
             log.warning("critical_service_deregistered", service=service_id)
             self.registrations.remove_service(service_id)
         self.ledger.touch_stale_outputs(self.state, now_s)
+        self.ledger.retry_denied()
         self.registrar.kick()
         await self._persistence.flush()
 
@@ -495,13 +553,14 @@ def node_row(settings: AgentSettings, node_id: str) -> Node:
     address = settings.address
     kind = "ipv6" if ":" in address else "ipv4"
     places = dict.fromkeys(("lan", "wan"), address)
+    replaces = {REPLACES_META: "consul"} if settings.replace_consul else {}
     return Node(
         name=settings.node,
         id=node_id,
         address=address,
         datacenter=settings.datacenter,
         tagged_addresses=places | {f"{place}_{kind}": address for place in places},
-        meta={**settings.node_meta, "consul-network-segment": ""},
+        meta={**settings.node_meta, **replaces, "consul-network-segment": ""},
     )
 
 

@@ -11,6 +11,7 @@ import structlog
 
 from raftreg.clock import Clock, SystemClock
 from raftreg.config import AgentSettings
+from raftreg.durable import for_this_process
 from raftreg.errors import ConfigurationError
 from raftreg_agent.app import AgentApp
 from raftreg_agent.local import LocalAgent
@@ -41,7 +42,14 @@ async def run_agent(
         ConfigurationError: The settings or a definition file can't be used, or the registry refuses
             this host.
     """
-    app = AgentApp(settings, clock or SystemClock(), rng or SystemRandom())
+    with for_this_process(settings.data_dir):
+        await _run_agent(settings, clock or SystemClock(), rng or SystemRandom(), ready)
+
+
+async def _run_agent(
+    settings: AgentSettings, clock: Clock, rng: Random, ready: Callable[[AgentApp], None] | None
+) -> None:
+    app = AgentApp(settings, clock, rng)
     ending = asyncio.Event()
     hangup = asyncio.Event()
     loop = asyncio.get_running_loop()

@@ -7,7 +7,7 @@ the headers of the connection.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from http import HTTPStatus
 from urllib.parse import quote
@@ -30,10 +30,13 @@ from raftreg.errors import (
     Unreachable,
 )
 from raftreg.http import json
+from raftreg.http.access import PUBLIC
 from raftreg.http.author import AUTHOR_HEADER, MESSAGE_HEADER
+from raftreg.http.authorizer import TOKEN_FROM_HEADER, token_of
 from raftreg.http.delta_streams import BEAT_S, relay, wants_events
 from raftreg.http.discovery import query_of
 from raftreg.http.middleware import BEGUN, UNTIMED
+from raftreg.http.operation import undocumented
 from raftreg.http.params import read_options
 from raftreg.http.problems import TooManyWatches
 from raftreg.http.reply import (
@@ -101,14 +104,22 @@ class ServerProxy:
         watch_client: For blocking queries, with connections of their own.
         limits: Time limits of reads and writes, and the largest size of a snapshot.
         node: Name of this host. Sessions that name no node are bound to it.
+        default_token: Returns the secret for requests without a token; "" for none. It is never the
+            agent's own one, which the clients must not have either.
 
     Attributes:
         watches: Number of blocking queries and streams at present.
     """
 
     def __init__(
-        self, client: RegistryClient, watch_client: RegistryClient, limits: HttpLimits, node: str
+        self,
+        client: RegistryClient,
+        watch_client: RegistryClient,
+        limits: HttpLimits,
+        node: str,
+        default_token: Callable[[], str] = lambda: "",
     ) -> None:
+        self._default_token = default_token
         self._node = node
         self._client = client
         self._watch_client = watch_client
@@ -118,6 +129,7 @@ class ServerProxy:
         self._watches_max = min(WATCHES_MAX, descriptor_limit() // 4)
         self.watches = 0
 
+    @undocumented(needs=PUBLIC)  # a server checks it
     async def handle(self, request: web.Request) -> web.StreamResponse:
         """Forward a request and return the server's response.
 
@@ -155,7 +167,7 @@ class ServerProxy:
             self.watches -= 1
 
     async def read(
-        self, path: str, params: Mapping[str, ParamValue], wait_s: float = 0.0
+        self, path: str, params: Mapping[str, ParamValue], secret: str, wait_s: float = 0.0
     ) -> Response:
         """Send a read that many clients share; see `raftreg_agent.shared_reads.ServerReader`.
 
@@ -167,24 +179,28 @@ class ServerProxy:
             TooManyWatches: `wait_s` is set, and too many blocking queries wait already.
         """
         if not wait_s:
-            return await self._read(self._client, path, params, 0.0)
+            return await self._read(self._client, path, params, secret, 0.0)
         with self._watch():
-            return await self._read(self._watch_client, path, params, wait_s)
+            return await self._read(self._watch_client, path, params, secret, wait_s)
 
     async def _read(
         self,
         client: RegistryClient,
         path: str,
         params: Mapping[str, ParamValue],
+        secret: str,
         wait_s: float,
     ) -> Response:
         """Send a read. A blocking query may take a sixteenth longer, as servers add jitter."""
+        token = {TOKEN_HEADER: secret} if secret else {}
+        if not secret and (default := self._default_token()):
+            token = {TOKEN_HEADER: default, TOKEN_FROM_HEADER: "default"}
         try:
             return await client.request(
                 "GET",
                 path,
                 params=params,
-                headers={"Accept-Encoding": "identity"},
+                headers={"Accept-Encoding": "identity"} | token,
                 deadline_s=self._limits.read_timeout_s + wait_s * 17 / 16,
                 wait_s=wait_s,
                 accept=ANY_STATUS,
@@ -251,6 +267,9 @@ class ServerProxy:
         """Return the headers for the server, with this agent's name and the client's address."""
         headers = request.headers
         kept = {name: headers[name] for name in _FORWARDED if name in headers}
+        token = token_of(request, self._default_token())
+        if token.source == "default":
+            kept |= {TOKEN_HEADER: token.secret, TOKEN_FROM_HEADER: token.source}
         # No compression between agent and server; the agent compresses for the client.
         return (
             {"Cache-Control": _ANY_AGE}
@@ -326,7 +345,7 @@ def _client_error(error: RaftregError, *, reads: bool) -> RaftregError:
     """
     log.info("request_not_answered", reason=error.message)
     if isinstance(error, Unreachable) or (reads and not error.definite):
-        return NoLeader("No cluster leader")
+        return NoLeader()
     if not error.definite:
         return UnknownOutcome(error.message)
     return error

@@ -6,6 +6,9 @@ next request. A blocking query is answered by a server in the same way; if the r
 than the client's index, the query waits until the agent's *view* of the catalog changes, and then
 reads from the server again. The view only decides when to ask the server, never what the response
 contains. So waiting clients cost the servers nothing.
+
+Clients share a read only if they send the same token: the server answers by the rights of that
+token, and tokens with equal rights today may differ tomorrow.
 """
 
 from __future__ import annotations
@@ -17,10 +20,12 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 import structlog
+from multidict import CIMultiDict
 
-from raftreg.client.http import Response
+from raftreg.client.http import INDEX_HEADER, Response
 from raftreg.client.options import ParamValue
 from raftreg.errors import RaftregError
+from raftreg.http.access import Authorization
 from raftreg.http.catalog_queries import CatalogQuery
 from raftreg.http.discovery import CatalogSource
 from raftreg.http.fastpath.gate import ReadGate, Spawn
@@ -32,13 +37,15 @@ from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, gzip_bytes
 from raftreg.http.watch import ALL
 from raftreg_agent.proxy import forwarded_head
 
-READS_MAX: Final = 1024
+READS_MAX: Final = 4096
 #: Parameters that say how long to wait, not what to read.
 _WAITING: Final = frozenset({"index", "wait"})
 
 _log = structlog.get_logger(__name__)
 
 Params = Mapping[str, ParamValue]
+#: Path of a read, and its parameters without `index` and `wait`.
+ReadKey = tuple[str, str]
 #: Returns a value that changes whenever the view's content for a read may have changed.
 ViewVersion = Callable[[], object]
 
@@ -46,8 +53,14 @@ ViewVersion = Callable[[], object]
 class ServerReader(Protocol):
     """Sends reads to servers; `raftreg_agent.proxy.ServerProxy` implements it."""
 
-    async def read(self, path: str, params: Params, wait_s: float = 0.0) -> Response:
+    async def read(self, path: str, params: Params, secret: str, wait_s: float = 0.0) -> Response:
         """Send a read to a server, and to the next one if it fails.
+
+        Args:
+            path: Path of the request.
+            params: Its parameters.
+            secret: The client's token; "" for none.
+            wait_s: Longest wait of a blocking query; 0 for other reads.
 
         Raises:
             RaftregError: No server could answer; the text is meant for clients.
@@ -62,6 +75,7 @@ class SharedRead:
         servers: Sends the read.
         path: Path of the request.
         params: Its parameters without `index` and `wait`.
+        secret: The token of these clients; "" for none.
         view_version: Version of the view's content for this read.
         spawn: Runs a coroutine in the agent's task group.
 
@@ -77,6 +91,7 @@ class SharedRead:
         servers: ServerReader,
         path: str,
         params: Params,
+        secret: str,
         view_version: ViewVersion,
         spawn: Spawn,
     ) -> None:
@@ -87,12 +102,13 @@ class SharedRead:
         self._servers = servers
         self._path = path
         self._params = params
+        self._secret = secret
         self._answers: dict[bool, PreparedResponse] = {}
 
     @property
     def index(self) -> int:
         """Index of the response; 0 if it has none."""
-        return 0 if self.response is None else index_of(self.response)
+        return 0 if self.response is None else self.response.index
 
     def answer(self, *, gzip: bool) -> PreparedResponse:
         """Return the response as bytes, which all clients share."""
@@ -104,7 +120,7 @@ class SharedRead:
 
     async def _send(self) -> None:
         self.version_before = self.view_version()
-        self.response = await self._servers.read(self._path, self._params)
+        self.response = await self._servers.read(self._path, self._params, self._secret)
         # The gate calls all clients back before the event loop runs this callback. A later client
         # must not get this response, so there is no use in keeping it.
         asyncio.get_running_loop().call_soon(self._forget)
@@ -139,27 +155,30 @@ class SharedReads:
         self.servers = servers
         self.spawn = spawn
         self.ready = ready
-        self._reads: OrderedDict[tuple[str, str], SharedRead] = OrderedDict()
+        self._reads: OrderedDict[tuple[ReadKey, str], SharedRead] = OrderedDict()
 
     def route(
         self, label: str, path: str, query_string: str, options: ReadOptions, query: CatalogQuery
     ) -> FastRoute:
-        """Create the route of a request line (a `fastpath.catalog.MakeRemoteRoute`).
-
-        Request lines that differ only in `index` and `wait` share one `SharedRead`. At `READS_MAX`
-        the oldest one is dropped; its routes keep using it.
-        """
+        """Create the route of a request line (a `fastpath.catalog.MakeRemoteRoute`)."""
         params = query_from(query_string)
         all_params = {name: list(params.all(name)) for name in params}
-        content = {name: values for name, values in all_params.items() if name not in _WAITING}
-        key = (path, repr(content))
-        read = self._reads.get(key)
-        if read is None:
-            read = SharedRead(self.servers, path, content, self._view_version(query), self.spawn)
-            self._reads[key] = read
+        return SharedReadRoute(self, label, options, query, (path, all_params))
+
+    def read(self, route: SharedReadRoute, secret: str) -> SharedRead:
+        """Return the read for a route and a token.
+
+        Request lines that differ only in `index` and `wait` share one. At `READS_MAX` the oldest
+        one is dropped; clients that wait for it still get its response.
+        """
+        found = self._reads.get((route.key, secret))
+        if found is None:
+            path, version = route.target[0], self._view_version(route.query)
+            found = SharedRead(self.servers, path, route.content, secret, version, self.spawn)
+            self._reads[route.key, secret] = found
             if len(self._reads) > READS_MAX:
                 self._reads.popitem(last=False)
-        return SharedReadRoute(self, read, label, options, query, (path, all_params))
+        return found
 
     def _view_version(self, query: CatalogQuery) -> ViewVersion:
         source, topics = self.source, query.topics
@@ -171,7 +190,6 @@ class SharedReadRoute:
 
     Args:
         shared: Creator of the route.
-        read: The read of the servers.
         label: Path pattern, for metrics.
         options: Options of the request.
         query: The same read of the view.
@@ -181,27 +199,31 @@ class SharedReadRoute:
     def __init__(
         self,
         shared: SharedReads,
-        read: SharedRead,
         label: str,
         options: ReadOptions,
         query: CatalogQuery,
         target: tuple[str, Params],
     ) -> None:
         self.shared = shared
-        self.read = read
         self.label = label
         self.options = options
+        self.query = query
         self.topics = (*query.topics, (ALL, ""))
         self.target = target
+        path, params = target
+        self.content = {name: params[name] for name in params if name not in _WAITING}
+        self.key: ReadKey = (path, repr(self.content))
 
     def serve(self, caller: Caller) -> bool:
         """See `FastRoute.serve`."""
-        if not self.shared.ready():
-            return False
         context, wait_s = self.shared.context, 0.0
+        access = context.authorizer.find(caller.token)
+        if access is None or not self.shared.ready():
+            return False
         if self.options.index:
             wait_s = self.options.wait_s * (1 + context.jitter() / 16)
-        self.read.gate.join(_PendingRead(self, context.now() + wait_s), caller)
+        read = self.shared.read(self, caller.token.token.secret)
+        read.gate.join(_PendingRead(self, read, access, context.now() + wait_s), caller)
         return True
 
 
@@ -215,6 +237,8 @@ class _PendingRead:
         "_caller",
         "_is_over",
         "_is_woken",
+        "_read",
+        "_rights",
         "_route",
         "_timer",
         "_until_s",
@@ -222,8 +246,12 @@ class _PendingRead:
         "topics",
     )
 
-    def __init__(self, route: SharedReadRoute, until_s: float) -> None:
+    def __init__(
+        self, route: SharedReadRoute, read: SharedRead, access: Authorization, until_s: float
+    ) -> None:
         self._route = route
+        self._read = read
+        self._rights = access.rights
         self._until_s = until_s
         self._version_before: object = None
         self._caller: Caller | None = None
@@ -231,6 +259,8 @@ class _PendingRead:
         self._is_woken = False
         self._is_over = True
         self.topics = route.topics
+        if access.principal is not None:
+            self.topics += access.principal.topics
 
     # -- a server has answered
 
@@ -240,16 +270,24 @@ class _PendingRead:
         if error is not None:
             send_error(context, route.label, caller, error, timed=not route.options.index)
             return
-        known, found = route.options.index, route.read.index
+        known, found = route.options.index, self._read.index
         left_s = self._until_s - context.now()
+        if known and found and self._has_other_rights(caller):
+            found = max(found, route.shared.source.catalog().index)  # see `index_min`
+            left_s = 0.0
         if not known or not found or found > known or left_s <= 0:
-            answer = route.read.answer(gzip=caller.gzip)
-            send_response(context, route.label, caller, answer, timed=not known)
+            answer = self._read.answer(gzip=caller.gzip)
+            send_response(context, route.label, caller, answer, found or None, timed=not known)
         elif found < known:
             # The client's index is of another read, or from before a restore: a server decides.
             route.shared.spawn(self._read_alone(caller, left_s))
         else:
             self._wait(caller, left_s)
+
+    def _has_other_rights(self, caller: Caller) -> bool:
+        """Return whether the rights of the client have changed since its request."""
+        access = self._route.shared.context.authorizer.find(caller.token)
+        return access is None or access.rights is not self._rights
 
     async def _read_alone(self, caller: Caller, wait_s: float) -> None:
         """Send the client's blocking query to a server as it is."""
@@ -260,7 +298,8 @@ class _PendingRead:
         if not caller.wait(partial(_cancel, task)):
             return
         try:
-            response = await route.shared.servers.read(path, params, wait_s)
+            secret = caller.token.token.secret
+            response = await route.shared.servers.read(path, params, secret, wait_s)
         except RaftregError as error:
             send_error(context, route.label, caller, error, timed=False)
         except asyncio.CancelledError:
@@ -271,7 +310,8 @@ class _PendingRead:
             caller.abort()
         else:
             answer = whole_answer(response, gzip=caller.gzip)
-            send_response(context, route.label, caller, answer, timed=False)
+            index = response.index or None
+            send_response(context, route.label, caller, answer, index, timed=False)
 
     # -- the response was not newer: wait for a change of the view
 
@@ -289,7 +329,7 @@ class _PendingRead:
         if not caller.wait(self._gone):
             self._gone()
             return
-        self._version_before = route.read.version_before
+        self._version_before = self._read.version_before
         self.look()  # the view may have changed while the response was on its way
 
     def wake(self) -> None:
@@ -301,7 +341,11 @@ class _PendingRead:
     def look(self) -> None:
         """See `Woken.look`."""
         self._is_woken = False
-        if not self._is_over and self._route.read.view_version() != self._version_before:
+        if self._is_over:
+            return
+        assert self._caller is not None
+        changed = self._read.view_version() != self._version_before
+        if changed or self._has_other_rights(self._caller):
             self._read_again()
 
     def fail(self, reason: RaftregError) -> None:
@@ -311,7 +355,7 @@ class _PendingRead:
             send_error(self._route.shared.context, self._route.label, caller, reason, timed=False)
 
     def _read_again(self) -> None:
-        self._route.read.gate.join(self, self._leave())
+        self._read.gate.join(self, self._leave())
 
     def _gone(self) -> None:
         """Stop waiting: the client has closed the connection."""
@@ -334,15 +378,14 @@ def _cancel(task: asyncio.Task[Any]) -> None:
     task.cancel()
 
 
-def index_of(response: Response) -> int:
-    """Return `X-Consul-Index` of a response; 0 if it is missing or no number."""
-    text = response.headers.get("X-Consul-Index", "")
-    return int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else 0
-
-
 def whole_answer(response: Response, *, gzip: bool) -> PreparedResponse:
-    """Convert a server's response into the agent's, compressed if wanted and long enough."""
-    kind, head = forwarded_head(response.headers)
+    """Convert a server's response into the agent's, compressed if wanted and long enough.
+
+    It lacks the index, see `PreparedResponse.at`.
+    """
+    headers = CIMultiDict(response.headers)
+    headers.popall(INDEX_HEADER, None)
+    kind, head = forwarded_head(headers)
     body = response.body
     if gzip and len(body) >= GZIP_BYTES_MIN:
         body, head = gzip_bytes(body), head + GZIP_HEAD

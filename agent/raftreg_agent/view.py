@@ -1,12 +1,14 @@
 """The agent's view of the registry: a copy of the catalog, updated by a stream from a server.
 
-After a break the stream resumes by index and epoch, at another server if one fails or is silent.
-While no server can be reached, the last content stays, and `age_s` grows.
+It also has the configuration entries for the mesh and the tables of access control. After a break
+the stream resumes by index and epoch, at another server if one fails or is silent. While no server
+can be reached, the last content stays, and `age_s` grows.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Hashable, Iterable
 from random import Random
 from typing import Any
 
@@ -15,24 +17,33 @@ import structlog
 
 from raftreg.client import ANY_STATUS, RegistryClient
 from raftreg.client.failures import BadAnswer
-from raftreg.client.options import Params
+from raftreg.client.options import ParamValue
 from raftreg.client.retry import Backoff
 from raftreg.client.stream import Stream
 from raftreg.clock import Clock
+from raftreg.core.access import feed as acl_feed
+from raftreg.core.access.table import AclTable
 from raftreg.core.catalog import Catalog
-from raftreg.core.changes import ALL
+from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.delta import decode_config, decode_deltas
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import ConnectionLost, RaftregError
+from raftreg.http.view_frames import DECIDES
 from raftreg.http.watch import WatchHub
+from raftreg_agent.tokens import lacks_permission
 
 VIEW_PATH = "/v1/internal/view"
-PROBE_PATH = "/v1/kv/raftreg-probe"
+#: Answered without any permission, with the age of the server's state.
+PROBE_PATH = "/v1/health/service/raftreg-probe"
+#: Topics of which one is published with every change of the catalog.
+CATALOG: tuple[Topic, ...] = (("nodes", ""), ("instances", ""), ("check-state", ""))
 SILENCE_S = 3.0
 OPEN_DEADLINE_S = 5.0
 LAG_MAX_MS = 3000
 PROBE_EVERY_S = 10.0
+#: Time for a server to send the present content before a restored one is used.
+RESTORED_AFTER_S = 1.0
 #: A server behind this view is refused for this time, as others may be newer. If all servers stay
 #: behind, the registry was restored from an older snapshot, and the view follows.
 BEHIND_MAX_S = 10.0
@@ -50,6 +61,7 @@ class Frame(msgspec.Struct):
     deltas: msgspec.Raw = msgspec.Raw(b"\x90")
     entries: msgspec.Raw = msgspec.Raw(b"\x90")
     config: bool = False
+    acl: bool = False
     leader: bool = False
     last_contact_ms: int | None = None
 
@@ -67,8 +79,10 @@ class _Content:
     def __init__(self, head: Frame) -> None:
         self.catalog = Catalog(index_floor=head.index)
         self.config = ConfigTable()
+        self.acl = AclTable()
         self.epoch = head.epoch
         self.has_config = head.config
+        self.has_acl = head.acl
 
 
 class CatalogView:
@@ -83,10 +97,12 @@ class CatalogView:
     Attributes:
         catalog: The catalog; replaced by a new object when a server sends the whole content.
         config: Entries of the kinds in `OF_THE_MESH`; replaced likewise.
+        acl: Tables of access control; replaced likewise.
         hub: Wakes blocking queries when the view changes.
         ready: Set once the view has content.
         address: Server that feeds the view; "" while there is none.
         resets_total: Number of times that `catalog` and `config` were replaced.
+        refusal: Why the servers refuse to feed this view, if it lacks a permission; "" otherwise.
     """
 
     def __init__(
@@ -94,15 +110,18 @@ class CatalogView:
     ) -> None:
         self.catalog = Catalog()
         self.config = ConfigTable()
+        self.acl = AclTable()
         self.hub = hub or WatchHub()
         self.ready = asyncio.Event()
         self.address = ""
         self.resets_total = 0
+        self.refusal = ""
+        self._on_access: list[Callable[[], None]] = []
         self._client = client
         self._clock = clock
         self._rng = rng
         self._epoch = ""
-        self._has_config = False
+        self._is_complete = False
         #: New content until it is complete. Clients still read the old one.
         self._building: _Content | None = None
         #: Monotonic time at which the content was last known to be current.
@@ -112,10 +131,28 @@ class CatalogView:
         self._probed_at_s = float("-inf")
         self._leader_known = False
 
+    def on_access(self, callback: Callable[[], None]) -> None:
+        """Add a callback that runs after each change of `acl` or `refusal`."""
+        self._on_access.append(callback)
+
+    def _access_changed(self) -> None:
+        for callback in self._on_access:
+            callback()
+
     @property
     def epoch(self) -> str:
         """Id of the history that the view's index belongs to; "" before the first content."""
         return self._epoch
+
+    @property
+    def version(self) -> Hashable:
+        """A value that changes with the content."""
+        return (
+            self.resets_total,
+            self.catalog.last_change(CATALOG),
+            self.config.writes,
+            self.acl.generation,
+        )
 
     @property
     def age_s(self) -> float | None:
@@ -132,6 +169,8 @@ class CatalogView:
 
     async def run(self) -> None:
         """Follow the registry until cancelled."""
+        if self.resets_total:  # a restored content is better than none
+            asyncio.get_running_loop().call_later(RESTORED_AFTER_S, self.ready.set)
         failures = 0
         while True:
             try:
@@ -142,7 +181,13 @@ class CatalogView:
                     log.info("view_disconnected", server=self.address, error=error.message)
                 self.address = ""
                 self._building = None
+                self._set_refusal(error.message if lacks_permission(error) else "")
             await asyncio.sleep(BACKOFF.delay_s(failures, self._rng))
+
+    def _set_refusal(self, refusal: str) -> None:
+        if refusal != self.refusal:
+            self.refusal = refusal
+            self._access_changed()
 
     async def _follow(self) -> None:
         """Apply the frames of one stream.
@@ -150,11 +195,11 @@ class CatalogView:
         Raises:
             RaftregError: Always, when the stream ends or fails.
         """
-        params: Params = {}
-        # An earlier version sends no configuration entries. Then ask the next server for the whole
-        # content, with them.
-        if self._epoch and self._has_config:
-            params = {"index": self.catalog.index, "epoch": self._epoch}
+        params: dict[str, ParamValue] = {DECIDES: ""}
+        # Earlier versions send no configuration entries or no rows of access control. Then ask the
+        # next server for the whole content, with them.
+        if self._epoch and self._is_complete:
+            params |= {"index": self.catalog.index, "epoch": self._epoch}
         async with self._client.stream(
             VIEW_PATH, params=params, silence_s=SILENCE_S, deadline_s=OPEN_DEADLINE_S
         ) as stream:
@@ -187,6 +232,8 @@ class CatalogView:
                 self._take_deltas(frame)
             case "config":
                 self._take_config(frame)
+            case "acl":
+                self._take_acl(frame)
             case "beat":
                 self._take_beat(frame, address)
             case _:
@@ -208,18 +255,25 @@ class CatalogView:
         if content is self:
             self.hub.publish(dict.fromkeys(topics))
 
+    def _take_acl(self, frame: Frame) -> None:
+        content = self._building or self
+        topics = [ACL]
+        for delta in acl_feed.decode_deltas(frame.entries):
+            acl_feed.apply_delta(content.acl, delta, frame.index)
+            # The settings decide about every caller.
+            topics.append(ALL if delta.kind == "settings" else delta.topic)
+        content.catalog.index = max(content.catalog.index, frame.index)
+        if content is self:
+            self._access_changed()
+            self.hub.publish(topics)
+
     def _take_beat(self, frame: Frame, address: str) -> None:
         """Handle a heartbeat.
 
         The server sends it after all frames before it, so content being received is complete now.
         """
-        if self._building is not None:
-            content, self._building = self._building, None
-            self.catalog, self.config = content.catalog, content.config
-            self._epoch, self._has_config = content.epoch, content.has_config
-            self._behind_since_s = None
-            self.resets_total += 1
-            self.hub.publish([ALL])
+        self._replace_content()
+        self._set_refusal("")
         self.address = address
         self.catalog.index = max(self.catalog.index, frame.index)
         self._leader_known = frame.last_contact_ms is not None
@@ -228,6 +282,42 @@ class CatalogView:
         elif self._fresh_at_s is None:
             self._fresh_at_s = self._clock.monotonic()
         self.ready.set()
+
+    def _replace_content(self) -> None:
+        """Use the new content, if one was received."""
+        if self._building is None:
+            return
+        content, self._building = self._building, None
+        self.catalog, self.config = content.catalog, content.config
+        if content.has_acl:  # an earlier version must not switch access control off
+            self.acl = content.acl
+        self._epoch, self._is_complete = content.epoch, content.has_config and content.has_acl
+        self._behind_since_s = None
+        self.resets_total += 1
+        self._access_changed()
+        self.hub.publish([ALL])
+
+    def restore(self, frames: Iterable[bytes | memoryview], age_s: float) -> None:
+        """Use a saved content until a server sends a newer one.
+
+        The tables of access control count at once. The view becomes `ready` after
+        `RESTORED_AFTER_S`, unless a server feeds it before.
+
+        Args:
+            frames: A `reset` frame and all frames after it, without their lengths.
+            age_s: Seconds since the content was known to be current.
+
+        Raises:
+            msgspec.DecodeError: A frame is invalid. The view is unchanged.
+        """
+        try:
+            for data in frames:
+                self._take(_frames.decode(data), "")
+        except msgspec.DecodeError:
+            self._building = None
+            raise
+        self._replace_content()
+        self._fresh_at_s = self._clock.monotonic() - age_s
 
     def _refuse_older(self, frame: Frame, address: str) -> None:
         """Leave a server that is behind this view: clients must not see older content.

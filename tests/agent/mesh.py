@@ -29,9 +29,10 @@ from raftreg.http.discovery import ReadHead, discovery_routes
 from raftreg.http.middleware import Handler
 from raftreg.http.params import ReadOptions
 from raftreg.http.problems import problem, text_response
+from raftreg.http.view_frames import frame
 from raftreg.http.watch import RenderedCache, WatchHub
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.viewfeed import ViewFeed, frame
+from raftreg.server.viewfeed import ViewFeed
 from raftreg_agent.app import AgentApp
 
 BEAT_S = 0.05
@@ -132,7 +133,8 @@ class Server:
     def head(self, options: ReadOptions) -> ReadHead:
         """Return the headers of a leader, or of a follower without one."""
         del options
-        return ReadHead(known_leader=self.last_contact_ms is not None)
+        known = self.last_contact_ms is not None
+        return ReadHead(known_leader=known, last_contact_ms=self.last_contact_ms or 0)
 
     def now(self) -> float:
         """Return monotonic seconds."""
@@ -152,6 +154,7 @@ class Server:
         app.router.add_put("/v1/internal/renew", self._renew)
         app.router.add_get("/v1/internal/view", self._view)
         app.router.add_put("/v1/catalog/deregister", self._deregister)
+        app.router.add_put("/v1/agent/force-leave/{node}", self._force_leave)
         app.router.add_put("/v1/kv/{key:.*}", self._put)
         app.router.add_get("/v1/kv/{key:.*}", self._get)
         self._runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.01)
@@ -215,6 +218,9 @@ class Server:
     async def _deregister(self, request: web.Request) -> web.Response:
         body = json.loads(await request.read())
         return await self._write(request, Deregister(node=body["Node"]))
+
+    async def _force_leave(self, request: web.Request) -> web.Response:
+        return await self._write(request, Deregister(node=request.match_info["node"]))
 
     async def _put(self, request: web.Request) -> web.Response:
         name = request.headers["X-Raftreg-Request-Id"].rpartition("/")[0]

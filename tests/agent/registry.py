@@ -23,12 +23,18 @@ from raftreg_agent.metrics import AgentCollector
 from raftreg_cli.processes.adapters import mesh_registry
 from tests.agent.mesh import free_port
 
+#: Lets the agent inside the server do everything, also with access control.
+OWN_TOKEN = "own"
+
 
 class Registry:
     """A server in this process, with its agent."""
 
-    def __init__(self, machine: RegistryMachine, local: LocalAgent, address: str) -> None:
+    def __init__(
+        self, machine: RegistryMachine, local: LocalAgent, address: str, server: RegistryServer
+    ) -> None:
         self.machine = machine
+        self.server = server
         self.local = local
         self.address = address
 
@@ -39,13 +45,18 @@ class Registry:
 
 
 @asynccontextmanager
-async def registry() -> AsyncIterator[Registry]:
-    """Run one server in memory."""
+async def registry(**fields: Any) -> AsyncIterator[Registry]:
+    """Run one server in memory, with these further settings."""
     clock, rng = SystemClock(), Random(5)
-    settings = ServerSettings(node="s1", http_port=free_port(), lease_ttl_s=1.0, renew_s=0.2)
+    settings = ServerSettings(
+        node="s1", http_port=free_port(), lease_ttl_s=1.0, renew_s=0.2, **fields
+    )
     machine = RegistryMachine()
     replica = InMemoryReplica(Member(id="s1", name="s1", address="127.0.0.1:8300"), machine, clock)
-    async with RegistryClient([settings.local_http]) as client, asyncio.TaskGroup() as tasks:
+    async with (
+        RegistryClient([settings.local_http], token=OWN_TOKEN) as client,
+        asyncio.TaskGroup() as tasks,
+    ):
         embedded = AgentSettings(
             node="s1",
             http_port=settings.http_port,
@@ -66,13 +77,14 @@ async def registry() -> AsyncIterator[Registry]:
                 lambda: machine.state.catalog,
                 proxy_configs=ProxyConfigService(local, mesh_registry(replica, machine)),
             ),
+            own_token=OWN_TOKEN,
         )
         server.metrics.register(AgentCollector(local))
         await replica.start()
         await server.start(tasks)
         await local.start(tasks)
         try:
-            yield Registry(machine, local, settings.local_http)
+            yield Registry(machine, local, settings.local_http, server)
         finally:
             await local.stop()
             await server.stop()

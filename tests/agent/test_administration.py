@@ -234,14 +234,20 @@ async def test_join_teaches_an_agent_a_server(rig: Rig) -> None:
 
 @asynccontextmanager
 async def _somebody(*, server: bool) -> AsyncIterator[str]:
-    """Run an HTTP server that answers `/v1/agent/self`; yield its address."""
+    """Run an HTTP server that answers as a server or an agent does; yield its address."""
 
-    async def self_(request: aiohttp.web.Request) -> aiohttp.web.Response:
+    async def ping(request: aiohttp.web.Request) -> aiohttp.web.Response:
         del request
-        return aiohttp.web.json_response({"Config": {"Server": server, "Datacenter": "dc1"}})
+        return aiohttp.web.json_response({"Node": "s1"})
+
+    async def datacenters(request: aiohttp.web.Request) -> aiohttp.web.Response:
+        del request
+        return aiohttp.web.json_response(["dc1"])
 
     app = aiohttp.web.Application()
-    app.router.add_get("/v1/agent/self", self_)
+    app.router.add_get("/v1/catalog/datacenters", datacenters)
+    if server:
+        app.router.add_get("/v1/internal/ping", ping)
     runner = aiohttp.web.AppRunner(app, shutdown_timeout=0.01)
     await runner.setup()
     await aiohttp.web.TCPSite(runner, "127.0.0.1", 0).start()

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
+from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
 from raftreg.core import levels
 from raftreg.http.service_definition import ServiceDefinition
@@ -51,6 +55,23 @@ async def test_an_agent_without_its_former_data_takes_the_name_over(eventually: 
         assert ids[0] != ids[1]
 
 
+async def test_an_agent_that_replaces_another_waits_for_its_end(eventually: Any) -> None:
+    """As when a container is replaced: the old one leaves while the new one starts.
+
+    The new agent could refuse the name as soon as the old one renews its lease. It waits for longer
+    than a lease lasts, and its log says so from the first moment on.
+    """
+    async with registry() as found, AsyncExitStack() as old, AsyncExitStack() as new:
+        await old.enter_async_context(running(agent_of(found), leave=True))
+        with capture_logs() as logs:
+            app = await new.enter_async_context(running(agent_of(found, bind="127.0.0.2")))
+            await eventually(lambda: any(row["event"] == "node_name_in_use" for row in logs))
+        assert not app.local.lease.admission.refused.is_set()
+        await old.aclose()
+        nodes = found.machine.state.catalog.nodes
+        await eventually(lambda: "n1" in nodes and nodes["n1"].id == app.local.node.id)
+
+
 async def test_an_agent_of_another_datacenter_ends(eventually: Any) -> None:
     """The reason names both; nothing of it is registered."""
     async with registry() as found:
@@ -62,3 +83,42 @@ async def test_an_agent_of_another_datacenter_ends(eventually: Any) -> None:
             "datacenter, or --join other servers"
         )
         assert "n1" not in found.machine.state.catalog.nodes
+
+
+async def test_a_copied_data_directory_gets_an_id_of_its_own(
+    tmp_path: Path, eventually: Any
+) -> None:
+    """As with copies of a virtual machine: two hosts with one id would delete each other."""
+    async with registry() as found:
+        nodes = found.machine.state.catalog.nodes
+        async with running(agent_of(found, data_dir=str(tmp_path / "a"))) as first:
+            await eventually(lambda: "n1" in nodes)
+            shutil.copytree(tmp_path / "a", tmp_path / "b")
+            copy = agent_of(found, node="n2", data_dir=str(tmp_path / "b"))
+            async with running(copy) as second:
+                second.local.lease.admission._patience_s = 0.0
+                await eventually(lambda: "n2" in nodes)
+                assert "n1" in nodes
+                renewed = first.local.lease.renewals_total
+                await eventually(lambda: first.local.lease.renewals_total > renewed + 2)
+                assert first.local.registrar.syncs_total == 1
+                made = second.local.node.id
+            assert nodes["n2"].id == made != nodes["n1"].id
+        async with running(copy) as again:
+            assert again.local.node.id == made
+
+
+async def test_a_copy_with_the_same_name_is_told(tmp_path: Path, eventually: Any) -> None:
+    """Name and id are those of this host, so only the address shows that there are two."""
+    async with (
+        registry() as found,
+        running(agent_of(found, data_dir=str(tmp_path / "a"))) as first,
+    ):
+        await eventually(lambda: first.local.lease.renewals_total)
+        shutil.copytree(tmp_path / "a", tmp_path / "b")
+        copy = agent_of(found, data_dir=str(tmp_path / "b"), bind="127.0.0.2")
+        with capture_logs() as logs:
+            async with running(copy):
+                await eventually(lambda: [row for row in logs if row.get("remedy")])
+        told = next(row for row in logs if row.get("remedy"))
+        assert (told["event"], told["node"]) == ("node_address_overwritten", "n1")

@@ -111,8 +111,13 @@ async def test_wish_05_register_again_keeps_health(session: Any) -> None:
         assert outputs[outputs.index(Status.PASSING) :].count(Status.CRITICAL) == 0
 
 
-async def test_wish_05_restart_keeps_health(session: Any, tmp_path: Path) -> None:
-    """A restarted agent knows its services and their last health; nothing turns critical."""
+async def test_wish_05_restart_keeps_health(
+    session: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A restarted agent knows its services and their last health; nothing turns critical.
+
+    After a reboot of the host nothing is known about them.
+    """
     async with servers() as (server,):
         settings = settings_for(server, data_dir=str(tmp_path))
         async with running(settings) as app:
@@ -132,6 +137,11 @@ async def test_wish_05_restart_keeps_health(session: Any, tmp_path: Path) -> Non
                 for row in sync.checks
             }
             assert statuses == {"service:web1": Status.PASSING, "mem": Status.WARNING}
+        monkeypatch.setattr("raftreg_agent.registration.persistence.boot_id", lambda: "another")
+        for _ in range(2):
+            async with running(settings) as app:
+                checks = app.local.state.checks.values()
+                assert {check.machine.status for check in checks} == {Status.CRITICAL}
 
 
 async def test_what_was_deregistered_does_not_come_back(session: Any, tmp_path: Path) -> None:
@@ -300,6 +310,34 @@ async def test_checks_of_services_of_files_are_remembered(session: Any, tmp_path
         assert [table for table, _ in values].count("checks") == 1
 
 
+async def test_a_check_that_moved_stays_where_it_is(session: Any, tmp_path: Path) -> None:
+    """A restart brings back neither the former service of a check nor a check removed since."""
+    async with servers() as (server,):
+        settings = settings_for(server, data_dir=str(tmp_path))
+        async with running(settings) as app:
+            http = Http(app.http_address, session)
+            for name in ("web", "api"):
+                await http("PUT", "/v1/agent/service/register", {"Name": name})
+            for check, owners in {
+                "to-service": ("", "web"),
+                "to-host": ("web", ""),
+                "to-other": ("web", "api"),
+                "gone": ("web", "api", ""),
+            }.items():
+                for owner in owners:
+                    body = {"Name": check, "TTL": "30s", "ServiceID": owner}
+                    assert (await http("PUT", "/v1/agent/check/register", body))[0] == 200
+            await http("PUT", "/v1/agent/check/deregister/gone")
+            await http("PUT", "/v1/agent/service/register", {"Name": "web"})
+        async with running(settings) as app:
+            checks = app.local.state.checks
+            assert {name: check.definition.service_id for name, check in checks.items()} == {
+                "to-service": "web",
+                "to-host": "",
+                "to-other": "api",
+            }
+
+
 async def test_definition_files_delete_stored_checks(session: Any, tmp_path: Path) -> None:
     """A check of an API client does not come back once a file has defined it, as in Consul."""
     files, data = tmp_path / "files", tmp_path / "data"
@@ -324,6 +362,31 @@ async def test_definition_files_delete_stored_checks(session: Any, tmp_path: Pat
         file.write_text(json.dumps({"service": web}))
         async with running(settings) as app:
             assert not app.local.state.checks
+
+
+async def test_a_file_takes_a_service_over(session: Any, tmp_path: Path) -> None:
+    """The registration by API does not come back when the file is gone; added checks stay."""
+    files, data = tmp_path / "files", tmp_path / "data"
+    files.mkdir()
+    file = files / "web.json"
+    async with servers() as (server,):
+        settings = settings_for(server, config_dir=str(files), data_dir=str(data))
+        async with running(settings) as app:
+            http = Http(app.http_address, session)
+            body = {"Name": "web", "Port": 1}
+            await http("PUT", "/v1/agent/service/register?token=old", body)
+            added = {"Name": "added", "TTL": "30s", "ServiceID": "web"}
+            await http("PUT", "/v1/agent/check/register", added)
+            file.write_text('{"service": {"name": "web", "port": 2, "token": "new"}}')
+            await http("PUT", "/v1/agent/reload")
+            rows = app.local.state.service_rows()
+            assert app.local.registrar._tokens(rows.values(), ())["service web"] == "new"
+        async with running(settings) as app:
+            assert app.local.state.service_rows()["web"].port == 2
+            assert "added" in app.local.state.checks
+        file.unlink()
+        async with running(settings) as app:
+            assert not app.local.state.services
 
 
 async def test_a_disk_that_is_full_is_told(

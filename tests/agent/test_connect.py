@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import io
+import re
+import tarfile
+from contextlib import suppress
 from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
 
+import aiohttp
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
@@ -208,3 +214,37 @@ async def test_names_that_get_no_leaf_leave_nothing_behind() -> None:
     failures = await asyncio.gather(*asked, return_exceptions=True)
     assert all(isinstance(failure, NoLeader) for failure in failures)
     assert not mesh._signing
+
+
+async def test_the_authority_s_private_key_is_in_no_response_but_a_snapshot() -> None:
+    """All documented reads of a server with its agent, for a caller who may do everything."""
+    async with registry() as found, RegistryClient([found.address]) as client:
+        await get(client, LEAF)
+        active = found.machine.state.connect.active
+        assert active is not None
+        secret = active.key.value.splitlines()[1]
+        document = (await client.request("GET", "/v1/openapi.json")).json()
+        paths = [path for path, methods in document["paths"].items() if "get" in methods]
+        assert {"/v1/connect/ca/configuration", "/v1/agent/self", "/v1/snapshot"} <= set(paths)
+        async with aiohttp.ClientSession(f"http://{found.address}") as http:
+            shown = [
+                path
+                for path in paths
+                if await _has(http, re.sub(r"\{[^}]*\}", "web", path), secret.encode())
+            ]
+        assert shown == []
+        archive = (await client.request("GET", "/v1/snapshot")).body
+        with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+            members = [files.extractfile(each) for each in files]
+            assert any(secret.encode() in member.read() for member in members if member)
+
+
+async def _has(http: aiohttp.ClientSession, path: str, text: bytes) -> bool:
+    """Return whether a response has a text, plain or in base64. A stream is read for a moment."""
+    body = b""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(1.0), http.get(path) as response:
+            async for part in response.content.iter_any():
+                body += part
+    encoded = [base64.b64encode(b" " * shift + text)[4:-4] for shift in range(3)]
+    return any(each in body for each in (text, *encoded))

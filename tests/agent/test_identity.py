@@ -37,3 +37,10 @@ def test_the_version_is_that_of_consuls_api() -> None:
     assert stats["raftreg"]["version"] == build()
     tags = member_json(NODE, raft_port=0, alive=True)["Tags"]
     assert tags["build"].split(":")[0] == CONSUL_API_VERSION
+
+
+def test_ports_of_the_http_api() -> None:
+    """-1 means that there is no such listener."""
+    told = debug_config(AgentSettings(http_port=-1, https_port=8501), NODE)
+    assert (told["HTTPPort"], told["HTTPAddrs"]) == (-1, [])
+    assert (told["HTTPSPort"], told["HTTPSAddrs"]) == (8501, ["tcp://127.0.0.1:8501"])

@@ -8,6 +8,7 @@ from random import Random
 from typing import Any
 
 import aiohttp
+import msgspec
 import pytest
 from aiohttp import web
 from prometheus_client.parser import text_string_to_metric_families
@@ -16,8 +17,12 @@ from raftreg.client.api import RegistryClient
 from raftreg.clock import SystemClock
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.reporter import Reporter
+from raftreg.http.reply import AGENT_HEADER
+from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.proxy_config import ConfigRequest
-from raftreg.mesh.report import SERVICES_MAX
+from raftreg.mesh.report import SERVICES_MAX, decode_report
+from raftreg.mesh.resilience.breaker import State
+from raftreg.mesh.rollout.legs import Leg
 from raftreg_agent.mesh import proxy_metrics
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics, admin_addresses
 from raftreg_agent.mesh.reports import ReportForwarder
@@ -25,7 +30,7 @@ from raftreg_agent.mesh.roster import KnownProxy
 from tests.agent.mesh import running as agent_running
 from tests.agent.registry import agent_of, registry
 from tests.dataplane.mesh_stand import OK, RESET, Stand
-from tests.mesh.report_stand import Proxy
+from tests.mesh.report_stand import Proxy, breaker
 from tests.server.conftest import running as server_running
 
 
@@ -46,6 +51,11 @@ async def test_calls_of_a_proxy_are_seen_at_any_agent() -> None:
         (edge,) = traffic["Edges"]
         told = [edge[name] for name in ("Source", "Destination", "Count", "Retries", "ErrorShare")]
         assert told == ["web", "api", 2, 1, 0.0]
+        attempts = {row["Instance"]: row["Count"] for row in traffic["Instances"]}
+        assert attempts.keys() <= {"n1/api", "n2/api"}
+        assert sum(attempts.values()) == 3
+        traffic = (await client.ask("GET", "/v1/mesh/traffic?service=db")).json()
+        assert not any(traffic.values())
         learned = (await client.ask("GET", "/v1/mesh/retries/api")).json()
         assert learned["Failures"] == 1
 
@@ -59,14 +69,49 @@ async def test_a_leader_that_is_new_hears_what_the_old_one_did_not() -> None:
         reports.take(proxy.report({"api": [OK]}))
         await reports.forward()
         assert (await first.json("GET", "/v1/mesh/traffic"))["Edges"][0]["Count"] == 1
-    report = proxy.report({"api": [OK, OK]})
-    reports.take(report)
-    reports.take(report)
+    report, empty = proxy.report({"api": [OK, OK]}), proxy.report({})
+    for each in (report, empty, report, empty):  # requests can arrive twice
+        reports.take(each)
     async with server_running(clock) as second:
         client.add(second.url)
         await reports.forward()
         assert (await second.json("GET", "/v1/mesh/traffic"))["Edges"][0]["Count"] == 2
     await client.close()
+
+
+async def test_versions_in_a_rollout_are_counted_on_the_way() -> None:
+    """The agent adds up the calls of all proxies, and the leader shows them."""
+    clock, stand = SystemClock(), Stand()
+    for version, outcome in ((Leg.OLD, OK), (Leg.NEW, OK), (Leg.NEW, RESET)):
+        stand.telemetry.outbound.tell(VersionCalled("api", "/", "web", version, outcome))
+    rows = stand.telemetry.take().legs
+    assert stand.telemetry.take().legs == ()
+    async with server_running(clock) as server, RegistryClient([server.url]) as client:
+        reports = ReportForwarder(client, clock, Random(1))
+        for life in ("one", "two"):
+            report = msgspec.structs.replace(Proxy(life).report(), legs=rows)
+            reports.take(decode_report(report.encode()))
+        await reports.forward()
+        legs = (await server.json("GET", "/v1/mesh/traffic"))["Legs"]
+    told = [[leg[name] for name in ("Source", "Leg", "Count", "ErrorShare")] for leg in legs]
+    assert told == [["web", "new", 4, 0.5], ["web", "old", 2, 0.0]]
+
+
+async def test_breakers_of_all_proxies_are_shown() -> None:
+    """With the host, and the caller for which the proxy may speak."""
+    clock = SystemClock()
+    async with server_running(clock) as server, RegistryClient([server.url]) as client:
+        client.use_headers({AGENT_HEADER: "n1"})
+        reports = ReportForwarder(client, clock, Random(1))
+        for life, state in (("one", State.CLOSED), ("two", State.OPEN)):
+            report = Proxy(life).report(breakers=[breaker(state, caller="other")])
+            reports.take(decode_report(msgspec.structs.replace(report, service=life).encode()))
+        for _ in range(2):  # the latest report replaces the one before
+            await reports.forward()
+        found = await server.json("GET", "/v1/mesh/breakers")
+    told = [[row[name] for name in ("Source", "Node", "State")] for row in found["Rows"]]
+    assert told == [["two", "n1", "open"], ["one", "n1", "closed"]]
+    assert [edge["Closed"] for edge in found["Edges"]] == [0, 1]
 
 
 async def test_a_flood_of_reporters_and_services_is_bounded() -> None:

@@ -32,6 +32,7 @@ from raftreg_agent.checks.http import HttpRunner
 from raftreg_agent.checks.os_service import OsServiceRunner
 from raftreg_agent.checks.tcp import TcpRunner
 from tests.agent.test_runners import GrpcHealth, check, http_server
+from tests.streams import stream_server
 
 PASSING, WARNING, CRITICAL = Status.PASSING, Status.WARNING, Status.CRITICAL
 
@@ -47,9 +48,8 @@ async def raw_server(answer: bytes, *, close: bool = True) -> AsyncIterator[str]
             await reader.read()
         writer.close()
 
-    server = await asyncio.start_server(serve, "127.0.0.1", 0)
-    async with server:
-        yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
+    async with stream_server(serve) as port:
+        yield f"http://127.0.0.1:{port}/"
 
 
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -239,9 +239,8 @@ async def h2_server(*answers: bytes, tls: ssl.SSLContext | None = None) -> Async
                 writer.write(b"".join(answers) or right)
         writer.close()
 
-    server = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls)
-    async with server:
-        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    async with stream_server(serve, tls=tls) as port:
+        yield f"127.0.0.1:{port}"
 
 
 async def test_an_h2_ping_passes_when_it_is_answered(plain_authority: ssl.SSLContext) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import fcntl
 import os
 import signal
 import socket
@@ -13,9 +15,14 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 
+from raftreg.config import AgentSettings
 from raftreg.core.commands import Deregister
+from raftreg.durable import for_this_process
+from raftreg.errors import ConfigurationError
 from raftreg.model import Status
+from raftreg_agent.main import run_agent
 from tests.agent.mesh import Server, servers
 
 PROGRAM = Path(__file__).with_name("agent_process.py")
@@ -83,9 +90,8 @@ async def test_sighup_reads_the_definitions_again(tmp_path: Path, eventually: An
         definition.write_text('{"service": {"name": "web", "port": 2}}')
         process.send_signal(signal.SIGHUP)
         await eventually(lambda: catalog.service("n1", "api") is not None)
-        row = catalog.service("n1", "web")
-        assert row is not None
-        assert row.port == 2
+        # The agent may have read the file while it was being written, and reads it again.
+        await eventually(lambda: (row := catalog.service("n1", "web")) and row.port == 2)
 
 
 async def test_a_killed_agent_comes_back_with_everything(tmp_path: Path, eventually: Any) -> None:
@@ -108,3 +114,26 @@ async def test_a_killed_agent_comes_back_with_everything(tmp_path: Path, eventua
             check = server.history.catalog.check("n1", "service:web")
             assert check is not None
             assert check.status is Status.PASSING
+
+
+async def test_another_agent_can_not_use_the_same_directory(tmp_path: Path) -> None:
+    """Two agents with one node id would delete each other's services."""
+    async with servers() as (server,), agent_process(server, tmp_path):
+        settings = AgentSettings(node="n2", data_dir=str(tmp_path / "data"), http_port=0)
+        with pytest.raises(ConfigurationError, match="in use by another process"):
+            await run_agent(settings)
+    with for_this_process(str(tmp_path / "data")):  # the process was killed
+        pass
+
+
+def test_a_directory_without_locks_can_be_used(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """NFS locks only files that are open for writing, and no directory is."""
+
+    def refuse(*_: int) -> None:
+        raise OSError(errno.EBADF, "Bad file descriptor")
+
+    monkeypatch.setattr(fcntl, "flock", refuse)
+    with for_this_process(str(tmp_path)):
+        pass

@@ -178,7 +178,7 @@ async def test_long_reads_for_many_are_bounded_too() -> None:
     proxy = ServerProxy(client, client, HttpLimits(), "h1")
     proxy.watches = WATCHES_MAX
     with pytest.raises(TooManyWatches):
-        await proxy.read("/v1/health/service/web", {"index": "9"}, 60.0)
+        await proxy.read("/v1/health/service/web", {"index": "9"}, "", 60.0)
     assert proxy.watches == WATCHES_MAX
 
 

@@ -76,7 +76,7 @@ async def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) ->
         execute = PreparedQueryClient(client, "n1")
         for name in ("a", "b", "a", "c"):
             await execute(name, "")
-    assert list(execute._kept) == ["a", "c"]
+    assert list(execute._kept) == [("", "a"), ("", "c")]
 
 
 async def test_a_stock_client_through_an_agent(eventually: Any) -> None:

@@ -7,6 +7,7 @@ import ssl
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from raftreg_agent.checks.http import HttpRunner
 from raftreg_agent.checks.script import ScriptRunner
 from raftreg_agent.checks.tcp import TcpRunner, UdpRunner
 from tests.agent.mesh import free_port
+from tests.streams import stream_server
 
 PASSING, WARNING, CRITICAL = Status.PASSING, Status.WARNING, Status.CRITICAL
 
@@ -176,11 +178,13 @@ async def test_an_https_check_verifies_unless_told_not_to() -> None:
     assert "certificate" in strict.output.lower()
 
 
+async def _hang_up(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    writer.close()
+
+
 async def test_a_tcp_check_opens_a_connection() -> None:
     """Passing when somebody listens, critical with the reason when nobody does."""
-    server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
-    async with server:
-        port = server.sockets[0].getsockname()[1]
+    async with stream_server(_hang_up) as port:
         up = await TcpRunner().run(check(CheckKind.TCP, tcp=f"127.0.0.1:{port}"))
     down = await TcpRunner().run(check(CheckKind.TCP, tcp=f"127.0.0.1:{free_port()}"))
     bad = await TcpRunner().run(check(CheckKind.TCP, tcp="no port here"))
@@ -197,7 +201,6 @@ async def test_a_udp_check_is_critical_only_when_the_port_is_closed() -> None:
             self.transport = transport
 
         def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-            assert isinstance(self.transport, asyncio.DatagramTransport)
             self.transport.sendto(data, addr)
 
     loop = asyncio.get_running_loop()
@@ -211,6 +214,18 @@ async def test_a_udp_check_is_critical_only_when_the_port_is_closed() -> None:
     closed = check(CheckKind.UDP, udp=f"127.0.0.1:{free_port(socket.SOCK_DGRAM)}")
     results.append((await UdpRunner().run(closed)).status)
     assert results == [PASSING, PASSING, CRITICAL]
+
+
+async def test_a_probe_that_reaches_itself_is_critical(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kernel may choose the port of a dead service as that of the probe."""
+    loop = asyncio.get_running_loop()
+    tcp, udp = free_port(), free_port(socket.SOCK_DGRAM)
+    for name, port in (("create_connection", tcp), ("create_datagram_endpoint", udp)):
+        from_port = partial(getattr(loop, name), local_addr=("127.0.0.1", port))
+        monkeypatch.setattr(loop, name, from_port)
+    by_tcp = await TcpRunner().run(check(CheckKind.TCP, tcp=f"127.0.0.1:{tcp}"))
+    by_udp = await UdpRunner().run(check(CheckKind.UDP, udp=f"127.0.0.1:{udp}"))
+    assert (by_tcp.status, by_udp.status) == (CRITICAL, CRITICAL)
 
 
 def script(code: str, **fields: object) -> CheckDefinition:

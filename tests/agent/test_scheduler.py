@@ -3,11 +3,13 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
+import msgspec
+
 from raftreg.clock import ManualClock
 from raftreg.http.checks import CheckDefinition, CheckKind
 from raftreg.model import Status
 from raftreg_agent.checks.machine import CheckResult
-from raftreg_agent.checks.scheduler import FIRST_WITHIN_S, CheckScheduler
+from raftreg_agent.checks.scheduler import FIRST_WITHIN_S, PROGRAMS_MAX, CheckScheduler
 
 
 def tcp(check_id: str, interval_s: float = 10.0, target: str = "x:1") -> CheckDefinition:
@@ -56,7 +58,7 @@ class Rig:
         self.seen: list[tuple[str, CheckResult]] = []
         self.expired: list[str] = []
         self.scheduler = CheckScheduler(
-            {CheckKind.TCP: runner},
+            dict.fromkeys((CheckKind.TCP, CheckKind.SCRIPT), runner),
             self.clock,
             Random(7),
             observed=lambda check_id, result: self.seen.append((check_id, result)),
@@ -118,6 +120,25 @@ async def test_a_bounded_number_is_in_flight() -> None:
         for _ in range(10):
             await rig.advance(0.0)
         assert set(gate.started) == {f"c{number}" for number in range(10)}
+
+
+async def test_programs_that_hang_do_not_hold_up_other_checks() -> None:
+    """Each kind has its own limit."""
+    async with asyncio.TaskGroup() as tasks:
+        gate = Gate()
+        rig = Rig(tasks, gate, limit=3)
+        for number in range(PROGRAMS_MAX + 1):
+            check = msgspec.structs.replace(tcp(f"s{number}"), kind=CheckKind.SCRIPT)
+            rig.scheduler.put(check)
+        await rig.advance(1.0)
+        assert rig.scheduler.running == PROGRAMS_MAX
+        rig.scheduler.put(tcp("a"))
+        await rig.advance(1.0)
+        assert gate.started[PROGRAMS_MAX:] == ["a"]
+        rig.scheduler.remove(gate.started[0])
+        await rig.advance(0.0)
+        assert rig.scheduler.running == PROGRAMS_MAX + 1
+        gate.let_through()
 
 
 async def test_wish_05_registering_again_does_not_put_a_probe_off() -> None:

@@ -9,10 +9,22 @@ from typing import Any, cast
 import pytest
 
 from raftreg.client.http import Response
+from raftreg.core.access.records import (
+    MANAGEMENT_ID,
+    AclSettings,
+    AclToken,
+    Grants,
+    Mode,
+    hash_secret,
+    row_topic,
+)
+from raftreg.core.access.table import AclTable
 from raftreg.core.catalog import Catalog
 from raftreg.errors import NoLeader, NotProposed
+from raftreg.http.authorizer import NO_TOKEN, Authorizer, Token
 from raftreg.http.catalog_queries import CatalogQuery
 from raftreg.http.discovery import CatalogSource
+from raftreg.http.fastpath.access import FastAuthorizer, SentToken
 from raftreg.http.fastpath.reads import ReadContext
 from raftreg.http.meter import HttpMeter
 from raftreg.http.params import query_from, read_options
@@ -26,8 +38,9 @@ TOPIC = ("service", "web")
 class Caller:
     """A client that waits for a response."""
 
-    def __init__(self) -> None:
+    def __init__(self, secret: str = "") -> None:
         self.gzip = False
+        self.token = SentToken(Token(secret, "header") if secret else NO_TOKEN)
         self.body = b""
         self.began_s = 0.0
         self.on_gone: Callable[[], None] | None = None
@@ -80,12 +93,14 @@ class Servers:
 
     def __init__(self) -> None:
         self.sent: list[tuple[dict[str, Any], float]] = []
+        self.secrets: list[str] = []
         self._answers: list[asyncio.Future[Response]] = []
 
-    async def read(self, path: str, params: Any, wait_s: float = 0.0) -> Response:
+    async def read(self, path: str, params: Any, secret: str, wait_s: float = 0.0) -> Response:
         """Wait for `answer` or `fail`."""
         assert path == PATH
         self.sent.append((dict(params), wait_s))
+        self.secrets.append(secret)
         self._answers.append(asyncio.get_running_loop().create_future())
         return await self._answers[-1]
 
@@ -111,6 +126,10 @@ async def _until(condition: Callable[[], object]) -> None:
         await asyncio.sleep(0)
 
 
+async def _no_wait() -> None:
+    """Confirm the tables of access control: there are no servers."""
+
+
 class Rig:
     """Shared reads over a view and servers."""
 
@@ -120,7 +139,12 @@ class Rig:
         self.meter = HttpMeter()
         self.now_s = 100.0
         self.ready = True
-        context = ReadContext(self.view.hub, self.meter, lambda: self.now_s, lambda: 0.0)
+        self.acl = AclTable()
+        authorizer = Authorizer(lambda: self.acl, "dc1", _no_wait, lambda: 0)
+        self.authorizer = FastAuthorizer(authorizer)
+        context = ReadContext(
+            self.view.hub, self.meter, lambda: self.now_s, lambda: 0.0, self.authorizer
+        )
         source = cast(CatalogSource, self.view)
 
         def spawn(work: Coroutine[Any, Any, None]) -> object:
@@ -135,9 +159,19 @@ class Rig:
         made = self._shared.route(f"{PATH}/{{name}}", PATH, text, options, sent)
         return cast(SharedReadRoute, made)
 
-    def ask(self, text: str) -> Caller:
+    def change_token(self, secret: str, index: int, *policies: str) -> None:
+        """Write a token while access control is on."""
+        self.acl.put_settings(AclSettings(mode=Mode.ENFORCE))
+        grants = Grants(policies=policies)
+        row = AclToken(accessor="t", secret_hash=hash_secret(secret), grants=grants)
+        self.acl.put_token(row)
+        self.authorizer.forget()
+        self.view.index = index
+        self.view.hub.publish([row_topic("token", "t")])
+
+    def ask(self, text: str, secret: str = "") -> Caller:
         """Send a request."""
-        caller = Caller()
+        caller = Caller(secret)
         assert self.route(text).serve(caller)
         return caller
 
@@ -177,6 +211,28 @@ async def test_other_questions_are_asked_for_themselves(rig: Rig) -> None:
     await rig.servers.answer(8)
     await _until(lambda: all(caller.answers for caller in callers))
     assert _indexes(*callers) == [7, 8, 7]
+
+
+async def test_clients_with_different_tokens_share_nothing(rig: Rig) -> None:
+    """Whether access control is on or not: the servers may know more than the view."""
+    callers = [rig.ask("passing", secret) for secret in ("a", "b", "", "a")]
+    for index in (7, 8, 9):
+        await rig.servers.answer(index)
+    await _until(lambda: all(caller.answers for caller in callers))
+    assert _indexes(*callers) == [7, 8, 9, 7]
+    assert rig.servers.secrets == ["a", "b", ""]
+
+
+async def test_a_blocked_query_ends_when_the_rights_of_its_token_change(rig: Rig) -> None:
+    """With a newer index, even if the server's one is the same: the rows may differ."""
+    rig.change_token("a", 7)
+    caller = rig.ask("index=7&wait=60s", "a")
+    await rig.servers.answer(7)
+    await _until(lambda: rig.view.hub.count == 1)
+    rig.change_token("a", 9, MANAGEMENT_ID)
+    await rig.servers.answer(7)
+    await _until(lambda: caller.answers)
+    assert _indexes(caller) == [9]
 
 
 async def test_a_blocked_query_is_checked_then_waits_for_the_view(rig: Rig) -> None:

@@ -292,6 +292,21 @@ def test_definitions_come_from_all_files(tmp_path: Path) -> None:
     assert sorted(found.checks) == ["disk", "ping"]
 
 
+def test_the_last_definition_of_an_id_counts(tmp_path: Path) -> None:
+    """As in Consul, which also takes a check without a name; the log tells the file."""
+    (tmp_path / "a.json").write_text('{"service": {"name": "a", "port": 1}}')
+    (tmp_path / "b.json").write_text(
+        '{"service": {"name": "a", "port": 2}, "check": {"id": "c", "ttl": "9s"}}'
+    )
+    with capture_logs() as logs:
+        found = load(tmp_path, "n")
+    assert found.services["a"].service.port == 2
+    assert found.checks["c"].name == "c"
+    assert [(row["definition"], row["file"]) for row in logs] == [
+        ("service: service 'a'", str(tmp_path / "b.json"))
+    ]
+
+
 @pytest.mark.parametrize(
     ("text", "says"),
     [
@@ -301,7 +316,6 @@ def test_definitions_come_from_all_files(tmp_path: Path) -> None:
         ('{"service": {"port": 1}}', "service: Missing service name"),
         ('{"services": 1}', "services: a definition is an object"),
         ('{"services": [{"name": "a"}, {"name": "b", "port": "x"}]}', r"services\[1\]: .*Port"),
-        ('{"services": [{"name": "a"}, {"name": "a"}]}', "service 'a' is defined twice"),
         ('{"check": {"name": "c", "http": "http://x"}}', "check: .*Interval"),
         ('{"service": {"name": "a", "prot": 1}}', "prot"),
     ],

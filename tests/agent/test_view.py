@@ -11,8 +11,8 @@ import dns.rcode
 import pytest
 
 from raftreg.core.commands import ConfigDelete, ConfigSet, Deregister, NodeSync, Register
+from raftreg.http import view_frames
 from raftreg.model import ConfigEntry, Node, ServiceInstance
-from raftreg.server import viewfeed
 from tests.agent.mesh import Server, running, servers, settings_for
 
 
@@ -70,7 +70,7 @@ async def test_configuration_is_not_missed_over_a_break(
     eventually: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A resumed view is told of entries as of rows; a new content comes in frames of their size."""
-    monkeypatch.setattr(viewfeed, "CONFIG_FRAME_BYTES", 10)
+    monkeypatch.setattr(view_frames, "ENTRIES_BYTES", 10)
     async with servers(2) as mesh, running(settings_for(*mesh)) as app:
         await app.view.ready.wait()
         first = next(server for server in mesh if server.views)
@@ -142,7 +142,9 @@ async def test_a_lagging_server_is_kept_when_there_is_no_better_one(eventually: 
         await eventually(lambda: (app.view.age_s or 0) >= 60.0)
         address = app.view.address
         first = next(server for server in mesh if address.endswith(str(server.port)))
-        await eventually(lambda: any("kv" in asked for server in mesh for asked in server.requests))
+        await eventually(
+            lambda: any("probe" in asked for server in mesh for asked in server.requests)
+        )
         put(first, "new")
         await eventually(lambda: ids(app) == {"new"})
         assert app.view.address == address

@@ -39,6 +39,23 @@ async def test_a_quiet_agent_sends_one_sync_and_then_renewals(eventually: Any) -
         assert app.local.registrar.syncs_total == 1
 
 
+async def test_health_shows_how_often_a_check_runs(eventually: Any) -> None:
+    """The catalog has interval and timeout, and not the definition, which may hold secrets."""
+    check = {"TCP": "127.0.0.1:1", "Interval": "90s"}
+    async with (
+        registry() as found,
+        running(agent_of(found)) as app,
+        aiohttp.ClientSession(f"http://{app.http_address}") as session,
+    ):
+        await eventually(lambda: found.status("n1") is Status.PASSING)
+        body = {"Name": "web", "Check": check}
+        async with session.put("/v1/agent/service/register", json=body) as answer:
+            assert answer.status == 200
+        async with session.get("/v1/health/checks/web") as answer:
+            (shown,) = await answer.json()
+        assert (shown["Interval"], shown["Timeout"], shown["Definition"]) == ("1m30s", "10s", {})
+
+
 async def test_a_server_is_found_by_its_own_service(eventually: Any) -> None:
     """`consul` names the servers; the server's agent does not show it as a service of its own."""
     async with registry() as found, aiohttp.ClientSession() as session:

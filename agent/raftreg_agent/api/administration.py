@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Literal, TypedDict
+from typing import Literal, TypedDict
 
 from aiohttp import web
 
+from raftreg.client.options import segment
+from raftreg.core.access.records import ANONYMOUS_SECRET
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog import Catalog
-from raftreg.errors import InvalidRequest, Rejected
+from raftreg.core.results import quoted
+from raftreg.errors import InvalidRequest, NotFound, Rejected
+from raftreg.http import json
+from raftreg.http.access import PUBLIC, Need, authorization_of
+from raftreg.http.authorizer import TOKEN_HEADER, WaitingCaller, token_of
 from raftreg.http.discovery import options_of, query_of
+from raftreg.http.fields import Fields
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import PLAIN, Flag, Param, operation
 from raftreg.http.problems import AclDisabled
@@ -20,10 +28,18 @@ from raftreg_agent.api.common import HandlerTable, json_response
 from raftreg_agent.api.host_info import HostJson, host_json
 from raftreg_agent.api.identity_json import BUILD_DATE
 from raftreg_agent.api.monitor import LogStreams, as_json, as_text, level_of
+from raftreg_agent.api.permissions import READ_AGENT, WRITE_AGENT
 from raftreg_agent.joining import is_member
 from raftreg_agent.local import LocalAgent
+from raftreg_agent.tokens import KINDS
 
 FORCE_LEAVE_DEADLINE_S = 5.0
+
+
+class TokenBody(TypedDict):
+    """A token of the agent."""
+
+    Token: str
 
 
 class VersionJson(TypedDict):
@@ -84,6 +100,7 @@ class Administration:
     @operation(
         "Streams the log of this process as it is written",
         tag="agent",
+        needs=READ_AGENT,
         about="One line per event, until the client disconnects or the agent stops. If a slow "
         "client loses lines, the stream states their number.",
         query=(
@@ -109,13 +126,18 @@ class Administration:
             request[BEGUN] = response
             if request.method == "HEAD":
                 return response
+            caller = WaitingCaller(request)
             async for lines in stream.batches():
+                caller.check_stream()
                 await response.write(lines)
             await response.write_eof()
             return response
 
     @operation(
-        "Shows memory, processors, system and disk of this host", tag="agent", answer=HostJson
+        "Shows memory, processors, system and disk of this host",
+        tag="agent",
+        needs=Need(Resource.OPERATOR, Level.READ),
+        answer=HostJson,
     )
     async def host(self, request: web.Request) -> web.Response:
         """Return memory, processors, system and disk."""
@@ -124,7 +146,7 @@ class Administration:
             request, await asyncio.to_thread(host_json, directory, self._local.wall())
         )
 
-    @operation("Shows the version of this agent", tag="agent", answer=VersionJson)
+    @operation("Shows the version of this agent", tag="agent", needs=PUBLIC, answer=VersionJson)
     async def version(self, request: web.Request) -> web.Response:
         """Return the version."""
         body: VersionJson = {
@@ -135,14 +157,14 @@ class Administration:
         }
         return json_response(request, body)
 
-    @operation("Reads the definition files again", tag="agent")
+    @operation("Reads the files of definitions and tokens again", tag="agent", needs=WRITE_AGENT)
     async def reload(self, request: web.Request) -> web.Response:
-        """Read the definition files again."""
+        """Read the files of definitions and tokens again."""
         del request
         await self._local.reload()
         return web.Response()
 
-    @operation("Deregisters this host and ends its agent", tag="agent")
+    @operation("Deregisters this host and ends its agent", tag="agent", needs=WRITE_AGENT)
     async def leave(self, request: web.Request) -> web.Response:
         """Deregister this host; the process ends afterwards."""
         del request
@@ -152,6 +174,7 @@ class Administration:
     @operation(
         "Deregisters a dead host",
         tag="agent",
+        needs=Need(Resource.OPERATOR, Level.WRITE),
         about="Removes a host whose lease has ended, with its services and checks. A live host "
         "stays, as in Consul.",
         query=(
@@ -170,17 +193,38 @@ class Administration:
         if lease is None:
             raise Rejected(f"agent: No node found with name '{name[:128]}'")
         if lease.status is Status.CRITICAL:
-            await self._local.client.request(
+            await self._deregister(name, self._token_of(request))
+        return web.Response()
+
+    async def _deregister(self, node: str, token: str) -> None:
+        """Deregister another host.
+
+        This agent's token does not allow it, so a server decides by the caller's token.
+        """
+        request = self._local.client.request
+        if self._local.settings.server:  # this process may change everything
+            await request(
                 "PUT",
                 "/v1/catalog/deregister",
-                json={"Node": name},
+                json={"Node": node},
                 deadline_s=FORCE_LEAVE_DEADLINE_S,
             )
-        return web.Response()
+        else:
+            await request(
+                "PUT",
+                f"/v1/agent/force-leave/{segment(node)}",
+                headers={TOKEN_HEADER: token},
+                deadline_s=FORCE_LEAVE_DEADLINE_S,
+            )
+
+    def _token_of(self, request: web.Request) -> str:
+        """Return the secret of the caller, never that of the agent itself."""
+        return token_of(request, self._local.tokens.default).secret or ANONYMOUS_SECRET
 
     @operation(
         "Adds a server to this agent",
         tag="agent",
+        needs=WRITE_AGENT,
         about="The address is that of its HTTP API (default port 8500; Consul's gossip "
         "port 8301 stands for it). The agent uses it until it stops. Joining a host that is a "
         "member already succeeds. A server refuses: it joins a cluster when it starts.",
@@ -202,13 +246,22 @@ class Administration:
         return web.Response()
 
     @operation(
-        "Sets a token of this agent: refused, since access control is disabled",
+        "Sets a token of this agent",
         tag="agent",
-        body=dict[str, Any],
+        about="It survives a restart, and takes precedence over the token in the settings until it "
+        'is set to "". Kinds: `default`, `agent`, `dns`, `agent_recovery`, `replication` (without '
+        "effect) and `config_file_service_registration`, and Consul's earlier names.",
+        needs=WRITE_AGENT,
+        body=TokenBody,
         body_required=False,
-        also={401: "ACL support disabled"},
+        also={401: "access control is off", 404: "there is no such kind"},
     )
     async def token(self, request: web.Request) -> web.Response:
-        """Refuse. The body is not read, as it contains a secret."""
-        del request
-        raise AclDisabled
+        """Set a token of this process."""
+        if authorization_of(request).principal is None:
+            raise AclDisabled  # the body is not read, as it contains a secret
+        kind = KINDS.get(request.match_info["kind"])
+        if kind is None:
+            raise NotFound(f"Token {quoted(request.match_info['kind'])} is unknown")
+        await self._local.tokens.put(kind, Fields(json.loads(await request.read())).text("Token"))
+        return web.Response()

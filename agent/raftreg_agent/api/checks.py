@@ -6,8 +6,11 @@ from typing import Literal
 
 from aiohttp import web
 
+from raftreg.core.access.rights import Resource
 from raftreg.errors import InvalidRequest
 from raftreg.http import catalog_json, json
+from raftreg.http.access import BY_HANDLER, authorization_of
+from raftreg.http.authorizer import token_of
 from raftreg.http.catalog_json import CheckJson
 from raftreg.http.checks import CheckBody, CheckUpdateBody, check_definition
 from raftreg.http.discovery import options_of
@@ -18,6 +21,7 @@ from raftreg.http.operation import Param, operation
 from raftreg.http.registration_warnings import check_warnings
 from raftreg.model import Status
 from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
+from raftreg_agent.api.permissions import require_alias_target, require_check, require_new_check
 from raftreg_agent.api.services import FILTER
 from raftreg_agent.local import LocalAgent
 
@@ -49,6 +53,7 @@ class CheckRoutes:
     @operation(
         "Lists the checks of this host by ID",
         tag="agent",
+        needs=BY_HANDLER,
         query=FILTER,
         answer=dict[str, CheckJson],
     )
@@ -57,29 +62,52 @@ class CheckRoutes:
         options = options_of(request, self._local.settings.datacenter)
         matches = compile_filter(options.filter, CHECK)
         state = self._local.state
+        shows = authorization_of(request).shows
         rows = (state.check_row(check_id) for check_id in state.checks)
-        body = {row.check_id: catalog_json.check_json(row) for row in rows if row is not None}
+        body = {
+            row.check_id: catalog_json.check_json(row)
+            for row in rows
+            if row is not None
+            and (
+                shows(Resource.SERVICE, row.service_name)
+                if row.service_id
+                else shows(Resource.NODE, row.node)
+            )
+        }
         return json_response(request, {id_: row for id_, row in body.items() if matches(row)})
 
     @operation(
-        "Registers a check", tag="agent", body=CheckBody, also={404: "there is no such service"}
+        "Registers a check",
+        tag="agent",
+        needs=BY_HANDLER,
+        body=CheckBody,
+        also={404: "there is no such service"},
     )
     async def register(self, request: web.Request) -> web.Response:
         """Register a check."""
         body = json.loads(await request.read())
-        await self._local.register_check(check_definition(body))
+        check = check_definition(body)
+        require_new_check(request, self._local.state, check.service_id)
+        require_alias_target(request, self._local, check)
+        self._require_change(request, check.check_id)  # of the check that it replaces
+        await self._local.register_check(check, token=token_of(request).secret)
         self._remarks.add(check_warnings(body))
         return web.Response()
 
-    @operation("Removes a check", tag="agent", also={404: "there is no such check"})
+    @operation(
+        "Removes a check", tag="agent", needs=BY_HANDLER, also={404: "there is no such check"}
+    )
     async def deregister(self, request: web.Request) -> web.Response:
         """Remove a check."""
-        await self._local.deregister_check(id_in_path(request, "check ID"))
+        check_id = id_in_path(request, "check ID")
+        self._require_change(request, check_id)
+        await self._local.deregister_check(check_id)
         return web.Response()
 
     @operation(
         "Sets the status of a TTL check and restarts its TTL",
         tag="agent",
+        needs=BY_HANDLER,
         query=(
             Param("verb", "the status", Literal["pass", "warn", "fail"]),
             Param("note", "output of the check"),
@@ -90,20 +118,31 @@ class CheckRoutes:
         """Set the status that the path names, with `?note=` as output."""
         status = CHECK_VERBS[request.match_info["verb"]]
         note = request.query.get("note", "")
-        await self._local.set_check_status(id_in_path(request, "check ID"), status, note)
+        await self._set_status(request, status, note)
         return web.Response()
 
     @operation(
         "Sets the status and output of a TTL check and restarts its TTL",
         tag="agent",
+        needs=BY_HANDLER,
         body=CheckUpdateBody,
         also={404: "there is no such check"},
     )
     async def update(self, request: web.Request) -> web.Response:
         """Set the status and output that the body names."""
         status, output = check_update(await request.read())
-        await self._local.set_check_status(id_in_path(request, "check ID"), status, output)
+        await self._set_status(request, status, output)
         return web.Response()
+
+    async def _set_status(self, request: web.Request, status: Status, output: str) -> None:
+        check_id = id_in_path(request, "check ID")
+        self._require_change(request, check_id)
+        await self._local.set_check_status(check_id, status, output)
+
+    def _require_change(self, request: web.Request, check_id: str) -> None:
+        """Check that the caller may change a check; see `require_check`."""
+        state = self._local.state
+        require_check(request, state, state.checks.get(check_id))
 
 
 def check_update(body: bytes) -> tuple[Status, str]:

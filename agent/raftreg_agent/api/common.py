@@ -9,6 +9,7 @@ from aiohttp import web
 
 from raftreg.errors import InvalidRequest
 from raftreg.http import json
+from raftreg.http.access import authorization_of
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 #: Rows of a handler table: method, path below `/v1/agent/`, handler.
@@ -23,12 +24,17 @@ log = structlog.get_logger(__name__)
 def json_response(
     request: web.Request, body: object, *, status: int = 200, headers: dict[str, str] | None = None
 ) -> web.Response:
-    """Encode `body` as JSON, indented if the request has `?pretty`."""
+    """Encode `body` as JSON, indented if the request has `?pretty`.
+
+    A header tells if rows are missing that the caller may not see.
+    """
+    name, colon, value = authorization_of(request).head().decode("ascii").partition(": ")
+    hidden = {name: value.strip()} if colon else {}
     return web.Response(
         body=json.dumps(body, pretty="pretty" in request.query),
         status=status,
         content_type="application/json",
-        headers={"Vary": "Accept-Encoding"} | (headers or {}),
+        headers={"Vary": "Accept-Encoding"} | hidden | (headers or {}),
     )
 
 

@@ -12,11 +12,13 @@ import msgspec
 from aiohttp import web
 
 from raftreg.client.api import RegistryClient
+from raftreg.client.http import TOKEN_HEADER
 from raftreg.core.changes import fold
 from raftreg.core.config.intentions import WILDCARD
 from raftreg.core.spiffe import ServiceIdentity, parse_service
-from raftreg.errors import InvalidRequest, RaftregError
+from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http import json
+from raftreg.http.access import BY_HANDLER, PUBLIC
 from raftreg.http.certificate_json import AuthorizeJson, LeafJson, RootsJson
 from raftreg.http.config_body import typed
 from raftreg.http.discovery import options_of
@@ -25,6 +27,7 @@ from raftreg.http.operation import operation
 from raftreg.http.params import ReadOptions
 from raftreg_agent.api.common import HandlerTable
 from raftreg_agent.certificates import DEADLINE_S, MeshCertificates
+from raftreg_agent.mesh.proxy_caller import ProxyCaller
 
 MATCH_PATH = "/v1/connect/intentions/match"
 TARGETS_MAX = 1024  #: services whose intentions are kept for times without a server
@@ -78,6 +81,7 @@ class ConnectRoutes:
     @operation(
         "Lists the root certificates, from the agent's cache",
         tag="agent",
+        needs=PUBLIC,
         reads=True,
         answer=RootsJson,
     )
@@ -90,6 +94,7 @@ class ConnectRoutes:
     @operation(
         "Returns the certificate of a service with its private key",
         tag="agent",
+        needs=BY_HANDLER,
         about="The agent creates the key, keeps it in memory and renews in time; `index` waits for "
         "the next certificate.",
         reads=True,
@@ -101,13 +106,18 @@ class ConnectRoutes:
         if not service:
             raise InvalidRequest("Missing service name")
         name_of(service, "service name")
+        caller = ProxyCaller(request, service)
         options = options_of(request, self._datacenter)
-        leaf = await self._certificates.leaf(service, options.index, _wait_s(options))
+        leaf = await self._certificates.leaf(
+            service, options.index, _wait_s(options), token=caller.token
+        )
+        caller.check()
         return self._answer(leaf, leaf["ModifyIndex"], options)
 
     @operation(
         "Authorizes the owner of a certificate to connect to a service",
         tag="agent",
+        needs=BY_HANDLER,
         body=AuthorizeBody,
         answer=AuthorizeJson,
     )
@@ -123,6 +133,7 @@ class ConnectRoutes:
             caller = parse_service(body.get("ClientCertURI", ""))
         except ValueError as error:
             raise InvalidRequest("ClientCertURI not a valid Connect identifier") from error
+        token = ProxyCaller(request, target).token
         roots = await self._certificates.roots()
         domain = roots.json["TrustDomain"]
         if caller.trust_domain != domain:
@@ -130,7 +141,7 @@ class ConnectRoutes:
             return self._answer(
                 AuthorizeJson(Authorized=False, Reason=reason), roots.index, options
             )
-        judged = judge(caller, target, await self._intentions(target))
+        judged = judge(caller, target, await self._intentions(target, token))
         return self._answer(judged, roots.index, options)
 
     def _answer(self, body: Any, index: int, options: ReadOptions) -> web.Response:
@@ -146,8 +157,12 @@ class ConnectRoutes:
             },
         )
 
-    async def _intentions(self, target: str) -> list[MatchedIntention]:
+    async def _intentions(self, target: str, token: str) -> list[MatchedIntention]:
         """Return the intentions for calls to a service; the last known ones if no server answers.
+
+        Args:
+            target: The service.
+            token: Token of the caller.
 
         Raises:
             RaftregError: None are known, and no server answers.
@@ -155,8 +170,14 @@ class ConnectRoutes:
         params = {"by": "destination", "name": target}
         try:
             response = await self._client.request(
-                "GET", MATCH_PATH, params=params, deadline_s=DEADLINE_S
+                "GET",
+                MATCH_PATH,
+                params=params,
+                headers={TOKEN_HEADER: token},
+                deadline_s=DEADLINE_S,
             )
+        except Forbidden:
+            raise
         except RaftregError:
             if target not in self._known:
                 raise

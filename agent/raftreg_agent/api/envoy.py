@@ -13,8 +13,12 @@ from aiohttp import web
 
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import Forbidden, InvalidRequest
+from raftreg.http.access import BY_HANDLER
+from raftreg.http.authorizer import Token, admit_by
 from raftreg.http.fields import name_of
+from raftreg.http.operation import undocumented
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
+from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.xds.resources.build import Kind
 from raftreg_agent.xds.resources.messages import is_loopback, typed
 from raftreg_agent.xds.rollout import DiscoveryRequest, DiscoveryResponse
@@ -61,13 +65,18 @@ def envoy_routes(sessions: EnvoySessions) -> list[web.RouteDef]:
         sessions: State of each Envoy.
     """
 
+    @undocumented(BY_HANDLER)
     async def discover(request: web.Request) -> web.Response:
         """Return newer resources of one kind, or 304 after the wait."""
         kind = _KINDS[request.path.rpartition(":")[2]]
         if kind is Kind.SECRET and not is_loopback(request.remote or ""):
             raise Forbidden("certificates are only sent to this host")
         node, wanted = _decode(kind, await request.read())
-        found = await sessions.answer(node, wanted, WAIT_S)
+        if node.token:
+            await admit_by(request, Token(node.token, "envoy"))
+        caller = ProxyCaller(request, node.config_request.service)
+        found = await sessions.answer(node, wanted, WAIT_S, caller)
+        caller.check()
         if found is None:
             return web.Response(status=304)
         return web.Response(body=_encode(_body(kind, found)), content_type="application/json")
@@ -98,7 +107,8 @@ def _decode(kind: Kind, body: bytes) -> tuple[EnvoyNode, DiscoveryRequest]:
         instance=_text(found.node, "instance"),
         admin=_text(found.node, "admin"),
     )
-    return EnvoyNode(request, ports), DiscoveryRequest(
+    token, log_path = _text(found.node, "token"), _text(found.node, "version_log")
+    return EnvoyNode(request, ports, token, log_path), DiscoveryRequest(
         kind=kind, names=found.resource_names, version=found.version_info
     )
 

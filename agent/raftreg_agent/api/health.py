@@ -6,14 +6,17 @@ from typing import Any, Literal
 
 from aiohttp import web
 
+from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http import catalog_json
+from raftreg.http.access import BY_HANDLER, Need
 from raftreg.http.catalog_json import AgentHealthJson
 from raftreg.http.operation import PLAIN, Param, operation
 from raftreg.http.problems import text_response
 from raftreg.http.reply import header_value
 from raftreg.model import ServiceInstance
 from raftreg_agent.api.common import HandlerTable, id_in_path, json_response
+from raftreg_agent.api.permissions import require_service
 from raftreg_agent.api.services import visible_service, visible_services
 from raftreg_agent.local import LocalAgent
 
@@ -45,6 +48,7 @@ class HealthRoutes:
     @operation(
         "Shows the health of a service instance, also as the HTTP status",
         tag="agent",
+        needs=BY_HANDLER,
         query=_FORMAT,
         answer=_INSTANCE_HEALTH,
         also=dict.fromkeys((404, 429, 503), _INSTANCE_HEALTH),
@@ -53,11 +57,13 @@ class HealthRoutes:
         """Show the health of one instance."""
         service_id = id_in_path(request, "service ID")
         try:
-            info = self._health(visible_service(self._local.state, service_id))
+            row = visible_service(self._local.state, service_id)
         except NotFound:
             reason = f"ServiceId {service_id} not found"
             empty = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
             return _response(request, empty, reason, 404)
+        require_service(request, row.name, Level.READ)
+        info = self._health(row)
         status = str(info["AggregatedStatus"])
         return _response(request, info, status, _HTTP_STATUS[status])
 
@@ -65,6 +71,7 @@ class HealthRoutes:
         "Shows the health of all instances of a service on this host; the worst one sets the HTTP "
         "status",
         tag="agent",
+        needs=Need(Resource.SERVICE, Level.READ, "name"),
         query=_FORMAT,
         answer=_SERVICE_HEALTH,
         also=dict.fromkeys((404, 429, 503), _SERVICE_HEALTH),

@@ -7,8 +7,11 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg.core.access.rights import Resource
 from raftreg.core.catalog import Catalog
 from raftreg.errors import Rejected
+from raftreg.http.access import BY_HANDLER, authorization_of
+from raftreg.http.authorizer import AUTHORIZER
 from raftreg.http.coordinate_json import coord_json
 from raftreg.http.discovery import query_of
 from raftreg.http.operation import Flag, Param, operation
@@ -18,12 +21,15 @@ from raftreg_agent.api.identity_json import (
     BUILD_DATE,
     Json,
     Stats,
+    access_config,
+    access_stats,
     debug_config,
     member_json,
     member_stats,
     members,
     program_stats,
 )
+from raftreg_agent.api.permissions import READ_AGENT
 from raftreg_agent.local import LocalAgent
 
 
@@ -48,11 +54,15 @@ class IdentityRoutes:
         return [("GET", "self", self.self_), ("GET", "members", self.members)]
 
     @operation(
-        "Shows the configuration and identity of this agent", tag="agent", answer=dict[str, Any]
+        "Shows the configuration and identity of this agent",
+        tag="agent",
+        needs=READ_AGENT,
+        answer=dict[str, Any],
     )
     async def self_(self, request: web.Request) -> web.Response:
         """Show configuration, identity and statistics."""
         settings, node = self._local.settings, self._local.node
+        authorizer = request.app.get(AUTHORIZER)
         config = {
             "Datacenter": settings.datacenter,
             "PrimaryDatacenter": settings.datacenter,
@@ -66,10 +76,10 @@ class IdentityRoutes:
         }
         body = {
             "Config": config,
-            "DebugConfig": debug_config(settings, node),
+            "DebugConfig": debug_config(settings, node) | access_config(authorizer),
             "Coord": coord_json(self._local.coordinates.coordinate),
             "Member": self._own_member(),
-            "Stats": self._agent_stats() | self._stats(),
+            "Stats": self._agent_stats() | access_stats(authorizer) | self._stats(),
             "Meta": node.meta,
             "xDS": None,
         }
@@ -78,6 +88,7 @@ class IdentityRoutes:
     @operation(
         "Lists the hosts whose agent has a lease",
         tag="agent",
+        needs=BY_HANDLER,
         query=(
             Param("wan", "only servers", Flag),
             Param("segment", "`_all` or empty: there are no network segments"),
@@ -88,7 +99,8 @@ class IdentityRoutes:
         """List the hosts with a lease. This host is always included."""
         if query_of(request).get("segment", "") not in {"", "_all"}:
             raise Rejected("Network segments are not supported in this version of Consul")
-        listed = self._all_members()
+        shows = authorization_of(request).shows
+        listed = [row for row in self._all_members() if shows(Resource.NODE, str(row["Name"]))]
         if "wan" in query_of(request):
             listed = [
                 row | {"Name": f"{row['Name']}.{row['Tags']['dc']}"}
@@ -116,6 +128,7 @@ class IdentityRoutes:
                 "services": str(len(state.services)),
                 "lease_held": str(self._local.lease.held).lower(),
                 "synced": str(self._local.ledger.settled).lower(),
+                "refused": str(len(self._local.ledger.refused)),
             }
         }
         return own | program_stats() | member_stats(self._all_members())

@@ -14,7 +14,9 @@ from typing import Any
 
 from raftreg.config import AgentSettings
 from raftreg.config.addresses import join_host_port
+from raftreg.core.access.records import Mode
 from raftreg.core.catalog import Catalog
+from raftreg.http.authorizer import Authorizer
 from raftreg.model import KV_VALUE_BYTES_MAX, SERF_HEALTH, Node, Status
 from raftreg.version import CONSUL_API_VERSION, build
 from raftreg_agent.coordinates import SERVER_SERVICE
@@ -27,6 +29,31 @@ Json = dict[str, Any]
 Stats = dict[str, dict[str, str]]
 
 
+def access_config(authorizer: Authorizer | None) -> dict[str, Any]:
+    """Return the settings of access control, with Consul's names. Audit mode counts as enabled."""
+    is_on = authorizer is not None and authorizer.is_on
+    return {"ACLDefaultPolicy": _default_policy(authorizer), "ACLsEnabled": is_on}
+
+
+def access_stats(authorizer: Authorizer | None) -> Stats:
+    """Return the group `acl` of `Stats`, for `raftreg doctor`."""
+    mode = Mode.OFF if authorizer is None else authorizer.mode
+    denials = [] if authorizer is None else authorizer.denials.all()
+    return {
+        "acl": {
+            "mode": mode.value,
+            "default_policy": _default_policy(authorizer),
+            "denials": str(sum(denial.times for denial in denials)),
+        }
+    }
+
+
+def _default_policy(authorizer: Authorizer | None) -> str:
+    if authorizer is None or not authorizer.is_on or authorizer.settings.allow_by_default:
+        return "allow"
+    return "deny"
+
+
 def debug_config(settings: AgentSettings, node: Node) -> dict[str, Any]:
     """Return the present settings, with Consul's names and formats.
 
@@ -36,8 +63,6 @@ def debug_config(settings: AgentSettings, node: Node) -> dict[str, Any]:
     dns, serf = settings.dns, join_host_port(node.address, LAN_PORT)
     return {
         "ACLDatacenter": settings.datacenter,
-        "ACLDefaultPolicy": "allow",
-        "ACLsEnabled": False,
         "AdvertiseAddrLAN": node.address,
         "AdvertiseAddrWAN": node.address,
         "BindAddr": settings.bind,
@@ -61,8 +86,8 @@ def debug_config(settings: AgentSettings, node: Node) -> dict[str, Any]:
         "GRPCPort": -1,
         "HTTPAddrs": _listeners(("tcp",), settings.client, settings.http_port),
         "HTTPPort": settings.http_port,
-        "HTTPSAddrs": [],
-        "HTTPSPort": -1,
+        "HTTPSAddrs": _listeners(("tcp",), settings.client, settings.https_port),
+        "HTTPSPort": settings.https_port,
         "KVMaxValueSize": KV_VALUE_BYTES_MAX,
         "NodeID": node.id,
         "NodeMeta": dict(node.meta),

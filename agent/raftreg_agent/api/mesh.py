@@ -9,8 +9,10 @@ import msgspec
 from aiohttp import web
 from prometheus_client import CONTENT_TYPE_LATEST
 
+from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest
 from raftreg.http import json
+from raftreg.http.access import BY_HANDLER, OWN_NODE, Need, authorization_of
 from raftreg.http.discovery import query_of
 from raftreg.http.fields import name_of
 from raftreg.http.middleware import UNTIMED
@@ -18,9 +20,11 @@ from raftreg.http.operation import PLAIN, Duration, Param, operation
 from raftreg.http.params import read_options
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX, ConfigRequest, ProxyConfig, read_request
 from raftreg.mesh.report import MeshPlans, MeshReport, decode_report
-from raftreg_agent.api.common import HandlerTable
+from raftreg_agent.api.common import HandlerTable, json_response
+from raftreg_agent.api.permissions import READ_AGENT
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.endpoints import CoverageJson
+from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
 from raftreg_agent.mesh.reports import ReportForwarder
 from raftreg_agent.mesh.roster import TEXT_CHARS_MAX, KnownProxy
@@ -44,6 +48,13 @@ class ProxyJson(TypedDict):
     Refused: str
     Error: str
     LastSeen: str
+
+
+class HostAddressJson(TypedDict):
+    """Name and address of a host in the registry."""
+
+    Node: str
+    Address: str
 
 
 class MeshRoutes:
@@ -70,11 +81,13 @@ class MeshRoutes:
             ("GET", "mesh/sidecars", self.sidecars),
             ("POST", "mesh/report", self.report),
             ("GET", "mesh/metrics", self.metrics),
+            ("GET", "mesh/host", self.host),
         ]
 
     @operation(
         "Returns the configuration of a proxy",
         tag="agent",
+        needs=BY_HANDLER,
         about="Responds at once if the configuration is neither `Revision` nor `Refused`, "
         "else when it changes, or with the same one after the wait. A proxy that can't use "
         "a configuration reports it with `Refused` and `Error`, and keeps the former one.",
@@ -89,12 +102,14 @@ class MeshRoutes:
         if wait_s:
             request[UNTIMED] = True
         asked = config_request(await request.read())
-        found = await self._configs.compiled(asked, wait_s)
+        caller = ProxyCaller(request, asked.service)
+        found = await self._configs.compiled(asked, wait_s, caller)
         return web.Response(body=found.json(), content_type="application/json")
 
     @operation(
         "Lists the proxies that get their configuration from this agent",
         tag="agent",
+        needs=READ_AGENT,
         answer=list[ProxyJson],
     )
     async def proxies(self, request: web.Request) -> web.Response:
@@ -108,6 +123,7 @@ class MeshRoutes:
     @operation(
         "Shows how many instances of each service accept TLS",
         tag="agent",
+        needs=READ_AGENT,
         answer=list[CoverageJson],
     )
     async def sidecars(self, request: web.Request) -> web.Response:
@@ -118,18 +134,22 @@ class MeshRoutes:
     @operation(
         "Accepts a proxy's report of its calls; returns retry plans from the registry",
         tag="agent",
+        needs=BY_HANDLER,
         about="Proxies send one every two seconds; the agent sends the sums to a server.",
         body=MeshReport,
         answer=MeshPlans,
     )
     async def report(self, request: web.Request) -> web.Response:
         """Add a report."""
-        plans = self._reports.take(decode_report(await request.read()))
+        found = decode_report(await request.read())
+        authorization_of(request).require(Resource.SERVICE, found.service, Level.WRITE)
+        plans = self._reports.take(found)
         return web.Response(body=plans.encode(), content_type="application/json")
 
     @operation(
         "Returns the metrics of all proxies of this host, in Prometheus's text format",
         tag="agent",
+        needs=READ_AGENT,
         about="Each sample has a label `proxy`. `raftreg_mesh_proxy_up` is 0 if a proxy has none.",
         answer=PLAIN,
     )
@@ -137,6 +157,18 @@ class MeshRoutes:
         """Return one page with the metrics of all proxies."""
         del request
         return web.Response(body=(await self._metrics.page()).encode(), headers=_TEXT)
+
+    @operation(
+        "Returns the name and address of this host in the registry",
+        tag="agent",
+        needs=Need(Resource.NODE, Level.READ, OWN_NODE),
+        about="A sidecar listens on this address unless its settings name another one.",
+        answer=HostAddressJson,
+    )
+    async def host(self, request: web.Request) -> web.Response:
+        """Return name and address of the node."""
+        node = self._configs.node
+        return json_response(request, HostAddressJson(Node=node.name, Address=node.address))
 
     def _shown(self, proxy: KnownProxy) -> ProxyJson:
         asked = proxy.request

@@ -7,8 +7,11 @@ from collections.abc import Awaitable, Callable, Iterable
 from aiohttp import web
 
 from raftreg.core.catalog import Catalog
+from raftreg.http.access import PUBLIC
+from raftreg.http.operation import undocumented
 from raftreg.http.problems import method_not_allowed
 from raftreg_agent.api.administration import Administration
+from raftreg_agent.api.chaos import ChaosRoutes
 from raftreg_agent.api.checks import CheckRoutes
 from raftreg_agent.api.common import Handler
 from raftreg_agent.api.connect import ConnectRoutes
@@ -48,6 +51,7 @@ def agent_routes(
         *CheckRoutes(local).table(),
         *ServiceRoutes(local, watches_max).table(),
         *HealthRoutes(local).table(),
+        *ChaosRoutes(local).table(),
         *Administration(local, catalog, join).table(),
         *ConnectRoutes(local.certificates, local.client, local.settings.datacenter).table(),
     ]
@@ -69,6 +73,7 @@ def _endpoint(method: str, path: str, handler: Handler) -> Iterable[web.RouteDef
     """
     allowed = {"GET", "HEAD"} if method == "GET" else {method}
 
+    @undocumented(needs=PUBLIC)
     async def refuse(request: web.Request) -> web.StreamResponse:
         return method_not_allowed(request.method, allowed)
 

@@ -7,8 +7,12 @@ from typing import Any, Literal
 
 from aiohttp import web
 
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.rows import written_services
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http import catalog_json, json
+from raftreg.http.access import BY_HANDLER, authorization_of
+from raftreg.http.authorizer import WaitingCaller, token_of
 from raftreg.http.catalog_json import AgentServiceHashJson, AgentServiceJson
 from raftreg.http.discovery import options_of, query_of
 from raftreg.http.filter import compile_filter
@@ -16,10 +20,17 @@ from raftreg.http.filter_fields import SERVICE
 from raftreg.http.operation import DATACENTER, Duration, Flag, Param, operation
 from raftreg.http.params import parse_bool
 from raftreg.http.registration_warnings import service_warnings
-from raftreg.http.service_definition import ServiceBody, service_definition
+from raftreg.http.service_definition import ServiceBody, ServiceDefinition, service_definition
 from raftreg.http.watch import Topic, WatchHub
 from raftreg.model import ServiceInstance
 from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
+from raftreg_agent.api.permissions import (
+    WRITE_NODE,
+    require_alias_target,
+    require_check,
+    require_service,
+    require_service_or_node,
+)
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.state import LocalState, Source
 
@@ -83,6 +94,7 @@ class ServiceRoutes:
     @operation(
         "Lists the service instances of this host by ID",
         tag="agent",
+        needs=BY_HANDLER,
         query=FILTER,
         answer=dict[str, AgentServiceJson],
     )
@@ -90,15 +102,18 @@ class ServiceRoutes:
         """List the instances by id."""
         datacenter = self._local.settings.datacenter
         matches = compile_filter(options_of(request, datacenter).filter, SERVICE)
+        shows = authorization_of(request).shows
         rows = {
             row.id: catalog_json.agent_service_json(row, datacenter=datacenter)
             for row in visible_services(self._local.state)
+            if shows(Resource.SERVICE, row.name)
         }
         return json_response(request, {id_: row for id_, row in rows.items() if matches(row)})
 
     @operation(
         "Shows a service instance of this host",
         tag="agent",
+        needs=BY_HANDLER,
         query=(
             DATACENTER,
             Param("hash", "wait until the content has another hash than this"),
@@ -112,18 +127,23 @@ class ServiceRoutes:
         options = options_of(request, self._local.settings.datacenter)
         service_id = id_in_path(request, "service ID")
         known = query_of(request).get("hash", "")
+        require_service(request, visible_service(self._local.state, service_id).name, Level.READ)
         body, content_hash = self._hashed(service_id)
+        caller = WaitingCaller(request)
         if known:
             until_s = self._local.now() + options.wait_s
             while content_hash == known:
                 if not await self._hub.wait([LOCAL_CHANGE], until_s - self._local.now()):
                     break
+                caller.check()
                 body, content_hash = self._hashed(service_id)
+                require_service(request, body["Service"], Level.READ)
         return json_response(request, body, headers={"X-Consul-ContentHash": content_hash})
 
     @operation(
         "Registers a service instance; responds when the catalog has it",
         tag="agent",
+        needs=BY_HANDLER,
         query=(
             Param("replace-existing-checks", "remove checks that the body does not name", Flag),
         ),
@@ -133,37 +153,78 @@ class ServiceRoutes:
         """Register an instance; respond when the catalog has it."""
         body = json.loads(await request.read())
         definition = service_definition(body, node=self._local.node.name)
+        self._require_registration(request, definition)
         replace = "replace-existing-checks" in request.query and parse_bool(
             request.query["replace-existing-checks"] or "true", "replace-existing-checks"
         )
-        await self._local.register_service(definition, replace_checks=replace)
+        await self._local.register_service(
+            definition, replace_checks=replace, token=token_of(request).secret
+        )
         self._remarks.add(service_warnings(body))  # logs probable mistakes
         return web.Response()
 
-    @operation("Removes a service instance", tag="agent", also={404: "there is no such instance"})
+    def _require_registration(self, request: web.Request, definition: ServiceDefinition) -> None:
+        """Check that the caller may write the new service and its sidecar.
+
+        The same goes for the instances and checks that they replace, which may be of others.
+
+        Raises:
+            PermissionDenied: The caller may not.
+        """
+        state = self._local.state
+        for each in filter(None, (definition, definition.sidecar)):
+            for name in written_services(each.service):
+                require_service(request, name, Level.WRITE)
+            if replaced := state.services.get(each.service.id):
+                require_service(request, replaced.row.name, Level.WRITE)
+            for check in each.checks:
+                require_check(request, state, state.checks.get(check.check_id))
+                require_alias_target(request, self._local, check)
+
+    @operation(
+        "Removes a service instance",
+        tag="agent",
+        needs=BY_HANDLER,
+        also={404: "there is no such instance"},
+    )
     async def deregister(self, request: web.Request) -> web.Response:
         """Remove an instance."""
-        await self._local.deregister_service(id_in_path(request, "service ID"))
+        service_id = id_in_path(request, "service ID")
+        self._require_change(request, service_id)
+        await self._local.deregister_service(service_id)
         return web.Response()
 
     @operation(
         "Starts or ends maintenance of a service instance; discovery leaves it out meanwhile",
         tag="agent",
+        needs=BY_HANDLER,
         query=_MAINTENANCE,
         also={404: "there is no such instance"},
     )
     async def service_maintenance(self, request: web.Request) -> web.Response:
         """Start or end the maintenance of an instance."""
-        return await self._maintenance(request, id_in_path(request, "service ID"))
+        service_id = id_in_path(request, "service ID")
+        self._require_change(request, service_id)
+        return await self._maintenance(request, service_id)
 
     @operation(
         "Starts or ends maintenance of this host; discovery leaves its services out meanwhile",
         tag="agent",
+        needs=WRITE_NODE,
         query=_MAINTENANCE,
     )
     async def node_maintenance(self, request: web.Request) -> web.Response:
         """Start or end the maintenance of this host."""
         return await self._maintenance(request, "")
+
+    def _require_change(self, request: web.Request, service_id: str) -> None:
+        """Check that the caller may change an instance. An unknown one needs no permission.
+
+        Raises:
+            PermissionDenied: The caller may not.
+        """
+        if service := self._local.state.services.get(service_id):
+            require_service_or_node(request, service.row.name, self._local.node.name)
 
     async def _maintenance(self, request: web.Request, service_id: str) -> web.Response:
         if "enable" not in request.query:

@@ -166,15 +166,17 @@ async def tunnel(
 
     with tempfile.TemporaryDirectory(prefix="raftreg-") as folder:
         path = Path(folder) / "s"
+        server: asyncio.Server | None = None
         try:
-            async with (
-                asyncio.TaskGroup() as tasks,
-                await asyncio.start_unix_server(joined, path),
-            ):
+            async with asyncio.TaskGroup() as tasks:
+                server = await asyncio.start_unix_server(joined, path)
                 yield path
                 for relay in relays:
                     relay.cancel()
         finally:
+            # Not `async with server`: since Python 3.12 it waits for the end of all connections.
+            if server is not None:
+                server.close()
             for end in ends:
                 await hang_up(end)
 

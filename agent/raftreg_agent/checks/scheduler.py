@@ -10,12 +10,18 @@ from random import Random
 import structlog
 
 from raftreg.clock import Clock
+from raftreg.config.descriptors import descriptor_limit
 from raftreg.http.checks import CheckDefinition, CheckKind
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import Runner, critical, reason
 from raftreg_agent.checks.schedule import Schedule
 
-IN_FLIGHT_MAX = 64
+#: Probes over the network that run at once. When what many services need hangs, their checks hang
+#: until their timeout, and must not hold up those of other services.
+IN_FLIGHT_MAX = 512
+#: The same for programs on this host, which cost much more.
+PROGRAMS_MAX = 64
+PROGRAMS = frozenset({CheckKind.SCRIPT, CheckKind.DOCKER, CheckKind.OS_SERVICE})
 #: The first probe starts within this time, at random. So the probes of a host are spread, and a new
 #: service does not wait for a whole interval.
 FIRST_WITHIN_S = 1.0
@@ -32,7 +38,7 @@ class CheckScheduler:
         rng: Source of jitter.
         observed: Called with a check's id and the result of a probe.
         expired: Called with the id of a TTL check whose TTL may be over.
-        in_flight_max: Largest number of probes at once.
+        in_flight_max: Largest number of probes over the network at once.
     """
 
     def __init__(
@@ -50,11 +56,13 @@ class CheckScheduler:
         self._rng = rng
         self._observed = observed
         self._expired = expired
-        self._in_flight_max = in_flight_max
+        self._in_flight_max = min(in_flight_max, descriptor_limit() // 8)
         self._definitions: dict[str, CheckDefinition] = {}
         self._schedule = Schedule()
-        self._waiting: deque[str] = deque()
+        #: Ids of checks that are due, by whether they run a program.
+        self._waiting: dict[bool, deque[str]] = {False: deque(), True: deque()}
         self._running: dict[str, asyncio.Task[None]] = {}
+        self._programs: set[str] = set()  # those of `_running` that run a program
         self._tasks: asyncio.TaskGroup | None = None
         self._wake = asyncio.Event()
         self._next_s: float | None = None  # time at which the loop wakes up by itself
@@ -89,6 +97,7 @@ class CheckScheduler:
         self._definitions.pop(check_id, None)
         self._schedule.remove(check_id)
         probe = self._running.pop(check_id, None)
+        self._programs.discard(check_id)
         if probe is not None:
             probe.cancel()
 
@@ -113,12 +122,16 @@ class CheckScheduler:
     def step(self) -> None:
         """Start the probes that are due now, and report TTLs that are over."""
         for check_id in self._schedule.pop_due(self._clock.monotonic()):
-            if check_id in self._definitions:
-                self._waiting.append(check_id)
+            check = self._definitions.get(check_id)
+            if check is not None:
+                self._waiting[check.kind in PROGRAMS].append(check_id)
             else:
                 self._expired(check_id)
-        while self._waiting and len(self._running) < self._in_flight_max:
-            self._start(self._waiting.popleft())
+        programs, others = self._waiting[True], self._waiting[False]
+        while programs and len(self._programs) < PROGRAMS_MAX:
+            self._start(programs.popleft())
+        while others and self.running - len(self._programs) < self._in_flight_max:
+            self._start(others.popleft())
 
     def _start(self, check_id: str) -> None:
         """Start the probe of a check that waited, unless it was removed or replaced meanwhile."""
@@ -130,6 +143,8 @@ class CheckScheduler:
             raise RuntimeError("probes run only within run()")
         probe = self._tasks.create_task(self._probe(check), name=f"check {check_id}")
         self._running[check_id] = probe
+        if check.kind in PROGRAMS:
+            self._programs.add(check_id)
 
     async def _probe(self, check: CheckDefinition) -> None:
         """Run a probe, report its result, and schedule the next one.
@@ -145,6 +160,7 @@ class CheckScheduler:
         if self._running.get(check.check_id) is not asyncio.current_task():
             return
         del self._running[check.check_id]
+        self._programs.discard(check.check_id)
         self.probes_total += 1
         self._observed(check.check_id, result)
         if check.check_id in self._definitions:

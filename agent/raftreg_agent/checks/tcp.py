@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Coroutine
 from typing import Any
 
@@ -27,6 +28,20 @@ def target(text: str) -> tuple[str, int]:
     return host, port
 
 
+def _refuse_own_port(transport: asyncio.BaseTransport) -> None:
+    """Close a probe that is connected to itself.
+
+    The kernel may give a probe the port that it asks for, if no service has that port.
+
+    Raises:
+        ConnectionRefusedError: The probe was connected to itself.
+    """
+    peer = transport.get_extra_info("peername")
+    if peer is not None and peer == transport.get_extra_info("sockname"):
+        transport.close()
+        raise ConnectionRefusedError(errno.ECONNREFUSED, "the probe has reached itself")
+
+
 class TcpRunner:
     """Runner of TCP checks: passing if the connection, and TLS if wanted, succeeds in time."""
 
@@ -39,6 +54,8 @@ class TcpRunner:
             host, port = target(check.tcp)
             async with asyncio.timeout(timeout_s(check)):
                 _, writer = await self._connect(host, port, check)
+            if not check.tcp_tls:  # a handshake with itself fails
+                _refuse_own_port(writer.transport)
         except TimeoutError:
             return critical(f"dial tcp {check.tcp}: no answer in {timeout_s(check):g}s", check)
         except (OSError, ConfigurationError, UnicodeError) as error:
@@ -100,6 +117,7 @@ class UdpRunner:
         transport, _ = await loop.create_datagram_endpoint(
             lambda: _Response(done), remote_addr=(host, port)
         )
+        _refuse_own_port(transport)
         try:
             transport.sendto(b"hello")
             # asyncio.wait does not raise after the timeout: no answer is passing.

@@ -55,6 +55,7 @@ class ProxyContext(msgspec.Struct, frozen=True):
 
     Attributes:
         catalog: The catalog.
+        readable: The part of it that the proxy may read, from which its endpoints come; None: all.
         entries: The configuration entries for the mesh.
         node: Catalog entry of this host.
         datacenter: Name of this datacenter.
@@ -66,6 +67,7 @@ class ProxyContext(msgspec.Struct, frozen=True):
     node: Node
     datacenter: str
     trust_domain: str = ""
+    readable: Catalog | None = None
 
 
 class Compiled(msgspec.Struct, frozen=True):
@@ -262,6 +264,9 @@ class _Compilation:
             only_passing=subset.get("OnlyPassing", False),
             strict=self._entries.mutual_tls(target["Service"]) == STRICT,
         )
+        readable = self._context.readable
+        if readable is not None and readable is not catalog:
+            return part_of(Endpoints(wanted).read(readable))  # not shared with other proxies
         known = self._parts.get(("instances", wanted), None, lambda: Endpoints(wanted))
         index = catalog.last_change(topics_endpoints(wanted.service))
         return self._parts.get(wanted, index, lambda: part_of(known.read(catalog)))

@@ -20,14 +20,16 @@ from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic, fold
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, NotProposed, RaftregError
+from raftreg.http.access import UNCHECKED, Authorization
 from raftreg.http.proxies import CONNECT_PROXY
 from raftreg.http.watch import WatchHub
 from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfig
-from raftreg.model import ServiceInstance
+from raftreg.model import Node, ServiceInstance
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
 from raftreg_agent.mesh.endpoints import CoverageJson, coverage
 from raftreg_agent.mesh.ignored_settings import ignored_settings
+from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.mesh.roster import TEXT_CHARS_MAX, KnownProxy, Roster
 
 #: Shortest time that a request waits for an agent that has not received the registry yet.
@@ -85,30 +87,42 @@ class ProxyConfigService:
         local.certificates.on_roots(lambda: registry.hub.publish([ROOTS]))
         local.on_stop(lambda: registry.hub.close(NotProposed("the agent is stopping")))
 
+    @property
+    def node(self) -> Node:
+        """Catalog entry of this host."""
+        return self._local.node
+
     def config(self, request: ConfigRequest) -> ProxyConfig:
-        """Return the present configuration of a proxy.
+        """Return the present configuration of a proxy, whose caller may read the whole catalog.
 
         Raises:
             NotFound: The sidecar is not registered at this agent.
             InvalidRequest: The request or the registration can't be used; the text says why.
         """
-        return self._compile(request).config
+        return self._compile(request, UNCHECKED).config
 
-    async def next(self, request: ConfigRequest, wait_s: float) -> ProxyConfig:
+    async def next(
+        self, request: ConfigRequest, wait_s: float, caller: ProxyCaller | None = None
+    ) -> ProxyConfig:
         """Return the configuration once it is neither `request.revision` nor `request.refused`.
 
         Args:
             request: Request of the proxy.
             wait_s: Longest wait in seconds. After it the present configuration is returned.
+            caller: Sender of the request. The configuration has only endpoints that it may read.
+                None: it may read all.
 
         Raises:
+            AclNotFound, PermissionDenied: The caller may no longer act for its service.
             NoLeader: This agent has not received the registry yet.
             TooManyWatches: Too many requests wait already.
             NotFound, InvalidRequest: As `config`.
         """
-        return (await self.compiled(request, wait_s)).config
+        return (await self.compiled(request, wait_s, caller)).config
 
-    async def compiled(self, request: ConfigRequest, wait_s: float) -> Compiled:
+    async def compiled(
+        self, request: ConfigRequest, wait_s: float, caller: ProxyCaller | None = None
+    ) -> Compiled:
         """Do the same as `next`; the result also has the JSON."""
         until_s = self._local.now() + wait_s
         if self._roster.is_new_refusal(request):
@@ -127,12 +141,13 @@ class ProxyConfigService:
                 await self._fetch_trust_domain()
             while True:
                 await self._pause(min(rests_until_s, until_s))
-                found = self._compile(request)
+                found = self._compile(request, UNCHECKED if caller is None else caller.check())
                 now_s, revision = self._local.now(), found.config.revision
                 rests_until_s = now_s + _pause_s(found.config)
                 if revision not in (request.revision, request.refused) or now_s >= until_s:
                     return found
                 topics = (*found.topics, ROOTS, _sidecar_topic(request.proxy_id))
+                topics += () if caller is None else caller.topics
                 await self._registry.hub.wait(topics, until_s - now_s)
         finally:
             self._roster.request_ended(request, revision, self._local.now(), rests_until_s)
@@ -159,7 +174,7 @@ class ProxyConfigService:
             async with asyncio.timeout(wait_s):
                 await self._registry.ready()
         except TimeoutError:
-            raise NoLeader("No cluster leader: this agent has not seen the registry yet") from None
+            raise NoLeader("this agent has not seen the registry yet") from None
 
     async def _fetch_trust_domain(self) -> None:
         """Wait for the trust domain, which a sidecar needs to identify callers."""
@@ -174,11 +189,12 @@ class ProxyConfigService:
         if pause_s > 0:
             await asyncio.sleep(pause_s)
 
-    def _compile(self, request: ConfigRequest) -> Compiled:
+    def _compile(self, request: ConfigRequest, access: Authorization) -> Compiled:
         """Compile the present configuration; log new errors in its parts."""
-        local = self._local
+        local, catalog = self._local, self._registry.catalog()
         context = ProxyContext(
-            catalog=self._registry.catalog(),
+            catalog=catalog,
+            readable=access.visible(catalog),
             entries=self._registry.entries(),
             node=local.node,
             datacenter=local.settings.datacenter,

@@ -7,11 +7,14 @@ from collections import OrderedDict
 from random import Random
 from typing import Final
 
+import msgspec
 import structlog
 
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock, new_id
 from raftreg.errors import RaftregError
+from raftreg.mesh.breaker_rows import AGENT_ROWS_MAX, BreakerRow
+from raftreg.mesh.breaker_table import BreakerTable
 from raftreg.mesh.report import (
     SERVICES_MAX,
     MeshPlans,
@@ -51,6 +54,7 @@ class ReportForwarder:
         self._last: OrderedDict[str, int] = OrderedDict()
         self._wanted: OrderedDict[str, float] = OrderedDict()
         self._plans: dict[str, Plan | None] = {}
+        self._breakers = BreakerTable(AGENT_ROWS_MAX)
         self._failing = False
 
     def take(self, report: MeshReport) -> MeshPlans:
@@ -58,10 +62,15 @@ class ReportForwarder:
 
         Plans that no server has sent yet are missing; `forward` fetches them.
         """
-        sequence = report.traffic.sequence
-        if sequence > self._last.get(report.reporter, -1):
-            self._unsent.add(report.traffic.sums(), report.learned())
-        self._last[report.reporter] = sequence
+        sequence, last = report.traffic.sequence, self._last.get(report.reporter, -1)
+        if sequence > last:
+            self._unsent.add(report.traffic.sums(), report.learned(), report.legs, report.instances)
+            self._breakers.put(
+                report.reporter,
+                [msgspec.structs.replace(row, caller=report.service) for row in report.breakers],
+                self._clock.monotonic(),
+            )
+        self._last[report.reporter] = max(sequence, last)
         self._last.move_to_end(report.reporter)
         if len(self._last) > REPORTERS_MAX:
             self._last.popitem(last=False)
@@ -87,12 +96,13 @@ class ReportForwarder:
         while True:
             await asyncio.sleep(FORWARD_S * (1 + _JITTER * self._rng.random()))
             self._want(())
-            if self._unsent or self._wanted:
+            if self._unsent or self._wanted or self._breakers:
                 await self.forward()
 
     async def forward(self) -> None:
         """Send the sums since the last time to a server. After a failure they are sent again."""
-        report = self._unsent.report(self._clock.monotonic(), self._wanted)
+        now_s = self._clock.monotonic()
+        report = self._unsent.report(now_s, self._wanted, breakers=self._breaker_rows(now_s))
         try:
             response = await self._client.request(
                 "PUT", PATH, data=report.encode(), deadline_s=DEADLINE_S
@@ -106,3 +116,10 @@ class ReportForwarder:
             return
         self._failing = False
         self._plans |= {name: plan for name, plan in plans.items() if name in self._wanted}
+
+    def _breaker_rows(self, now_s: float) -> tuple[BreakerRow, ...]:
+        """Return the latest states of all proxies' breakers, with their present ages."""
+        return tuple(
+            msgspec.structs.replace(known.row, age_s=max(now_s - known.since_s, 0.0))
+            for known in self._breakers.rows(now_s)
+        )

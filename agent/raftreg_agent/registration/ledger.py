@@ -15,6 +15,7 @@ import msgspec
 
 from raftreg.core.commands import NodeSync
 from raftreg.core.digest import node_digest
+from raftreg.http.node_sync import RefusedRow, check_key, service_key
 from raftreg.model import Check, Node, ServiceInstance, Status
 
 #: Below the body limit of a server (1 MiB) and of a log entry (1.5 MiB), with margin for framing.
@@ -82,7 +83,7 @@ class SyncLedger:
         full: True if the next sync must be a full one.
         revision: Number of the last local change.
         synced: All changes up to this revision are in the registry, or refused by it.
-        refused: Reason of each row that the registry refused, by "service ID" or "check ID".
+        refused: Reason of each row that the registry refused, by `service_key` or `check_key`.
     """
 
     def __init__(self, output_interval_s: float = 300.0) -> None:
@@ -90,6 +91,8 @@ class SyncLedger:
         self.revision = 1
         self.synced = 0
         self.refused: dict[str, str] = {}
+        #: Keys of those that lacked a permission, which they may get later.
+        self._denied: set[str] = set()
         self._output_interval_s = output_interval_s
         self._services: dict[str, ServiceInstance] = {}
         self._checks: dict[str, Check] = {}
@@ -111,14 +114,14 @@ class SyncLedger:
     def touch_service(self, service_id: str) -> int:
         """Mark an instance as changed. Return the revision that contains the change."""
         self._dirty_services[service_id] = None
-        self.refused.pop("service " + service_id, None)
+        self.refused.pop(service_key(service_id), None)
         self.revision += 1
         return self.revision
 
     def touch_check(self, check_id: str) -> int:
         """Mark a check as changed. Return the revision that contains the change."""
         self._dirty_checks[check_id] = None
-        self.refused.pop("check " + check_id, None)
+        self.refused.pop(check_key(check_id), None)
         self.revision += 1
         return self.revision
 
@@ -139,7 +142,7 @@ class SyncLedger:
             True if the check is in the next batch. `settled` does not change: the registry still
             holds the rows that this ledger expects.
         """
-        if self.refused and "check " + check_id in self.refused:
+        if self.refused and check_key(check_id) in self.refused:
             return False
         sent = self._checks.get(check_id)
         # Without a row the registration was not acknowledged yet. It may have been sent without
@@ -206,8 +209,11 @@ class SyncLedger:
             return None
         return batch
 
-    def acknowledged(self, batch: Batch, now_s: float) -> None:
-        """Record that the registry has a batch."""
+    def acknowledged(self, batch: Batch, now_s: float, refused: Iterable[RefusedRow] = ()) -> None:
+        """Record that the registry has a batch, except for rows that it refused.
+
+        Refused rows are sent again when they change, or after `retry_denied`.
+        """
         command = batch.command
         if command.full:
             self.full = False
@@ -222,10 +228,37 @@ class SyncLedger:
         self._services.update((service.id, service) for service in command.services)
         self._checks.update((check.check_id, check) for check in command.checks)
         self._sent_s.update((check.check_id, now_s) for check in command.checks)
+        for service_id in batch.services:
+            self.refused.pop(service_key(service_id), None)
+        for check_id in batch.checks:
+            self.refused.pop(check_key(check_id), None)
+        self._denied &= self.refused.keys()
+        for row in refused:
+            self._keep_refused(row)
         self._node = command.node
         self._digest = None
         if batch.revision is not None:
             self.synced = max(self.synced, batch.revision)
+
+    def _keep_refused(self, row: RefusedRow) -> None:
+        """Record the reason of a refusal, and what the registry holds instead of the row."""
+        self.refused[row.key] = row.reason
+        self._denied.add(row.key)
+        kind, _, row_id = row.key.partition(" ")
+        if kind == "service":
+            self._services.pop(row_id, None)
+            if row.service is not None:
+                self._services[row_id] = row.service
+        else:
+            self._checks.pop(row_id, None)
+            if row.check is not None:
+                self._checks[row_id] = row.check
+
+    def retry_denied(self) -> None:
+        """Mark rows that lacked a permission to be sent again."""
+        for key in self._denied:
+            kind, _, row_id = key.partition(" ")
+            (self._dirty_services if kind == "service" else self._dirty_checks)[row_id] = None
 
     def failed(self, batch: Batch, *, definite: bool) -> None:
         """Put the rows of a failed batch back.
@@ -246,9 +279,9 @@ class SyncLedger:
         They are not sent again until they change.
         """
         for service_id in batch.services:
-            self.refused["service " + service_id] = why
+            self.refused[service_key(service_id)] = why
         for check_id in batch.checks:
-            self.refused["check " + check_id] = why
+            self.refused[check_key(check_id)] = why
         if batch.revision is not None:
             self.synced = max(self.synced, batch.revision)
 

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from pathlib import Path
 
 import structlog
 
+from raftreg.http.checks import CheckDefinition
+from raftreg.http.node_sync import check_key, service_key
 from raftreg.http.service_definition import ServiceDefinition
 from raftreg.model import Status
 from raftreg_agent.registration.state import KnownStatus, LocalState, Source
-from raftreg_agent.registration.store import Store, Table
+from raftreg_agent.registration.store import RowToken, Store, Table
 
 RETRY_S = 30.0
+SECRET_CHARS_MAX = 128
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # random(4)
 
 log = structlog.get_logger(__name__)
 
@@ -27,23 +32,72 @@ class RegistrationPersistence:
     Args:
         store: The files.
         state: Services and checks of this host.
+
+    Attributes:
+        tokens: Secrets of registrations by API, by `service_key` or `check_key`.
     """
 
     def __init__(self, store: Store, state: LocalState) -> None:
+        self.tokens: dict[str, str] = {}
         self._store = store
         self._state = state
         self._kept: set[str] = set()
+        #: For each stored check, the instance whose record has it; "" for a record of its own.
+        self._places: dict[str, str] = {}
         self._changed = asyncio.Event()
+        self._boot = boot_id()
         state.on_edge(self._edge)
 
     def recall(self, statuses: Iterable[KnownStatus]) -> None:
-        """Restore statuses from the store, for checks that are registered after this."""
+        """Restore statuses from the store, for checks that are registered after this.
+
+        Those from before a reboot of the host are dropped: its services have ended since.
+        """
         statuses = tuple(statuses)
         self._kept.update(known.check_id for known in statuses)
-        self._state.recall(statuses)
+        self._state.recall(known for known in statuses if known.boot in {"", self._boot})
+
+    def recall_tokens(self, tokens: Mapping[str, str]) -> None:
+        """Restore the tokens from the store."""
+        self.tokens.update(tokens)
+
+    def recall_places(
+        self, services: Iterable[ServiceDefinition], checks: Iterable[CheckDefinition]
+    ) -> None:
+        """Restore which record has which check, once all of them are registered.
+
+        Of a check that is in two records, only the present one is kept.
+        """
+        for service in services:
+            for check in service.checks:
+                self._place(check.check_id, service.service.id)
+        for check in checks:
+            self._place(check.check_id, "")
+
+    def _place(self, check_id: str, service_id: str) -> None:
+        """Record which record has a check, and remove it from its former one."""
+        if check_id not in self._state.checks:
+            return
+        former = self._places.get(check_id, service_id)
+        self._places[check_id] = service_id
+        if former == service_id:
+            return
+        if former:
+            self.put_service(former)
+        else:
+            self._store.remove(Table.CHECKS, check_id)
+
+    def put_token(self, key: str, secret: str) -> None:
+        """Store the token of a registration; "" removes it, and so does one that is too long."""
+        if 0 < len(secret) <= SECRET_CHARS_MAX:
+            self.tokens[key] = secret
+            self._store.put(Table.TOKENS, key, RowToken(key, secret))
+        elif self.tokens.pop(key, None) is not None:
+            self._store.remove(Table.TOKENS, key)
 
     def forget_lost(self) -> None:
-        """Remove the stored statuses of checks that are not registered any more."""
+        """Remove the statuses of checks that are not registered any more."""
+        self._state.recall(())
         for check_id in self._kept - self._state.checks.keys():
             self._edge(check_id)
 
@@ -55,10 +109,12 @@ class RegistrationPersistence:
         service = self._state.services.get(service_id)
         if service is None or service.source is not Source.API:
             return
-        ids = [row.check_id for row in self._state.checks_of(service_id)]
-        checks = tuple(self._state.checks[check_id].definition for check_id in ids)
+        known = [self._state.checks[row.check_id] for row in self._state.checks_of(service_id)]
+        checks = tuple(each.definition for each in known if each.source is Source.API)
         definition = ServiceDefinition(service.registered, checks, service.sidecar_of)
         self._store.put(Table.SERVICES, service_id, definition)
+        for check in checks:
+            self._place(check.check_id, service_id)
 
     def put_check(self, check_id: str) -> None:
         """Store a registered check, in the record of its instance or in its own."""
@@ -68,14 +124,28 @@ class RegistrationPersistence:
             self.put_service(check.definition.service_id)
         else:
             self._store.put(Table.CHECKS, check_id, check.definition)
+            self._place(check_id, "")
+
+    def hand_over(self, service_id: str) -> None:
+        """Remove the record of an instance that a definition file now defines.
+
+        Checks that API clients registered for it get records of their own.
+        """
+        self.drop_service(service_id)
+        for row in self._state.checks_of(service_id):
+            if self._state.checks[row.check_id].source is Source.API:
+                self.put_check(row.check_id)
 
     def drop_service(self, service_id: str) -> None:
-        """Remove the record of an instance."""
+        """Remove the record of an instance, and its token."""
+        self.put_token(service_key(service_id), "")
         self._store.remove(Table.SERVICES, service_id)
 
     def drop_check(self, check_id: str) -> None:
-        """Remove the record of a check."""
+        """Remove the record of a check, and its token."""
+        self.put_token(check_key(check_id), "")
         self._store.remove(Table.CHECKS, check_id)
+        self._places.pop(check_id, None)
 
     async def flush(self) -> OSError | None:
         """Wait until all changes are on disk.
@@ -115,6 +185,14 @@ class RegistrationPersistence:
         if status is (check.definition.status or Status.CRITICAL) and check_id not in self._kept:
             return
         self._kept.add(check_id)
-        known = KnownStatus(check_id, status, check.machine.output)
+        known = KnownStatus(check_id, status, check.machine.output, self._boot)
         self._store.put(Table.STATUSES, check_id, known)
         self._changed.set()
+
+
+def boot_id() -> str:
+    """Return an id that changes when the host starts; "" if the system has none."""
+    try:
+        return _BOOT_ID.read_text(encoding="ascii").strip()
+    except (OSError, ValueError):
+        return ""

@@ -15,6 +15,7 @@ import os
 import zlib
 from collections.abc import Mapping
 from pathlib import Path
+from typing import BinaryIO, Literal
 
 import msgspec
 
@@ -154,6 +155,16 @@ def _parse(line: bytes) -> tuple[Key, bytes | None] | None:
         return None
     found = bytes(value)
     return (table, key), None if found == _NULL else found
+
+
+def open_private(path: Path, mode: Literal["ab", "xb"]) -> BinaryIO:
+    """Open a file to append to it or to create it; only this user can read a new one.
+
+    Raises:
+        OSError: The file can't be opened, or exists already (`xb`).
+    """
+    how = os.O_APPEND if mode == "ab" else os.O_EXCL
+    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | how, 0o600), "wb")
 
 
 def write_durably(path: Path, data: bytes) -> None:

@@ -8,19 +8,22 @@ the refused row is found. That row is left out, and the others are sent.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 
+import msgspec
 import structlog
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.retry import Backoff
 from raftreg.clock import Clock
-from raftreg.core import commands
-from raftreg.errors import RaftregError
-from raftreg.model import SERF_HEALTH, ServiceInstance
+from raftreg.errors import Forbidden, RaftregError
+from raftreg.http.node_sync import NodeSyncReply, NodeSyncRequest, RefusedRow
+from raftreg.model import SERF_HEALTH, Check, ServiceInstance
 from raftreg_agent.outage import Outage
 from raftreg_agent.registration.ledger import SYNC_BYTES_MAX, Batch, HostRegistrations, SyncLedger
+from raftreg_agent.tokens import lacks_permission
 
 SYNC_PATH = "/v1/internal/node-sync"
 MSGPACK = {"Content-Type": "application/msgpack"}
@@ -34,6 +37,9 @@ CROWD_ROWS = 4
 #: Retries never end. The longest wait is the longest delay of changes after an outage.
 BACKOFF = Backoff(first_s=0.1, max_s=3.0)
 
+#: Returns the secrets for rows by `service_key` and `check_key`.
+FindTokens = Callable[[Iterable[ServiceInstance], Iterable[Check]], Mapping[str, str]]
+
 log = structlog.get_logger(__name__)
 
 
@@ -46,6 +52,7 @@ class Registrar:
         host: Registrations of this host.
         clock: Source of time.
         rng: Source of jitter.
+        tokens: Finds the tokens of rows.
 
     Attributes:
         may_send: Nothing is sent while it is clear: another host may have this host's name.
@@ -59,12 +66,14 @@ class Registrar:
         host: HostRegistrations,
         clock: Clock,
         rng: Random,
+        tokens: FindTokens = lambda services, checks: {},
     ) -> None:
         self._client = client
         self._ledger = ledger
         self._host = host
         self._clock = clock
         self._rng = rng
+        self._tokens = tokens
         self._rows_max = ROWS_MAX
         self._rows_last = 0
         self._wake = asyncio.Event()
@@ -174,26 +183,43 @@ class Registrar:
         Raises:
             RaftregError: No server could be reached. A refusal by the registry is not raised.
         """
-        body = commands.encode(batch.command)
+        body = self._encode(batch)
         if batch.command.full and len(body) > SYNC_BYTES_MAX:
             await self._start_in_parts()
             return
         try:
-            await self._client.request(
+            response = await self._client.request(
                 "PUT", SYNC_PATH, data=body, headers=MSGPACK, deadline_s=DEADLINE_S
             )
+            reply = response.json(NodeSyncReply | bool)
         except asyncio.CancelledError:
             self._ledger.failed(batch, definite=False)
             raise
         except RaftregError as error:
-            if transient(error):
+            # Without the permission for the host nothing can be sent, so there is no row to find.
+            if transient(error) or isinstance(error, Forbidden):
                 self._ledger.failed(batch, definite=error.definite)
                 raise
             await self._refused(batch, error)
             return
         self.syncs_total += 1
         self._rows_max = min(ROWS_MAX, self._rows_max * 2)
-        self._ledger.acknowledged(batch, self._clock.monotonic())
+        refused = reply.refused if isinstance(reply, NodeSyncReply) else ()
+        self._log_refused(refused)
+        self._ledger.acknowledged(batch, self._clock.monotonic(), refused)
+
+    def _encode(self, batch: Batch) -> bytes:
+        """Encode a batch with the tokens of its rows."""
+        command = batch.command
+        fields = {name: getattr(command, name) for name in command.__struct_fields__}
+        tokens = self._tokens(command.services, command.checks)
+        return msgspec.msgpack.encode(NodeSyncRequest(**fields, tokens=tokens))
+
+    def _log_refused(self, refused: Iterable[RefusedRow]) -> None:
+        """Log rows that lack a permission, each reason once."""
+        for row in refused:
+            if self._ledger.refused.get(row.key) != row.reason:
+                log.warning("not_registered", row=row.key, reason=row.reason, rule=row.rule)
 
     async def _refused(self, batch: Batch, error: RaftregError) -> None:
         """Search for the row that the registry refuses.
@@ -254,7 +280,11 @@ class Registrar:
 
     async def _back_off(self, error: RaftregError) -> None:
         self.failures_total += 1
-        self._outage.begins(error.message)
+        if lacks_permission(error):
+            rule = f'node "{self._host.node.name}" {{ policy = "write" }}'
+            self._outage.begins(error.message, remedy="set acl.agent_token_file", rule=rule)
+        else:
+            self._outage.begins(error.message)
         delay_s = BACKOFF.delay_s(self._failures, self._rng)
         self._failures += 1
         await asyncio.sleep(delay_s)

@@ -64,12 +64,17 @@ class Registrations:
         self._from_files = definitions.Definitions()
         self._names = NameWarnings()
 
+    @property
+    def defined_tokens(self) -> Mapping[str, str]:
+        """Tokens in definition files, by `service_key` or `check_key`."""
+        return self._from_files.tokens
+
     def put_service(
         self, definition: ServiceDefinition, source: Source, *, replace_checks: bool
     ) -> None:
         """Register an instance with its checks, or change it.
 
-        It is not stored for a restart: the caller does that for registrations by API.
+        The caller stores registrations by API for a restart.
 
         Args:
             definition: The instance.
@@ -219,7 +224,11 @@ class Registrations:
     def _adopt_files(self, loaded: definitions.Definitions) -> None:
         """Register all definitions. A check of an unknown service is logged and left out."""
         for service in loaded.services.values():
+            service_id = service.service.id
+            present = self._state.services.get(service_id)
             self.put_service(service, Source.CONFIG, replace_checks=True)
+            if present is not None and present.source is Source.API:
+                self._persistence.hand_over(service_id)
             self._adopt_sidecar(service)
         for check in loaded.checks.values():
             try:
@@ -246,6 +255,7 @@ class Registrations:
         are left out, and stay stored.
         """
         self._persistence.recall(stored.statuses)
+        self._persistence.recall_tokens({row.key: row.secret for row in stored.tokens})
         for service in stored.services:
             if service.service.id in files.services:
                 self._persistence.drop_service(service.service.id)
@@ -269,6 +279,7 @@ class Registrations:
             except Rejected as error:
                 log.warning("stored_check_ignored", check=check.check_id, error=error.message)
                 self._persistence.drop_check(check.check_id)
+        self._persistence.recall_places(stored.services, stored.checks)
 
     def _runs_here(self, check: CheckDefinition) -> bool:
         """Return whether this host may run a stored check; log the reason if not."""

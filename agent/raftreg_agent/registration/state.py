@@ -41,11 +41,16 @@ class Source(enum.Enum):
 
 
 class KnownStatus(msgspec.Struct, frozen=True):
-    """Status of a check from before a restart."""
+    """Status of a check from before a restart.
+
+    Attributes:
+        boot: Id of the host's boot in which it was seen; "" if unknown.
+    """
 
     check_id: str
     status: Status
     output: str = ""
+    boot: str = ""
 
 
 class LocalService(msgspec.Struct, frozen=True):
@@ -118,8 +123,8 @@ class LocalState:
         self._on_output.append(callback)
 
     def recall(self, known: Iterable[KnownStatus]) -> None:
-        """Store statuses from before a restart, for checks that are registered after this."""
-        self._known.update((status.check_id, status) for status in known)
+        """Set the statuses from before a restart, for checks that are registered after this."""
+        self._known = {status.check_id: status for status in known}
 
     # -- `HostRegistrations` of the ledger -----------------------------------------------------
 

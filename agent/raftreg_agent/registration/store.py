@@ -1,9 +1,11 @@
 """Files of an agent, which keep its registrations over a restart.
 
     data_dir/node-id              UUID of this host
-    data_dir/registrations.log    one line per change, of three tables: services registered by API
-                                  with their checks, other checks, last status of each check
+    data_dir/registrations.log    one line per change, of four tables: services registered by API
+                                  with their checks, other checks, last status of each check, and
+                                  tokens of services and checks
 
+Only the agent's user can read these files, since they hold secrets.
 Changes that arrive while a group is being written form the next group (group commit). A line that
 can't be read is moved to `registrations.corrupt` and logged. The agent starts without it.
 """
@@ -29,7 +31,7 @@ from raftreg.durable import make_directory_durably, sync_directory
 from raftreg.errors import ConfigurationError
 from raftreg.http.checks import CheckDefinition
 from raftreg.http.service_definition import ServiceDefinition
-from raftreg_agent.registration.record_log import Key, RecordLog, write_durably
+from raftreg_agent.registration.record_log import Key, RecordLog, open_private, write_durably
 from raftreg_agent.registration.state import KnownStatus
 
 LOG_NAME = "registrations.log"
@@ -45,6 +47,22 @@ class Table(enum.Enum):
     SERVICES = "services"
     CHECKS = "checks"
     STATUSES = "check-state"
+    TOKENS = "tokens"
+
+
+class RowToken(msgspec.Struct, frozen=True):
+    """The token with which a service or check was registered.
+
+    Attributes:
+        key: See `raftreg.http.node_sync.service_key` and `check_key`.
+    """
+
+    key: str
+    secret: str
+
+    def __repr__(self) -> str:
+        """Return no secret: a traceback with local variables may be logged."""
+        return f"RowToken({self.key!r})"
 
 
 class StoredRegistrations(msgspec.Struct, frozen=True):
@@ -53,6 +71,19 @@ class StoredRegistrations(msgspec.Struct, frozen=True):
     services: tuple[ServiceDefinition, ...] = ()
     checks: tuple[CheckDefinition, ...] = ()
     statuses: tuple[KnownStatus, ...] = ()
+    tokens: tuple[RowToken, ...] = ()
+
+    def merged(self, found: StoredRegistrations) -> StoredRegistrations:
+        """Return all registrations of both; of two with the same id, that in `found`."""
+        services = {row.service.id: row for row in (*self.services, *found.services)}
+        checks = {row.check_id: row for row in (*self.checks, *found.checks)}
+        tokens = {row.key: row for row in (*self.tokens, *found.tokens)}
+        return StoredRegistrations(
+            services=tuple(services.values()),
+            checks=tuple(checks.values()),
+            statuses=(*self.statuses, *found.statuses),
+            tokens=tuple(tokens.values()),
+        )
 
 
 class Store:
@@ -93,6 +124,7 @@ class Store:
                 services=tuple(self._decoded(values, Table.SERVICES, ServiceDefinition)),
                 checks=tuple(self._decoded(values, Table.CHECKS, CheckDefinition)),
                 statuses=tuple(self._decoded(values, Table.STATUSES, KnownStatus)),
+                tokens=tuple(self._decoded(values, Table.TOKENS, RowToken)),
             )
             self._log.prove()
             sync_directory(self._dir)  # the node id was renamed into it
@@ -116,9 +148,19 @@ class Store:
                 return str(uuid.UUID(path.read_text(encoding="ascii").strip()))
             except (ValueError, OSError) as error:
                 _move_aside(path, error)
+        return self.new_node_id(rng)
+
+    def new_node_id(self, rng: Random | None = None) -> str:
+        """Create another UUID for this host, and return it.
+
+        Raises:
+            ConfigurationError: The file can't be written.
+        """
         made = new_id(rng)
+        if self._dir is None:
+            return made
         try:
-            write_durably(path, made.encode() + b"\n")
+            write_durably(self._dir / "node-id", made.encode() + b"\n")
         except OSError as error:
             raise self._unusable(error) from error
         return made
@@ -189,7 +231,8 @@ class Store:
         aside = (self._dir or Path()) / ASIDE_NAME
         path = str((self._dir or Path()) / LOG_NAME)
         log.error("damaged_line_moved", path=path, aside=str(aside), error=why)
-        with contextlib.suppress(OSError), aside.open("ab") as file:
+        with contextlib.suppress(OSError), open_private(aside, "ab") as file:
+            os.fchmod(file.fileno(), 0o600)  # earlier versions created it for all users
             file.write(line)
             file.flush()
             os.fsync(file.fileno())  # the log is about to be written without it

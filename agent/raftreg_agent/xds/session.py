@@ -17,6 +17,7 @@ from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfi
 from raftreg_agent.certificates import Roots
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
+from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.xds.refusal import refusal_reason
 from raftreg_agent.xds.resources.build import Resources, resources
 from raftreg_agent.xds.resources.messages import SOURCE
@@ -38,10 +39,17 @@ class EnvoyNode(msgspec.Struct, frozen=True):
     Attributes:
         config_request: Request for its configuration.
         ports: Listen ports for upstreams that are not part of its registration, by name.
+        token: Its token; "" for none.
+        log_path: File for the calls to services in a rollout; "" for none.
     """
 
     config_request: ConfigRequest
     ports: Mapping[str, int] = {}
+    token: str = ""
+    log_path: str = ""
+
+    def __repr__(self) -> str:
+        return f"EnvoyNode({self.config_request!r})"
 
 
 class EnvoySession:
@@ -51,13 +59,22 @@ class EnvoySession:
         node: Identity of the Envoy.
         configs: Compiles its configuration.
         local: The agent, for certificates and time.
+        caller: Sender of its first request.
     """
 
-    def __init__(self, node: EnvoyNode, configs: ProxyConfigService, local: LocalAgent) -> None:
+    def __init__(
+        self,
+        node: EnvoyNode,
+        configs: ProxyConfigService,
+        local: LocalAgent,
+        caller: ProxyCaller,
+    ) -> None:
+        self._caller = caller
         self._heard_s = local.now()
         self._open = 0
         self._node = node.config_request
         self._ports = node.ports
+        self._log_path = node.log_path
         self._configs = configs
         self._local = local
         self._config: ProxyConfig | None = None
@@ -153,11 +170,13 @@ class EnvoySession:
         """Wait for the next configuration. Return False if it is the same as before."""
         try:
             async with asyncio.timeout(None) as self._config_wait:
-                found = await self._configs.next(await self._next_request(), FOLLOW_S)
+                request = await self._next_request()
+                found = await self._configs.next(request, FOLLOW_S, self._caller)
         except TimeoutError:
             return False  # interrupted, to report a refusal first
         finally:
             self._config_wait = None
+        self._caller.count_hidden()
         before, self._config = self._config, found
         return before is None or before.revision != found.revision
 
@@ -177,7 +196,9 @@ class EnvoySession:
 
     async def _next_leaf(self) -> bool:
         before = self._leaf["ModifyIndex"] if self._leaf is not None else 0
-        self._leaf = await self._local.certificates.leaf(self._node.service, before, FOLLOW_S)
+        self._leaf = await self._local.certificates.leaf(
+            self._node.service, before, FOLLOW_S, token=self._caller.token
+        )
         return self._leaf["ModifyIndex"] != before
 
     async def _next_roots(self) -> bool:
@@ -193,7 +214,8 @@ class EnvoySession:
             return
         try:
             config = with_ports(self._config, self._ports)
-            built = resources(config, self._secrets(), SOURCE, self._local.wall())
+            wall_s = self._local.wall()
+            built = resources(config, self._secrets(), SOURCE, wall_s, self._log_path)
         except Exception as error:  # noqa: BLE001 - a fault in one configuration must not end the agent
             text = (
                 error.message if isinstance(error, RaftregError) else f"internal error: {error!r}"
@@ -236,8 +258,8 @@ def with_ports(config: ProxyConfig, ports: Mapping[str, int]) -> ProxyConfig:
     return msgspec.structs.replace(config, upstreams=upstreams) if ports else config
 
 
-#: An Envoy that restarts with another bootstrap gets a new session.
-_Key = tuple[ConfigRequest, frozenset[tuple[str, int]]]
+#: An Envoy that restarts with another bootstrap or token gets a new session.
+_Key = tuple[ConfigRequest, frozenset[tuple[str, int]], str, str]
 
 
 class EnvoySessions:
@@ -254,7 +276,7 @@ class EnvoySessions:
         self._sessions: dict[_Key, EnvoySession] = {}
 
     async def answer(
-        self, node: EnvoyNode, request: DiscoveryRequest, wait_s: float
+        self, node: EnvoyNode, request: DiscoveryRequest, wait_s: float, caller: ProxyCaller
     ) -> DiscoveryResponse | None:
         """Return newer resources for an Envoy; None if there are none within the time.
 
@@ -262,17 +284,19 @@ class EnvoySessions:
             node: Identity of the Envoy.
             request: The resources that it wants, and the version that it has.
             wait_s: Longest wait in seconds.
+            caller: Sender of the request.
 
         Raises:
             NotProposed: The agent is starting or stopping.
             TooManyWatches: There are too many Envoys.
         """
-        key = (node.config_request, frozenset(node.ports.items()))
+        ports = frozenset(node.ports.items())
+        key = (node.config_request, ports, caller.token, node.log_path)
         session = self._sessions.get(key)
         if session is None:
             if len(self._sessions) >= ENVOYS_MAX:
                 raise TooManyWatches(f"more than {ENVOYS_MAX} Envoys")
-            session = EnvoySession(node, self._configs, self._local)
+            session = EnvoySession(node, self._configs, self._local, caller)
             self._local.background.start(self._run(key, session))
             self._sessions[key] = session
         return await session.answer(request, wait_s)

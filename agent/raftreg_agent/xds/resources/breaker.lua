@@ -31,6 +31,7 @@ local function found(context)
   breaker = {
     set = set, state = "closed", permit = 1, row = 0, window = window(), closed_since = -math.huge,
     open = 0, open_until = 0, trials = 0, successes = 0, last_trial = 0,
+    patience = set.trial_patience,
   }
   breakers[key], keys[name] = breaker, key
   return breaker
@@ -60,7 +61,7 @@ local function admit(breaker, now)
     go(breaker, "half-open")
   elseif breaker.trials >= breaker.set.trials_max then
     -- Trial calls that never end must not keep the breaker half-open forever.
-    if now - breaker.last_trial >= breaker.set.trial_patience then trip(breaker, now) end
+    if now - breaker.last_trial >= breaker.patience then trip(breaker, now) end
     return false
   end
   breaker.trials = breaker.trials + 1
@@ -148,13 +149,17 @@ function envoy_on_response(handle)
   if call == nil or call[1] ~= number then return end
   calls[number % CALLS_MAX] = nil
   local breaker, now = call[2], tonumber(handle:timestamp())
-  if call[3] ~= breaker.permit then return end -- the breaker has changed its state since
   local headers = handle:headers()
+  local failed, took = tonumber(headers:get(":status")) >= 500, now - call[4]
+  if call[3] ~= breaker.permit then -- the breaker has changed its state since
+    -- A trial may have counted as hung, and was only slow: the next ones get more time.
+    if not failed and took >= breaker.patience then breaker.patience = 2 * took end
+    return
+  end
   if uncalled(headers) then
     if breaker.state == "half-open" then breaker.trials = breaker.trials - 1 end
     return
   end
   local slow_call = breaker.set.slow_call
-  record(breaker, tonumber(headers:get(":status")) >= 500,
-    slow_call > 0 and now - call[4] >= slow_call, now)
+  record(breaker, failed, slow_call > 0 and took >= slow_call, now)
 end

@@ -52,7 +52,11 @@ class Resources(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def resources(
-    config: ProxyConfig, certificates: Certificates | None, source: Json, unix_s: float
+    config: ProxyConfig,
+    certificates: Certificates | None,
+    source: Json,
+    unix_s: float,
+    log_path: str = "",
 ) -> Resources:
     """Build the resources of a proxy.
 
@@ -61,12 +65,13 @@ def resources(
         certificates: Certificates of its service; None if there are none yet.
         source: Source of resources for Envoy (`envoy.config.core.v3.ConfigSource`).
         unix_s: Seconds since the Unix epoch.
+        log_path: File for the calls to services in a rollout; "": they are not logged.
 
     Raises:
         MeshConfigError: The configuration contradicts itself; the text names the place.
     """
     table = outbound_table(config)
-    builder = _Builder(config, source, certified=certificates is not None)
+    builder = _Builder(config, source, log_path, certified=certificates is not None)
     for name in sorted(config.upstreams):
         builder.add_upstream(name, table, unix_s)
     builder.add_inbound()
@@ -85,11 +90,14 @@ def resources(
 class _Builder:
     """Collects the resources of a proxy, with the clusters that each needs."""
 
-    def __init__(self, config: ProxyConfig, source: Json, *, certified: bool) -> None:
+    def __init__(
+        self, config: ProxyConfig, source: Json, log_path: str, *, certified: bool
+    ) -> None:
         self.by_kind: dict[Kind, dict[str, Json]] = {kind: {} for kind in Kind}
         self.needs: dict[tuple[Kind, str], frozenset[str]] = {}
         self._config = config
         self._source = source
+        self._log_path = log_path
         self._certified = certified
 
     def add_upstream(self, name: str, table: MeshTable, unix_s: float) -> None:
@@ -103,9 +111,11 @@ class _Builder:
             if made["type"] == "EDS":
                 self.by_kind[Kind.ENDPOINTS][spec.name] = assignment(spec)
         if body.protocol != "tcp":
-            self._add(Kind.ROUTES, outbound_routes(name, config, table, found, unix_s), needs)
+            logs = bool(self._log_path)
+            routes = outbound_routes(name, config, table, found, unix_s, logs_versions=logs)
+            self._add(Kind.ROUTES, routes, needs)
         if body.port:
-            listener = outbound_listener(name, body, found, config, self._source)
+            listener = outbound_listener(name, body, found, config, self._source, self._log_path)
             self._add(Kind.LISTENER, listener, needs)
 
     def add_inbound(self) -> None:

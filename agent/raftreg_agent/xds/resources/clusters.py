@@ -30,11 +30,12 @@ from raftreg.mesh.balance.policy import RandomChoiceSettings, RoundRobinSettings
 from raftreg.mesh.balance.pool import PoolSettings
 from raftreg.mesh.balance.ring_hash import RingHashSettings
 from raftreg.mesh.proxy_config import Endpoint, ExposedPath, Health, InboundBody, ProxyConfig
-from raftreg.mesh.route import CONNECT_S
+from raftreg.mesh.route import CONNECT_S, Target
 from raftreg.mesh.settings import ServiceSettings
 from raftreg_agent.xds.resources.cluster_specs import ClusterSpec
 from raftreg_agent.xds.resources.messages import INBOUND, Json, is_ip, local, socket, span, typed
 from raftreg_agent.xds.resources.secrets import in_the_clear, to_service
+from raftreg_agent.xds.resources.version_log import NAME, STANDS_IN
 
 #: In percent: one healthy instance of a hundred is enough for a priority to keep all calls.
 _WHILE_ANY: Final = 10_000
@@ -89,7 +90,13 @@ def assignment(spec: ClusterSpec) -> Json:
     """
     priorities = _priorities(spec)
     localities = [
-        {"priority": at, "lb_endpoints": [_endpoint(*each) for each in members]}
+        {
+            "priority": at,
+            "lb_endpoints": [
+                _endpoint(target.service, each, stands_in=target is not spec.target)
+                for target, each in members
+            ],
+        }
         for at, members in enumerate(priorities)
     ]
     factor = _WHILE_ANY if spec.has_fallback else round(spec.pool.locality.overprovisioning * 100)
@@ -134,15 +141,13 @@ def http_options(protocol: str) -> Json:
     return {"typed_extension_protocol_options": {name: options}}
 
 
-def _priorities(spec: ClusterSpec) -> list[list[tuple[str, Endpoint]]]:
-    """Return the instances with their service names, by priority. No priority is empty."""
+def _priorities(spec: ClusterSpec) -> list[list[tuple[Target, Endpoint]]]:
+    """Return the instances with their targets, by priority. No priority is empty."""
     zones = spec.pool.locality.zones
-    priorities: list[list[tuple[str, Endpoint]]] = []
+    priorities: list[list[tuple[Target, Endpoint]]] = []
     for target, members in spec.instances:
         for rank in range(len(zones) + 1):
-            found = [
-                (target.service, each) for each in members if _zone_rank(each.zone, zones) == rank
-            ]
+            found = [(target, each) for each in members if _zone_rank(each.zone, zones) == rank]
             if found:
                 priorities.append(found)
     return priorities
@@ -153,14 +158,17 @@ def _zone_rank(zone: str, zones: Sequence[str]) -> int:
     return zones.index(zone) if zone in zones else len(zones)
 
 
-def _endpoint(service: str, endpoint: Endpoint) -> Json:
+def _endpoint(service: str, endpoint: Endpoint, *, stands_in: bool) -> Json:
+    metadata: Json = {_MATCH: {"service": service}} if endpoint.secure else {}
+    if stands_in:
+        metadata[NAME] = {STANDS_IN: True}
     made: Json = {
         "endpoint": {"address": socket(endpoint.address, endpoint.port)},
         "health_status": "UNHEALTHY" if endpoint.health is Health.CRITICAL else "HEALTHY",
         "load_balancing_weight": max(endpoint.weight, 1),
     }
-    if endpoint.secure:
-        made["metadata"] = {"filter_metadata": {_MATCH: {"service": service}}}
+    if metadata:
+        made["metadata"] = {"filter_metadata": metadata}
     return made
 
 

@@ -40,11 +40,7 @@ def faults_of(rules: Sequence[FaultRule], source: str, unix_s: float) -> dict[st
         source: Service that calls it.
         unix_s: Seconds since the Unix epoch.
     """
-    active = [
-        each
-        for each in rules
-        if each.until_unix_s > unix_s and (not each.sources or source in each.sources)
-    ]
+    active = [each for each in rules if each.until_unix_s > unix_s and each.covers(source)]
     active.sort(key=lambda each: _ORDER.index(type(each.fault)))
     return {_slot(at): _rule(each) for at, each in enumerate(active[:SLOTS])}
 

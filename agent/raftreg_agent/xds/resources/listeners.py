@@ -30,6 +30,7 @@ from raftreg_agent.xds.resources.messages import (
 )
 from raftreg_agent.xds.resources.rate_limits import peer_filter, rate_limit_filter
 from raftreg_agent.xds.resources.secrets import from_services
+from raftreg_agent.xds.resources.version_log import version_filter, version_log
 
 _NETWORK: Final = f"{FILTERS}.network"
 _ROUTER: Final[Json] = {
@@ -63,6 +64,7 @@ def outbound_listener(
     specs: Sequence[ClusterSpec],
     config: ProxyConfig,
     source: Json,
+    log_path: str = "",
 ) -> Json:
     """Build the listener of an upstream, for callers on this host.
 
@@ -72,12 +74,16 @@ def outbound_listener(
         specs: Its clusters. HTTP routes choose among them; TCP has no routes and uses the first.
         config: Configuration of the proxy.
         source: Source of routes for Envoy (`envoy.config.core.v3.ConfigSource`).
+        log_path: Path of the `version_log`; "": none.
     """
     if upstream.protocol == "tcp":
         filters = [_tcp(specs[0].name)]
     else:
         own = [rate_limit_filter(), *fault_filters(), breaker_filter()]
         log = access_log("outbound", name) if config.access_log else []
+        if log_path:
+            own.append(version_filter())
+            log.append(version_log(log_path))
         filters = [_http(outbound(name), own, log, source)]
     return {
         "name": outbound(name),

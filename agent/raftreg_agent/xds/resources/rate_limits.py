@@ -5,18 +5,29 @@ https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/loca
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
+from raftreg.core.changes import fold
 from raftreg.core.config.entries.mesh_settings import By, Rate, RateLimitSettings
 from raftreg.core.spiffe import ServiceIdentity
 from raftreg.mesh.proxy_config import ProxyConfig
+from raftreg.mesh.resilience.rate_limit import named_rates
 from raftreg_agent.xds.resources.messages import FILTERS, Json, span, typed
 
 NAME: Final = "raftreg.rate_limit"
-#: Passes the identity in the caller's certificate to the rate limit filter.
+_PEER: Final = "raftreg.peer"
+#: Passes the identity in the caller's certificate, in lower case, to the rate limit filter.
 SOURCE_HEADER: Final = "x-raftreg-peer"
 _LIMIT: Final = f"{FILTERS}.http.local_ratelimit.v3.LocalRateLimit"
-_MUTATION: Final = f"{FILTERS}.http.header_mutation.v3.HeaderMutation"
+_LUA: Final = f"{FILTERS}.http.lua.v3"
+_PEER_CODE: Final = f"""
+function envoy_on_request(handle)
+  local tls = handle:streamInfo():downstreamSslConnection()
+  local uris = tls and tls:uriSanPeerCertificate() or {{}}
+  handle:headers():replace("{SOURCE_HEADER}", table.concat(uris, ","):lower())
+end
+"""
 _KEY: Final = "source"
 #: Limit on the number of buckets: Envoy searches them one after another.
 _SOURCES_MAX: Final = 10_000
@@ -29,17 +40,18 @@ def rate_limit_filter() -> Json:
 
 
 def peer_filter() -> Json:
-    """Return the filter that sets `SOURCE_HEADER`. It replaces a value that the caller sends."""
-    header = {"key": SOURCE_HEADER, "value": "%DOWNSTREAM_PEER_URI_SAN%"}
-    put = {"append": {"header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}}
-    config = typed(_MUTATION, mutations={"request_mutations": [put]})
-    return {"name": "raftreg.peer", "typed_config": config}
+    """Return the filter that sets `SOURCE_HEADER`. It replaces a value that the caller sends.
+
+    Routes enable it for limits by source.
+    """
+    config = typed(f"{_LUA}.Lua", default_source_code={"inline_string": _PEER_CODE})
+    return {"name": _PEER, "disabled": True, "typed_config": config}
 
 
 def rate_limit_of(
     settings: RateLimitSettings, config: ProxyConfig, *, inbound: bool
 ) -> dict[str, Json]:
-    """Return the limit of a service, by the name of the filter.
+    """Return the limit of a service, by the names of the filters.
 
     Args:
         settings: The limits.
@@ -57,13 +69,17 @@ def rate_limit_of(
             {"header": {"key": "x-raftreg-reason", "value": "rate-limit"}},
         ],
     }
+    rates = named_rates(settings)
     if settings.by is not By.SOURCE or inbound:
         made["rate_limits"] = [{"actions": [_source(settings)]}]
-        made["descriptors"] = _descriptors(settings, config)
+        made["descriptors"] = _descriptors(settings, rates, config)
         made["max_dynamic_descriptors"] = min(settings.sources_max, _SOURCES_MAX)
-    elif (own := settings.rates.get(config.service)) is not None:
+    elif (own := rates.get(fold(config.service))) is not None:
         made["token_bucket"] = _bucket(own)
-    return {NAME: typed(_LIMIT, **made)}
+    filters = {NAME: typed(_LIMIT, **made)}
+    if settings.by is By.SOURCE and inbound:
+        filters[_PEER] = typed(f"{_LUA}.LuaPerRoute", filter_context={})
+    return filters
 
 
 def _source(settings: RateLimitSettings) -> Json:
@@ -74,7 +90,9 @@ def _source(settings: RateLimitSettings) -> Json:
     return {"request_headers": {"header_name": header, "descriptor_key": _KEY}}
 
 
-def _descriptors(settings: RateLimitSettings, config: ProxyConfig) -> list[Json]:
+def _descriptors(
+    settings: RateLimitSettings, rates: Mapping[str, Rate], config: ProxyConfig
+) -> list[Json]:
     """Return a bucket for each named caller, and one for each other caller."""
     key = "remote_address" if settings.by is By.ADDRESS else _KEY
     by_service = settings.by is By.SOURCE
@@ -83,13 +101,13 @@ def _descriptors(settings: RateLimitSettings, config: ProxyConfig) -> list[Json]
             "entries": [{"key": key, "value": _uri(name, config) if by_service else name}],
             "token_bucket": _bucket(rate),
         }
-        for name, rate in settings.rates.items()
+        for name, rate in rates.items()
     ]
     return [*named, {"entries": [{"key": key}], "token_bucket": _bucket(settings.rate)}]
 
 
 def _uri(service: str, config: ProxyConfig) -> str:
-    return ServiceIdentity(config.trust_domain, config.datacenter, service).uri
+    return ServiceIdentity(config.trust_domain, config.datacenter, service).uri.lower()
 
 
 def _bucket(rate: Rate) -> Json:

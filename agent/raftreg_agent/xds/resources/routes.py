@@ -27,6 +27,7 @@ from raftreg_agent.xds.resources.matching import route_match
 from raftreg_agent.xds.resources.messages import INBOUND, Json, literal, outbound, raw_path, span
 from raftreg_agent.xds.resources.rate_limits import SOURCE_HEADER, rate_limit_of
 from raftreg_agent.xds.resources.retries import retry_policy, unsafe
+from raftreg_agent.xds.resources.version_log import version_of
 
 #: Sum of the weights of a split.
 _WHOLE: Final = 1_000_000
@@ -41,6 +42,8 @@ def outbound_routes(
     table: MeshTable,
     specs: Sequence[ClusterSpec],
     unix_s: float,
+    *,
+    logs_versions: bool = False,
 ) -> Json:
     """Build the routes of an upstream.
 
@@ -50,6 +53,7 @@ def outbound_routes(
         table: The tables compiled from `config`.
         specs: Clusters of the upstream.
         unix_s: Seconds since the Unix epoch: injected faults end at such a time.
+        logs_versions: Whether the listener has a `version_log`.
     """
     routing = table.upstreams[upstream].routes
     settings = table.settings.get(routing.service, DEFAULTS)
@@ -59,7 +63,7 @@ def outbound_routes(
         route
         for (match, sources), legs in zip(matches, routing.shares(), strict=True)
         if not sources or fold(config.service) in map(fold, sources)
-        for route in _Rule(match, legs, settings, by_target).routes()
+        for route in _Rule(match, legs, settings, by_target, logs_versions=logs_versions).routes()
     ]
     filters = faults_of(settings.faults, config.service, unix_s)
     if settings.rate_limit is not None:
@@ -116,6 +120,7 @@ class _Rule:
         legs: Destinations with their shares.
         settings: Settings of the upstream.
         specs: Clusters by the id of their first target.
+        logs_versions: Whether the listener has a `version_log`.
     """
 
     def __init__(
@@ -124,11 +129,14 @@ class _Rule:
         legs: Sequence[tuple[Routed, float]],
         settings: ServiceSettings,
         specs: Mapping[str, ClusterSpec],
+        *,
+        logs_versions: bool,
     ) -> None:
         self._match = match
         self._legs = legs
         self._settings = settings
         self._specs = specs
+        self._logs_versions = logs_versions and not settings.sticky
         self._first = legs[0][0]  # retries and rewrite are the same for all legs
 
     def routes(self) -> list[Json]:
@@ -195,12 +203,13 @@ class _Rule:
         return self._specs[leg.destination.targets[0].id]
 
     def _filters_and_headers(self, leg: Routed) -> Json:
-        """Return the header changes and the breaker of one destination."""
+        """Return the header changes and the filters of one destination."""
         made = _header_changes("request", leg.request) | _header_changes("response", leg.response)
         spec = self._spec(leg)
+        filters = version_of(leg) if self._logs_versions else {}
         if spec.settings.breaker is not None and not spec.has_fallback:
-            made["typed_per_filter_config"] = breaker_of(spec.name, spec.settings.breaker)
-        return made
+            filters |= breaker_of(spec.name, spec.settings.breaker)
+        return {**made, "typed_per_filter_config": filters} if filters else made
 
     def _slowest(self) -> Routed:
         """Return the destination with the longest timeout; 0 is the longest.

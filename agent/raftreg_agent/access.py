@@ -1,0 +1,192 @@
+"""Access control at an agent: decisions by the tables in its view, with or without servers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+
+from raftreg.client.api import RegistryClient
+from raftreg.core.access.principals import Principal
+from raftreg.core.access.records import ANONYMOUS_SECRET, Mode
+from raftreg.core.access.rights import Level
+from raftreg.dns.responder import Coalescer
+from raftreg.dns.visible_view import DnsRights, VisibleView
+from raftreg.errors import NoLeader, RaftregError
+from raftreg.http.access import Authorization, PermissionDenied
+from raftreg.http.authorizer import Authorizer, Token
+from raftreg.http.denials import Missing
+from raftreg_agent.dns_backends import ViewFreshness
+from raftreg_agent.tokens import ProcessTokens
+from raftreg_agent.view import CatalogView
+
+#: Longest wait for the view to receive a token that was created just now.
+CONFIRM_S: Final = 1.0
+#: Longest time after which the end of a token's life has an effect on DNS.
+REFRESH_S: Final = 1.0
+#: Time after which a token of DNS that does not exist is logged.
+UNKNOWN_S: Final = 10.0
+DENIALS_PATH: Final = "/v1/internal/denials"
+REPORT_EVERY_S: Final = 30.0
+
+log = structlog.get_logger(__name__)
+
+
+class AgentAuthorizer(Authorizer):
+    """Authorizes the requests of an agent.
+
+    An agent that never received the tables can't decide. If it has a token, or the servers refuse
+    to send the tables, access control is on: then all but the recovery token is refused. The same
+    goes for saved tables from before access control was enforced.
+
+    Args:
+        view: Has the tables.
+        freshness: Brings the view up to date.
+        tokens: Tokens of this process.
+        datacenter: Name of this datacenter.
+        node: Name of this host.
+        now_ms: Returns milliseconds since the Unix epoch.
+    """
+
+    def __init__(
+        self,
+        view: CatalogView,
+        freshness: ViewFreshness,
+        tokens: ProcessTokens,
+        *,
+        datacenter: str,
+        node: str,
+        now_ms: Callable[[], int],
+    ) -> None:
+        super().__init__(
+            lambda: view.acl,
+            datacenter,
+            self._wait_for_view,
+            now_ms,
+            lambda: tokens.default,
+            node=node,
+            own=tokens.own_principal,
+        )
+        self._view = view
+        self._tokens = tokens
+        self._confirming = Coalescer(freshness.confirm)
+
+    @property
+    def mode(self) -> Mode:
+        """See `Authorizer.mode`."""
+        return Mode.ENFORCE if self.lacks_tables() else super().mode
+
+    @property
+    def is_on(self) -> bool:
+        """See `Authorizer.is_on`."""
+        return super().is_on or self.lacks_tables()
+
+    def forwarded(self, secret: str) -> str:
+        """Return the token for a request to a server on behalf of a caller without a token.
+
+        Args:
+            secret: The token that this process has for such callers; "" for none.
+
+        Returns:
+            With access control the word for the anonymous token stands for none: the server would
+            use its own default token instead.
+        """
+        return secret or (ANONYMOUS_SECRET if self.is_on else "")
+
+    def lacks_tables(self) -> bool:
+        """Return whether access control is on, but the agent does not have its present tables."""
+        if self._view.refusal:  # only a cluster that enforces it refuses an agent
+            return super().mode is not Mode.ENFORCE
+        return not self._view.resets_total and bool(self._tokens.agent)
+
+    async def authorize(self, token: Token, *, strict: bool = False) -> Authorization:
+        """See `Authorizer.authorize`.
+
+        Raises:
+            NoLeader: The agent has not received the tables yet.
+            PermissionDenied: The servers refuse to send them.
+        """
+        if self.lacks_tables():
+            own = self._tokens.own_principal(token.secret)
+            if own is not None:
+                return Authorization(own, Mode.ENFORCE, token.source, self.denials)
+            await self._wait_for_view()
+            if self._view.refusal:
+                raise PermissionDenied(
+                    "Permission denied: this agent needs a token itself, see acl.agent_token_file "
+                    f"({self._view.refusal})"
+                )
+            if self.lacks_tables():
+                raise NoLeader("No cluster leader: this agent has not received the tokens yet")
+        return await super().authorize(token, strict=strict)
+
+    async def _wait_for_view(self) -> None:
+        """Wait until the view has everything written before the call, or `CONFIRM_S` are over."""
+        with contextlib.suppress(RaftregError, TimeoutError):
+            async with asyncio.timeout(CONFIRM_S):
+                await self._confirming.join()
+
+
+class DnsIdentity:
+    """The identity of DNS queries: the `dns` token, else the default one, else the anonymous token.
+
+    Args:
+        authorizer: Finds the rights of the token, and counts denials.
+        tokens: Tokens of this process.
+        now_ms: Returns milliseconds since the Unix epoch.
+    """
+
+    def __init__(
+        self,
+        authorizer: Authorizer,
+        tokens: ProcessTokens,
+        now_ms: Callable[[], int],
+    ) -> None:
+        self._authorizer = authorizer
+        self._tokens = tokens
+        self._now_ms = now_ms
+
+    def rights(self) -> DnsRights | None:
+        """Return what DNS may show; None while access control is off."""
+        mode = self._authorizer.mode
+        if mode is Mode.OFF:
+            return None
+        return DnsRights(self._principal().rights, enforced=mode is Mode.ENFORCE)
+
+    def _principal(self) -> Principal:
+        principals, now_ms = self._authorizer.principals, self._now_ms()
+        found = principals.find(self._tokens.dns, now_ms) or principals.find("", now_ms)
+        assert found is not None, "the anonymous token always exists"
+        return found
+
+    def _is_unknown(self) -> bool:
+        """Return whether the token of DNS does not exist, or has expired."""
+        is_on = self._authorizer.mode is not Mode.OFF
+        find = self._authorizer.principals.find
+        return is_on and find(self._tokens.dns, self._now_ms()) is None
+
+    async def keep_fresh(self, view: VisibleView) -> None:
+        """Apply the end of a token's life, and count denials, every `REFRESH_S` until cancelled."""
+        unknown_s = 0.0
+        while True:
+            await asyncio.sleep(REFRESH_S)
+            view.refresh()
+            unknown_s = unknown_s + REFRESH_S if self._is_unknown() else 0.0
+            if unknown_s == UNKNOWN_S:  # not at once: the token may have been created just now
+                log.warning("dns_token_unknown", consequence="DNS has the anonymous token")
+            for resource, name in view.new_denials():
+                missing = Missing(resource, name, Level.READ)
+                self._authorizer.denials.count(self._principal(), "dns", missing)
+
+
+async def report_denials(authorizer: Authorizer, client: RegistryClient) -> None:
+    """Send the denials of this process to the leader every `REPORT_EVERY_S`, until cancelled."""
+    while True:
+        await asyncio.sleep(REPORT_EVERY_S)
+        if authorizer.denials.all():
+            with contextlib.suppress(RaftregError):  # the next report contains them again
+                report = authorizer.denials.report()
+                await client.request("PUT", DENIALS_PATH, data=report)

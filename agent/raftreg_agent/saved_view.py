@@ -1,0 +1,175 @@
+"""The view on disk, so that an agent that starts without servers answers and decides as before.
+
+The file has the time at which the content was last known to be current, with a CRC-32, then the
+frames of the feed, and their SHA-256. A new content is a new file, which replaces the old one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import zlib
+from collections.abc import Hashable, Iterable, Iterator
+from itertools import chain
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+
+from raftreg.clock import Clock
+from raftreg.durable import sync_directory
+from raftreg.http.view_frames import content_frames, reset_frame
+from raftreg_agent.registration.record_log import open_private
+from raftreg_agent.view import CatalogView
+
+FILE_NAME: Final = "view.saved"
+SAVE_EVERY_S: Final = 30.0
+#: Average rate of writes, which makes the time between two saves of a large view longer.
+BYTES_PER_S_MAX: Final = 100_000
+#: A larger view is not saved.
+BYTES_MAX: Final = 512 << 20
+_MAGIC: Final = b"raftreg view 1\n"
+_TIME_BYTES: Final = 12
+
+log = structlog.get_logger(__name__)
+
+
+class SavedView:
+    """Saves a view, and reads it at the start.
+
+    Args:
+        directory: The agent's data directory.
+        view: The view.
+        clock: Source of time.
+    """
+
+    def __init__(self, directory: Path, view: CatalogView, clock: Clock) -> None:
+        self._path = directory / FILE_NAME
+        self._view = view
+        self._clock = clock
+        self._problem = ""
+        #: Version of the content in the file; None before the first save.
+        self._saved: Hashable = None
+        self._size_bytes = 0
+
+    @property
+    def pause_s(self) -> float:
+        """Seconds until the next save."""
+        return max(SAVE_EVERY_S, self._size_bytes / BYTES_PER_S_MAX)
+
+    def load(self) -> None:
+        """Restore the view from the file, if there is one. A damaged file is logged and ignored."""
+        if not self._path.exists():
+            return
+        try:
+            current_ms, frames = read_file(self._path.read_bytes())
+            age_s = max(0.0, self._clock.wall() - current_ms / 1000)
+            self._view.restore(frames, age_s)
+        except (OSError, ValueError, msgspec.DecodeError) as error:
+            log.error("saved_view_ignored", path=str(self._path), error=str(error))  # noqa: TRY400 - the text says it all
+        else:
+            log.info("saved_view_read", age_s=round(age_s), index=self._view.catalog.index)
+
+    async def run(self) -> None:
+        """Save the view when it has content, and then every `pause_s`, until cancelled."""
+        await self._view.ready.wait()
+        while True:
+            await self.save()
+            await asyncio.sleep(self.pause_s)
+
+    async def save(self) -> None:
+        """Write the view to disk, if it has content. Errors are logged once.
+
+        If only its age has changed, only that is written.
+        """
+        view, age_s = self._view, self._view.age_s
+        if age_s is None:
+            return
+        time = _time_field(int((self._clock.wall() - age_s) * 1000))
+        version = view.version
+        try:
+            if version == self._saved:
+                await asyncio.to_thread(_write_time, self._path, time)
+                return
+            index = view.catalog.index
+            frames = content_frames(index, view.catalog, view.config, view.acl)
+            parts = chain([reset_frame(index, view.epoch)], frames)
+            self._size_bytes = await asyncio.to_thread(write_file, self._path, time, parts)
+            self._saved, self._problem = version, ""
+        except (OSError, ValueError) as error:
+            if self._problem != str(error):
+                self._problem = str(error)
+                log.warning("view_not_saved", path=str(self._path), error=str(error))
+
+
+def write_file(path: Path, time: bytes, frames: Iterable[bytes]) -> int:
+    """Write a content to a temporary file, sync it, and rename it to `path`.
+
+    Returns:
+        Size of the content.
+
+    Raises:
+        OSError: It can't be written.
+        ValueError: It is larger than `BYTES_MAX`.
+    """
+    aside = path.with_suffix(".tmp")
+    aside.unlink(missing_ok=True)
+    digest, size_bytes = hashlib.sha256(), 0
+    try:
+        with open_private(aside, "xb") as file:
+            file.write(_MAGIC + time)
+            for frame in frames:
+                digest.update(frame)
+                size_bytes += len(frame)
+                if size_bytes > BYTES_MAX:
+                    raise ValueError(f"it has more than {BYTES_MAX} bytes")
+                file.write(frame)
+            file.write(digest.digest())
+            file.flush()
+            os.fdatasync(file.fileno())
+        aside.replace(path)
+        sync_directory(path.parent)
+        return size_bytes
+    finally:
+        aside.unlink(missing_ok=True)
+
+
+def _time_field(current_ms: int) -> bytes:
+    data = current_ms.to_bytes(8, "big")
+    return data + zlib.crc32(data).to_bytes(4, "big")
+
+
+def _write_time(path: Path, time: bytes) -> None:
+    """Replace the time in the file. Without a sync: after a crash the view may count as older."""
+    with path.open("r+b") as file:
+        file.seek(len(_MAGIC))
+        file.write(time)
+
+
+def read_file(data: bytes) -> tuple[int, Iterator[memoryview]]:
+    """Return the content of a file.
+
+    Returns:
+        Time at which the content was known to be current, in milliseconds since the Unix epoch, and
+        the frames without their lengths.
+
+    Raises:
+        ValueError: The file is damaged, or of another version.
+    """
+    if not data.startswith(_MAGIC):
+        raise ValueError("it has another format")
+    start = len(_MAGIC) + _TIME_BYTES
+    time, body, digest = data[len(_MAGIC) : start], memoryview(data)[start:-32], data[-32:]
+    current_ms = int.from_bytes(time[:8], "big")
+    if _time_field(current_ms) != time or hashlib.sha256(body).digest() != digest:
+        raise ValueError("it is damaged")
+    return current_ms, _frames(body)
+
+
+def _frames(body: memoryview) -> Iterator[memoryview]:
+    while body:
+        end = 4 + int.from_bytes(body[:4], "big")
+        yield body[4:end]
+        body = body[end:]
