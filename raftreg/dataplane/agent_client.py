@@ -17,6 +17,8 @@ from raftreg.client.http import TOKEN_HEADER, HttpTransport, Request, Response
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
 from raftreg.client.retry import base_url
+from raftreg.client.tls import client_tls
+from raftreg.dataplane.agent_token import TokenSource
 from raftreg.errors import DeadlineExceeded
 
 CONNECT_S = 1.0
@@ -30,18 +32,20 @@ class AgentClient:
     """Client of the local agent; an async context manager.
 
     Args:
-        address: "host:port" or "http://host:port".
-        token: Sent as `X-Consul-Token`.
+        address: "host:port", "http(s)://host:port" or "unix:///path". Without a scheme, and for the
+            certificates of https, the environment counts; see `TlsOptions.from_environment`.
+        token: Returns the token to send as `X-Consul-Token`; "" for none.
 
     Raises:
         ConfigurationError: The address is invalid.
     """
 
-    def __init__(self, address: str, *, token: str | None = None) -> None:
-        self.address = base_url(address)
-        self._headers = {TOKEN_HEADER: token} if token else {}
+    def __init__(self, address: str, *, token: TokenSource = lambda: "") -> None:
+        tls = client_tls(None)
+        self.address = base_url(address, tls=tls.enabled)
+        self._token = token
         self._transport = HttpTransport(
-            connect_timeout_s=CONNECT_S, connections_max=CONNECTIONS_MAX, tls=None, session=None
+            connect_timeout_s=CONNECT_S, connections_max=CONNECTIONS_MAX, tls=tls, session=None
         )
 
     async def __aenter__(self) -> Self:
@@ -81,12 +85,13 @@ class AgentClient:
             DeadlineExceeded: There was no response in time.
             RaftregError: The agent can't be reached, or answered with an error.
         """
+        token = self._token()
         waiting: Params = {"wait": duration_text(wait_s)} if wait_s else {}
         request = Request(
             method=method,
             path=path,
             query=encode_params({**(params or {}), **waiting}),
-            headers=self._headers,
+            headers={TOKEN_HEADER: token} if token else {},
             body=None if json is None else msgspec.json.encode(json),
             idempotent=True,
             body_bytes_max=BODY_BYTES_MAX,

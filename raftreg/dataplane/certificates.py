@@ -28,7 +28,7 @@ from raftreg.core.changes import fold
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.clock_faults import clock_fault
 from raftreg.dataplane.log import get_logger
-from raftreg.errors import RaftregError, Unreachable
+from raftreg.errors import Forbidden, RaftregError, Unreachable
 from raftreg.http.certificate_json import LeafJson, RootsJson
 from raftreg.mesh.clock_offset import Validity, offset_text
 from raftreg.mesh.intention import source_of
@@ -277,8 +277,8 @@ class _Watch:
                 if blocking:
                     failures, logged = 0, False
             except RaftregError as error:
-                # `ConfigFollower` logs that the agent can't be reached.
-                if not logged and not isinstance(error, Unreachable):
+                # `ConfigFollower` logs that the agent can't be reached, or refuses the token.
+                if not logged and not isinstance(error, Unreachable | Forbidden):
                     logged = True
                     _log.warning("certificates_not_followed", path=self._path, reason=error.message)
                 await asyncio.sleep(BACKOFF.delay_s(failures, self._rng))

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates
-from raftreg.dataplane.tls_transport import TlsChannel, TlsTransport
+from raftreg.http.tls_transport import TlsChannel, TlsTransport
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Instance
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from random import Random
 
 from raftreg.clock import Clock
+from raftreg.core.changes import fold
 from raftreg.mesh.decide import Mesh
 from raftreg.mesh.events import Event
 from raftreg.mesh.proxy_config import (
@@ -16,6 +17,7 @@ from raftreg.mesh.proxy_config import (
     local_instances,
     outbound_table,
 )
+from raftreg.mesh.resilience.fault import FaultRule, Outage
 from raftreg.mesh.types import Instance
 from raftreg.mesh.upstream import MeshTable, Moment
 
@@ -75,6 +77,20 @@ class MeshEngine:
             raise
         self._tables, self.config = tables, config
         self._update_instances(config, moment.now_s)
+
+    def order_faults(self, rules: Sequence[tuple[float, FaultRule]]) -> None:
+        """Set the faults of inbound calls that chaos experiments order; see `Faults.order`."""
+        for upstream in self.inbound.upstreams.values():
+            upstream.faults.order(rules)
+
+    def order_outages(self, outages: Mapping[str, tuple[float, Outage]]) -> None:
+        """Set the outages of called services that chaos experiments order.
+
+        Args:
+            outages: Ends in monotonic seconds, and outages, by the folded name of the service.
+        """
+        for upstream in self.outbound.upstreams.values():
+            upstream.faults.order_outage(outages.get(fold(upstream.config.routes.service)))
 
     def sweep(self) -> None:
         """Do time-dependent work; to be called every `SWEEP_S`."""

@@ -28,12 +28,14 @@ import msgspec
 from raftreg.client.failures import BadAnswer
 from raftreg.client.retry import Backoff
 from raftreg.dataplane.agent_client import AgentClient
+from raftreg.dataplane.agent_token import log_refused_token
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.log import get_logger
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import (
     ConnectionLost,
     DeadlineExceeded,
+    Forbidden,
     InvalidRequest,
     NotFound,
     RaftregError,
@@ -93,6 +95,7 @@ class ConfigFollower:
     Attributes:
         connected: The last request was answered.
         refusal: Reason for which the newest configuration was refused; "" if it was accepted.
+        token_refusal: Reason for which the agent refuses the token; "" if it does not.
     """
 
     def __init__(
@@ -105,6 +108,7 @@ class ConfigFollower:
     ) -> None:
         self.connected = False
         self.refusal = ""
+        self.token_refusal = ""
         self._missing = False  # the agent can't be reached or refuses, and this was logged
         self._refusal_logged = False  # since the last configuration
         self._agent = agent
@@ -308,6 +312,7 @@ class ConfigFollower:
 
     def _log_found(self) -> None:
         """Set `connected`; log the first response after a failure."""
+        self.token_refusal = ""
         self.connected = True
         self._refusal_logged = False
         if self._missing:
@@ -317,6 +322,7 @@ class ConfigFollower:
     def _log_missing(self, error: RaftregError) -> None:
         """Clear `connected`; of failures in a row, log the first and the first refusal after it."""
         self.connected = False
+        self.token_refusal = error.message if isinstance(error, Forbidden) else ""
         if isinstance(error, Unreachable | ConnectionLost | DeadlineExceeded):
             if not self._missing:
                 _log.warning(
@@ -327,7 +333,17 @@ class ConfigFollower:
                 )
         elif not self._refusal_logged:
             self._refusal_logged = True
-            _log.warning("configuration_refused", agent=self._agent.address, reason=error.message)
+            if isinstance(error, Forbidden):
+                log_refused_token(
+                    self._base_request.service,
+                    self._agent.address,
+                    error.message,
+                    has_configuration=self._engine.config is not None,
+                )
+            else:
+                _log.warning(
+                    "configuration_refused", agent=self._agent.address, reason=error.message
+                )
         self._missing = True
 
 

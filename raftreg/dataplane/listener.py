@@ -12,6 +12,7 @@ import contextlib
 import errno
 import socket
 import ssl
+from functools import partial
 from typing import Final
 
 from raftreg.dataplane.certificates import ServiceCertificates
@@ -111,14 +112,18 @@ class Listener:
             return False
         accepted.setblocking(False)
         if len(self._handshakes) >= HANDSHAKES_MAX:
-            next(iter(self._handshakes)).cancel()
+            oldest = next(iter(self._handshakes))
+            del self._handshakes[oldest]  # more connections may arrive before it has ended
+            oldest.cancel()
         task = self._tasks.create_task(self._connect(accepted))
         self._handshakes[task] = None
-        task.add_done_callback(self._connected)
+        task.add_done_callback(partial(self._connected, accepted))
         return True
 
-    def _connected(self, task: asyncio.Task[None]) -> None:
+    def _connected(self, accepted: socket.socket, task: asyncio.Task[None]) -> None:
         self._handshakes.pop(task, None)
+        if task.cancelled():  # perhaps before it had begun, and could close the socket itself
+            accepted.close()
 
     async def _connect(self, accepted: socket.socket) -> None:
         """Choose the TLS context of an accepted socket, and pass both to the handler.

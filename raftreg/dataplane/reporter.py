@@ -12,7 +12,8 @@ from raftreg.clock import Clock, new_id
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.telemetry.telemetry import Window
-from raftreg.errors import InvalidRequest, RaftregError, Unreachable
+from raftreg.errors import Forbidden, InvalidRequest, RaftregError, Unreachable
+from raftreg.mesh.breaker_rows import BreakerRow
 from raftreg.mesh.report import REPORT_PATH, ReportBuffer, decode_plans
 from raftreg.mesh.resilience.retry_planner import Plan
 
@@ -88,18 +89,19 @@ class Reporter:
 
     async def send(self) -> bool:
         """Send what was counted since the last report; return whether the agent accepted it."""
-        self._gather()
+        breakers = self._gather()
         report = self._unsent.report(
             self._clock.monotonic(),
             self._statistics.services(),
             service=self._service,
             admin=self._admin,
+            breakers=breakers,
         )
         try:
             response = await self._agent.ask("POST", REPORT_PATH, json=report)
         except RaftregError as error:
             self._unsent.failed(error, self._clock.monotonic())
-            if not self._failing and not isinstance(error, Unreachable):
+            if not self._failing and not isinstance(error, Unreachable | Forbidden):
                 _log.info("report_not_taken", reason=error.message)
             self._failing = True
             return False
@@ -110,6 +112,8 @@ class Reporter:
             _log.warning("plans_not_read", reason=error.message)
         return True
 
-    def _gather(self) -> None:
+    def _gather(self) -> tuple[BreakerRow, ...]:
+        """Add the calls since the last time to the next report. Return the breakers' states."""
         window = self._statistics.take()
-        self._unsent.add(window.traffic, window.recoveries.items())
+        self._unsent.add(window.traffic, window.recoveries.items(), window.legs, window.instances)
+        return window.breakers

@@ -70,12 +70,14 @@ class AgentStand:
     Attributes:
         requests: All requests, in order.
         unknown: Names for which a request gets status 400.
+        token: Requests with another token get status 403; None: the token does not matter.
         port: Listen port; it stays the same after `stop` and `start`.
     """
 
     def __init__(self) -> None:
         self.requests: list[ConfigRequest] = []
         self.unknown: set[str] = set()
+        self.token: str | None = None
         self.port = 0
         #: Refuse blocking queries, as an agent does that is stopping.
         self.ends = False
@@ -125,6 +127,8 @@ class AgentStand:
             self._runner = None
 
     async def _config(self, request: web.Request) -> web.Response:
+        if self.token not in (None, request.headers.get("X-Consul-Token")):
+            return web.Response(status=403, text="ACL not found")
         asked = read_request.decode(await request.read())
         self.requests.append(asked)
         if strange := self.unknown & {each.name for each in asked.upstreams}:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from random import Random
 
 import pytest
@@ -20,7 +21,7 @@ from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates, W
 from raftreg.dataplane.connections import protocol_handler
 from raftreg.dataplane.listener import Listener
 from raftreg.dataplane.sockets import bound
-from raftreg.errors import Forbidden, Unreachable
+from raftreg.errors import Rejected, Unreachable
 from tests.dataplane.authority_stand import AuthorityStand, authority_stand
 from tests.e2e.waiting import until
 
@@ -245,7 +246,7 @@ async def test_a_refusal_is_logged_though_the_agent_was_away_before(
 
     async def ask(_method: str, path: str, **_options: object) -> None:
         requests[path] += 1
-        raise Unreachable("no agent") if requests[path] <= 2 else Forbidden("no token")
+        raise Unreachable("no agent") if requests[path] <= 2 else Rejected("not now")
 
     async def often() -> bool:
         return len(requests) == 2 and min(requests.values()) >= 5
@@ -257,7 +258,7 @@ async def test_a_refusal_is_logged_though_the_agent_was_away_before(
                 await until("many requests", often, poll_s=0.005)
     told = [log for log in logs if log["event"] == "certificates_not_followed"]
     assert sorted(log["path"] for log in told) == sorted(requests)
-    assert {log["reason"] for log in told} == {"no token"}
+    assert {log["reason"] for log in told} == {"not now"}
 
 
 async def _send_away() -> None:
@@ -295,7 +296,9 @@ async def test_silent_callers_take_nobodys_place(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(listeners, "HANDSHAKES_MAX", 4)
     async with serving() as rig:
         web = (await rig.of("web")).outgoing()
-        silent = [await asyncio.open_connection("127.0.0.1", rig.listener.port) for _ in range(20)]
-        assert await rig.call(web) == "web"
-        for _, writer in silent:
-            writer.close()
+        place = ("127.0.0.1", rig.listener.port)
+        with ExitStack() as silent:
+            # They arrive in one turn of the event loop.
+            callers = [silent.enter_context(socket.create_connection(place)) for _ in range(20)]
+            assert await rig.call(web) == "web"
+            assert [each.recv(1, socket.MSG_DONTWAIT) for each in callers[:16]] == [b""] * 16

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from random import Random
 
 import msgspec
@@ -14,6 +15,7 @@ from raftreg.client.retry import Backoff
 from raftreg.clock import ManualClock
 from raftreg.dataplane import follower as followers
 from raftreg.dataplane.agent_client import AgentClient
+from raftreg.dataplane.agent_token import TokenSource, token_source
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.follower import ASKED_MAX, ConfigFollower
 from raftreg.errors import DeadlineExceeded, NotFound
@@ -46,9 +48,9 @@ class Rig:
 
 
 @asynccontextmanager
-async def following() -> AsyncIterator[Rig]:
+async def following(token: TokenSource = lambda: "") -> AsyncIterator[Rig]:
     """A follower that runs."""
-    async with agent_stand() as stand, AgentClient(stand.address) as agent:
+    async with agent_stand() as stand, AgentClient(stand.address, token=token) as agent:
         rig = Rig(stand, agent)
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(rig.follower.run())
@@ -125,6 +127,34 @@ async def test_it_goes_on_without_its_agent_and_follows_again(
         assert rig.follower.connected
     assert caplog.text.count("agent_missed") == 1
     assert caplog.text.count("configuration_refused") == 1
+
+
+async def test_a_refused_token_leaves_the_configuration_until_the_file_has_another(
+    caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
+    """One line of the log names the permission that the token lacks, and no line has the token."""
+    file = tmp_path / "token"
+    file.write_text("first-secret\n")
+    async with following(token_source("", str(file), {})) as rig:
+        rig.stand.token = "first-secret"
+        await rig.stand.give(document("r2", API))
+        await rig.at("r2")
+        await rig.stand.stop()  # ends the request that was accepted with the first token
+        rig.stand.token = "second-secret"
+        await rig.stand.give(document("r3", API))
+        await rig.stand.start()
+
+        async def refused() -> bool:
+            return "token_refused" in caplog.text
+
+        await until("the refusal is logged", refused, poll_s=0.005)
+        assert rig.engine.config is not None
+        assert rig.engine.config.revision == "r2"
+        file.write_text("second-secret\n")
+        await rig.at("r3")
+    assert caplog.text.count("token_refused") == 1
+    assert 'service:write on "web"' in caplog.text
+    assert "-secret" not in caplog.text
 
 
 async def test_an_agent_that_is_back_is_known_though_nothing_has_changed() -> None:

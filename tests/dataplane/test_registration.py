@@ -47,10 +47,10 @@ async def client(server: Server) -> AsyncIterator[RegistryClient]:
 class Sidecar:
     """Its registration, and what it was told."""
 
-    def __init__(self, agent: AgentClient, client: RegistryClient) -> None:
+    def __init__(self, agent: AgentClient, client: RegistryClient, **settings: Any) -> None:
         self.ids: list[str] = []
-        settings = SidecarSettings(service="web", bind=HOST)
-        self.registration = Registration(agent, settings, self.ids.append)
+        found = SidecarSettings(service="web", bind=HOST, **settings)
+        self.registration = Registration(agent, found, self.ids.append)
         self.client = client
 
     async def told(self, id_: str, *, registered: bool = True) -> None:
@@ -78,11 +78,11 @@ class Sidecar:
 
 
 @asynccontextmanager
-async def sidecar(client: RegistryClient) -> AsyncIterator[Sidecar]:
+async def sidecar(client: RegistryClient, **settings: Any) -> AsyncIterator[Sidecar]:
     """Run the registration of a sidecar."""
     assert client.last_good is not None
     async with AgentClient(client.last_good) as agent, asyncio.TaskGroup() as tasks:
-        found = Sidecar(agent, client)
+        found = Sidecar(agent, client, **settings)
         work = tasks.create_task(found.registration.run())
         try:
             yield found
@@ -287,3 +287,64 @@ async def test_it_follows_its_service_to_another_id(
         await client.agent.register_service({**WEB, "ID": "web-2"})
         await web.told("web-2-sidecar-proxy")
         assert await registered(client) is None
+
+
+BY_HAND = {
+    "ID": ID,
+    "Name": "web-sidecar-proxy",
+    "Kind": "connect-proxy",
+    "Port": 7777,
+    "Proxy": {"DestinationServiceName": "web"},
+}
+
+
+@pytest.mark.parametrize(
+    ("bodies", "settings"),
+    [
+        ([WEB], {}),
+        ([WEB], {"service_id": "web-1"}),
+        ([{**WEB, "Connect": {"SidecarService": {"Port": 7777}}}], {}),
+        ([WEB, BY_HAND], {}),
+    ],
+)
+async def test_it_knows_the_instance_that_it_serves(
+    client: RegistryClient, bodies: list[dict[str, Any]], settings: dict[str, str]
+) -> None:
+    """Chaos experiments name that one, whoever has registered the sidecar."""
+    for body in bodies:
+        await client.agent.register_service(body)
+    async with sidecar(client, **settings) as web:
+        await web.told(ID)
+        assert web.registration.instance == "web-1"
+
+
+async def test_it_leaves_an_instance_to_its_own_sidecar(client: RegistryClient) -> None:
+    """It serves another program on the same host, which is not registered."""
+    await client.agent.register_service(WEB)
+    async with sidecar(client) as first:
+        await first.told(ID)
+        async with sidecar(client, local_port=8081) as second:
+            await second.told("web-sidecar-proxy")
+        async with sidecar(client, local_port=8081) as again:
+            await again.told("web-sidecar-proxy")
+
+
+async def test_it_stands_for_its_service_until_that_is_registered(
+    client: RegistryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another instance of the service is not its own."""
+    monkeypatch.setattr(registrations, "INTERVAL_S", 0.01)
+    async with sidecar(client, local_port=8080) as web:
+        web.serves()
+        await web.told("web-sidecar-proxy")
+        assert web.registration.instance == "web-sidecar-proxy"
+        await client.agent.register_service(WEB)
+        await client.agent.register_service({**WEB, "ID": "web"})
+
+        async def serves_it() -> bool:
+            return web.registration.instance == "web"
+
+        await until("it serves the registered instance", serves_it, poll_s=0.005)
+        found = await client.agent.service("web-sidecar-proxy")
+        assert found is not None
+        assert found["Proxy"]["DestinationServiceID"] == "web"

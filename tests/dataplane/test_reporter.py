@@ -11,9 +11,12 @@ import msgspec
 from raftreg.client.http import Response
 from raftreg.dataplane.reporter import Reporter
 from raftreg.errors import ConnectionLost, RaftregError, Unreachable
+from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.report import STALE_S, MeshPlans, MeshReport, decode_report
+from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.resilience.retry_planner import Plan
-from tests.dataplane.mesh_stand import OK, RESET, Stand
+from raftreg.mesh.rollout.legs import Leg
+from tests.dataplane.mesh_stand import BAD, OK, RESET, Stand
 
 PLAN = Plan(delays_s=(0.2,), recovered_share=0.9, repeats_expected=1.0, wait_expected_s=0.2)
 
@@ -82,12 +85,15 @@ async def test_nothing_is_lost_or_told_twice_while_the_agent_is_away() -> None:
     """A report that certainly did not arrive is repeated, unless it is old."""
     stand, agent, reporter = made()
     stand.call(OK)
+    stand.telemetry.outbound.tell(VersionCalled("api", "/", "web", Leg.NEW, OK))
     agent.error = Unreachable("down")
     assert not await reporter.send()
     stand.call(OK)
+    stand.telemetry.outbound.tell(VersionCalled("api", "/", "web", Leg.NEW, OK))
     agent.error = None
     assert await reporter.send()
     assert [row.count for row in agent.reports[-1].traffic.rows] == [2]
+    assert [row.calls for row in agent.reports[-1].legs] == [2]
     for error, passed_s in ((ConnectionLost("cut"), 1.0), (Unreachable("down"), 2 * STALE_S)):
         stand.call(OK)
         stand.clock.advance(passed_s)
@@ -96,6 +102,27 @@ async def test_nothing_is_lost_or_told_twice_while_the_agent_is_away() -> None:
         agent.error = None
         assert await reporter.send()
         assert agent.reports[-1].traffic.rows == ()
+
+
+async def test_states_of_breakers_are_told() -> None:
+    """An open breaker that awaits its next call counts as half-open; its age goes on."""
+    stand, agent, reporter = made()
+    assert await reporter.send()
+    (row,) = agent.reports[-1].breakers
+    assert (row.service, row.state, row.instances, row.in_flight) == ("api", State.CLOSED, 2, 0)
+    (target,) = stand.engine.outbound.targets()
+    while target.snapshot().breaker is State.CLOSED:
+        stand.call(BAD, BAD, BAD, BAD, BAD)
+    stand.clock.advance(0.1)
+    assert await reporter.send()
+    (row,) = agent.reports[-1].breakers
+    assert row.state is State.OPEN
+    assert row.ejected == len(row.ejected_keys)
+    stand.clock.advance(3600.0)
+    assert await reporter.send()
+    (later,) = agent.reports[-1].breakers
+    assert later.state is State.HALF_OPEN
+    assert later.age_s - row.age_s == 3600.0
 
 
 async def test_an_answer_that_is_none_changes_nothing() -> None:

@@ -27,6 +27,7 @@ from raftreg.dataplane.sockets import bound
 from raftreg.dataplane.tcp.proxy import TcpLimits, TcpProxy
 from raftreg.dataplane.tcp.stream import Stream
 from raftreg.mesh.proxy_config import Endpoint, InboundBody, SettingsBody
+from raftreg.mesh.resilience.fault import Outage
 from tests.dataplane.agent_stand import document
 from tests.dataplane.authority_stand import authority_stand
 from tests.e2e.waiting import until
@@ -389,6 +390,31 @@ async def test_connections_on_which_nothing_moves_end() -> None:
         writer.close()
 
 
+async def test_an_experiment_resets_open_connections_and_new_ones() -> None:
+    """Those to other services stay. It ends by itself."""
+    async with world(echo) as mesh:
+        reader, writer = await mesh.connect()
+        writer.write(b"a")
+        await reader.readexactly(1)
+        now_s = mesh.clock.monotonic()
+        mesh.web.engine.order_outages({"other": (now_s + 600, Outage.RESET)})
+        mesh.web.proxy.sweep()
+        writer.write(b"b")
+        assert await reader.readexactly(1) == b"b"
+        mesh.web.engine.order_outages({"api": (now_s + 600, Outage.RESET)})
+        mesh.web.proxy.sweep()
+        assert await _rest(reader) == b""
+        writer.close()
+        reader, writer = await mesh.connect()
+        assert await _rest(reader) == b""
+        writer.close()
+        mesh.clock.skipped_s += 601
+        reader, writer = await mesh.connect()
+        writer.write(b"c")
+        assert await reader.readexactly(1) == b"c"
+        writer.close()
+
+
 async def test_a_bandwidth_slows_what_the_service_says() -> None:
     """It comes whole, in small pieces; who does not wait for the end leaves nothing behind."""
     fault = {"Until": "2099-01-01T00:00:00Z", "Bandwidth": {"BytesPerSecond": 40_000}}
@@ -410,10 +436,11 @@ async def test_a_bandwidth_slows_what_the_service_says() -> None:
 @pytest.mark.parametrize("direction", ["inbound", "outbound"])
 async def test_whoever_waits_for_an_answer_gets_it_before_the_end(direction: str) -> None:
     """However long it takes; then the connection is between two questions, and is closed."""
-    ready = asyncio.Event()
+    asked, ready = asyncio.Event(), asyncio.Event()
 
     async def slow(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(100)
+        asked.set()
         await ready.wait()
         writer.write(b"answer")
         await _rest(reader)
@@ -422,11 +449,7 @@ async def test_whoever_waits_for_an_answer_gets_it_before_the_end(direction: str
     async with world(slow) as mesh, asyncio.TaskGroup() as tasks:
         reader, writer = await mesh.connect()
         writer.write(b"question")
-
-        async def asked() -> bool:
-            return bool(mesh.api.engine.inbound.calls)
-
-        await until("the question is there", asked, poll_s=0.005)
+        await asked.wait()  # a connection without any bytes counts as idle
         side = mesh.web if direction == "outbound" else mesh.api
         draining = tasks.create_task(side.proxy.drain(direction, 1000.0))
         for _ in range(3):

@@ -163,15 +163,20 @@ def test_a_flood_of_names_makes_no_series_without_end() -> None:
 
 
 def test_names_that_nobody_uses_make_room() -> None:
-    """After a flood, names that matter get their place back."""
+    """After a flood, names that matter get their place back.
+
+    All statuses of a route share a histogram, whose sums must never fall: Prometheus would take
+    that for a restart, and count all of it again.
+    """
     meter = CallMeter()
+    meter.tell(ended(source="0", status=404))
     for number in range(CELLS_MAX):
         meter.tell(ended(source=str(number)))
     for _ in range(IDLE_WINDOWS + 1):
         meter.tell(ended(source="0"))
         meter.take()
         meter.end_window()
-    assert [cell.key.source for cell in meter] == ["0"]
+    assert {(cell.key.source, cell.label) for cell in meter} == {("0", "200"), ("0", "404")}
     meter.tell(ended(source="late"))
     assert {cell.key.source for cell in meter} == {"0", "late"}
 

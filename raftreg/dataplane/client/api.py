@@ -22,6 +22,7 @@ from aiohttp import ClientWebSocketResponse
 from yarl import URL
 
 from raftreg.clock import Clock, SystemClock
+from raftreg.dataplane.agent_token import token_source
 from raftreg.dataplane.client import context
 from raftreg.dataplane.client.body import Body, Upload
 from raftreg.dataplane.client.call import ClientCall, reporter
@@ -40,7 +41,7 @@ from raftreg.dataplane.telemetry.trace_context import parse
 from raftreg.mesh.proxy_config import ProxyConfig
 from raftreg.mesh.upstream import Moment
 
-AGENT_DEFAULT: Final = "127.0.0.1:8500"
+AGENT_DEFAULT: Final = "127.0.0.1"  #: port 8500, or 8501 for HTTPS
 BODY_BYTES_MAX: Final = 64 * 1024 * 1024
 
 _log = get_logger(__name__)
@@ -80,7 +81,9 @@ class MeshClient:
     Args:
         service: Name of this program's service. Intentions and metrics refer to it.
         agent: Address of the local agent, "host:port"; None: RAFTREG_HTTP_ADDR, or 127.0.0.1:8500.
-        token: Token for the agent.
+        token: Token for the agent. None: the one in `token_file`, or else in RAFTREG_HTTP_TOKEN or
+            the file that RAFTREG_HTTP_TOKEN_FILE names; the same names with CONSUL_ do, too.
+        token_file: File that holds the token. It is read again when it changes.
         outside: Hosts outside the mesh that may be called too, with any scheme and port.
         observer: Receives finished calls, for access logs and traces.
         config: A fixed configuration, used without an agent; see `local`.
@@ -94,16 +97,17 @@ class MeshClient:
         telemetry: Metrics of calls; `await telemetry.page()` returns them in Prometheus's format.
 
     Raises:
-        ConfigurationError: The agent's address is invalid.
+        ConfigurationError: The agent's address is invalid, or the token file can't be read.
         MeshConfigError: `config` is invalid.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 (settings with defaults, by name)
         self,
         service: str,
         *,
         agent: str | None = None,
         token: str | None = None,
+        token_file: str = "",
         outside: Iterable[str] = (),
         observer: Observer | None = None,
         config: ProxyConfig | None = None,
@@ -124,8 +128,9 @@ class MeshClient:
         self._source: AgentSource | FixedSource
         if config is None:
             address = agent or os.environ.get("RAFTREG_HTTP_ADDR") or AGENT_DEFAULT
+            source = token_source(token or "", token_file, os.environ)
             self._source = AgentSource(
-                address, token, service, self.engine, self.telemetry, clock, rng
+                address, source, service, self.engine, self.telemetry, clock, rng
             )
         else:
             self._source = FixedSource(config, self.engine)

@@ -8,6 +8,7 @@ from typing import Final
 
 from raftreg.clock import Clock, new_id
 from raftreg.dataplane.agent_client import AgentClient
+from raftreg.dataplane.agent_token import TokenSource
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.client.failures import NoConfiguration
 from raftreg.dataplane.engine import MeshEngine
@@ -26,7 +27,7 @@ class AgentSource:
 
     Args:
         address: Address of the agent.
-        token: Token for the agent; None without one.
+        token: Source of the token for the agent.
         service: Service that makes the calls.
         engine: Receives the configuration.
         telemetry: Source of the reports.
@@ -43,7 +44,7 @@ class AgentSource:
     def __init__(
         self,
         address: str,
-        token: str | None,
+        token: TokenSource,
         service: str,
         engine: MeshEngine,
         telemetry: Telemetry,
@@ -81,7 +82,9 @@ class AgentSource:
         try:
             await self._follower.obtain(name, _PROTOCOL, timeout_s=min(timeout_s, OBTAIN_S))
         except DeadlineExceeded as error:
-            raise NoConfiguration(f"{error.message}; is it running there?") from error
+            refusal = self._follower.token_refusal
+            cause = f"it refuses the token: {refusal}" if refusal else "is it running there?"
+            raise NoConfiguration(f"{error.message}; {cause}") from error
 
     async def run(self) -> None:
         """Follow the configuration, send reports and renew certificates until cancelled."""

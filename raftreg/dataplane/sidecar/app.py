@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from random import Random
 from typing import Any, Final
 
 from raftreg.clock import Clock, new_id
 from raftreg.config import join_host_port
 from raftreg.dataplane.agent_client import AgentClient
+from raftreg.dataplane.agent_token import token_source
 from raftreg.dataplane.certificates import ServiceCertificates
+from raftreg.dataplane.chaos import FaultFollower
 from raftreg.dataplane.connections import SocketHandler, protocol_handler
 from raftreg.dataplane.engine import SWEEP_S, MeshEngine
 from raftreg.dataplane.follower import ConfigFollower
@@ -38,6 +41,7 @@ from raftreg.dataplane.telemetry.spans import SpanSender
 from raftreg.dataplane.telemetry.telemetry import Telemetry
 from raftreg.errors import ConfigurationError
 from raftreg.mesh.advice import advice, missing
+from raftreg.mesh.chaos.orders import ORDERS_PATH
 from raftreg.mesh.proxy_config import ConfigRequest, ProxyConfig, Wanted
 from raftreg.mesh.steps import Refusal
 from raftreg.mesh.target import TargetState
@@ -67,7 +71,7 @@ class Sidecar:
         proxy: Address of the forward proxy, "host:port"; "" if it is off.
 
     Raises:
-        ConfigurationError: An address or port is not available.
+        ConfigurationError: An address or port is not available, or the token file can't be read.
     """
 
     def __init__(self, settings: SidecarSettings, clock: Clock, rng: Random) -> None:
@@ -90,7 +94,8 @@ class Sidecar:
         self._observer = CallObserver(
             rng, log_to=settings.access_log, spans=spans, new_share=settings.trace_share
         )
-        self._agent = AgentClient(settings.http_addr, token=settings.token())
+        token = token_source(settings.http_token, settings.http_token_file, os.environ)
+        self._agent = AgentClient(settings.http_addr, token=token)
         self._identity = ServiceCertificates(self._agent, settings.service, rng)
         request = ConfigRequest(
             service=settings.service,
@@ -103,11 +108,32 @@ class Sidecar:
         self._reporter = Reporter(
             self._agent, self._telemetry, clock, rng, service=settings.service, admin=self.admin
         )
+        self._faults = FaultFollower(
+            self._agent, self._engine, clock, lambda: self._registration.instance
+        )
         self._probe = ServiceProbe(self._telemetry.inbound.failures, self._update)
         self._empty_upstreams: set[str] = set()
         self._own_calls = 0  # calls of the service at the last look of `_quiet_s`
         self._called_s = clock.monotonic()
         self._own_ports = {(settings.client, each.port): each.name for each in settings.called}
+
+    @property
+    def instance(self) -> str:
+        """Id of the service instance behind this sidecar; "" while it is unknown."""
+        return self._registration.instance
+
+    @property
+    def stopping(self) -> bool:
+        """True from the start of the shutdown on."""
+        return self._stopping.is_set()
+
+    async def ask_orders(self, params: Mapping[str, str]) -> bytes:
+        """Ask the agent for faults that this process must carry out; return the response's body.
+
+        Raises:
+            RaftregError: The agent can't be reached, or answered with an error.
+        """
+        return (await self._agent.ask("GET", ORDERS_PATH, params=params)).body
 
     # -- life cycle ----------------------------------------------------------------------------
 
@@ -184,6 +210,7 @@ class Sidecar:
             self._follower.run,
             self._reporter.run,
             self._probe.run,
+            self._faults.run,
             self._sweep,
         )
         return [always(part) for part in parts]

@@ -25,12 +25,16 @@ from raftreg.client.records import duration_text
 from raftreg.clock import new_id
 from raftreg.config import is_wildcard
 from raftreg.dataplane.agent_client import AgentClient
+from raftreg.dataplane.agent_token import log_refused_token
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST, SidecarSettings
 from raftreg.dataplane.sockets import bound, bound_from, is_ip, is_reserved, system_error
 from raftreg.errors import ConfigurationError, NotFound, RaftregError, Unreachable
+from raftreg.http.access import AclNotFound
 from raftreg.http.proxies import ASIDE, CONNECT_PROXY, sidecar_id
 
+#: Route for the address of the agent's host.
+HOST_PATH: Final = "/v1/agent/mesh/host"
 #: Interval at which the check is renewed and the registration is verified.
 INTERVAL_S: Final = 2.0
 CHECK_TTL_S: Final = 10.0
@@ -54,18 +58,29 @@ class Registration:
         settings: Settings of the sidecar.
         registered: Called with the id of the registration each time it was made or found; with ""
             when there is no service to register for.
+        has_follower: A `ConfigFollower` uses the same agent, and logs that the agent can't be
+            reached or does not know the token.
 
     Attributes:
         proxy_id: Id of the registration; "" while there is none.
+        instance: Id of the service instance behind the sidecar; that of the sidecar if the service
+            is not registered itself; "" while there is none.
         own: The sidecar made the registration itself.
         no_service: The service is not registered. It can call others all the same.
         serving: The sidecar accepts calls. Call `look` after a change.
     """
 
     def __init__(
-        self, agent: AgentClient, settings: SidecarSettings, registered: Callable[[str], None]
+        self,
+        agent: AgentClient,
+        settings: SidecarSettings,
+        registered: Callable[[str], None],
+        *,
+        has_follower: bool = True,
     ) -> None:
+        self._has_follower = has_follower
         self.proxy_id = ""
+        self.instance = ""
         self.own = False
         self.no_service = False
         self.serving = False
@@ -145,14 +160,21 @@ class Registration:
                     raise
                 self.proxy_id = ""  # the agent does not know the check any more
             else:
-                if self.serving or not await self._has_moved():
+                if not await self._is_outdated():
                     return
         await self._find_or_register()
 
-    async def _has_moved(self) -> bool:
-        """Return whether the service has a new id; if it has, remove the old registration."""
+    async def _is_outdated(self) -> bool:
+        """Return whether the sidecar must register again, as its service has done so."""
         if not self.own:
             return False
+        if not self.serving:
+            return await self._has_moved()
+        # Not `_service`: another instance of the service may have a sidecar of its own.
+        return not self._service_id and await self._instance(self._settings.instance_id) is not None
+
+    async def _has_moved(self) -> bool:
+        """Return whether the service has a new id; if it has, remove the old registration."""
         service = await self._service()
         if service is None or sidecar_id(service["ID"]) == self._id:
             return False
@@ -187,6 +209,7 @@ class Registration:
         await self._renew_check()
         self._was_registered = True
         self.proxy_id = self._id
+        self.instance = self._id if service is None else str(service["ID"])
         self._registered(self._id)
         _log.info("sidecar_registered", id=self._id, own=self.own)
 
@@ -201,10 +224,13 @@ class Registration:
         if found is not None or settings.service_id:
             return found
         response = await self._agent.ask("GET", "/v1/agent/services")
+        services = response.json(dict[str, dict[str, Any]])
         others = [
             each
-            for each in response.json(dict[str, dict[str, Any]]).values()
-            if each.get("Service") == settings.service and not each.get("Kind")
+            for each in services.values()
+            if each.get("Service") == settings.service
+            and not each.get("Kind")
+            and not self._is_served(each, services.get(sidecar_id(each["ID"])))
         ]
         if len(others) > 1:
             ids = ", ".join(sorted(str(each["ID"]) for each in others)[:8])
@@ -212,6 +238,13 @@ class Registration:
                 f"the service has several instances, choose one with --service-id: {ids}"
             )
         return others[0] if others else None
+
+    def _is_served(self, service: dict[str, Any], sidecar: dict[str, Any] | None) -> bool:
+        """Return whether an instance has a sidecar that forwards to another port than this one."""
+        port = self._settings.local_port
+        if not port or sidecar is None or not _MARK.items() <= _config_of(sidecar).items():
+            return False
+        return port != (sidecar["Proxy"].get("LocalServicePort") or service.get("Port"))
 
     async def _register(
         self, service: dict[str, Any] | None, former: dict[str, Any] | None
@@ -332,6 +365,11 @@ class Registration:
         return {**self._body, "Proxy": {**proxy, "Config": {**proxy["Config"], ASIDE: True}}}
 
     @property
+    def _service_id(self) -> str:
+        """Id of the service in the sidecar's own registration; "" if it was not registered."""
+        return str(self._body["Proxy"].get("DestinationServiceID", ""))
+
+    @property
     def _check_id(self) -> str:
         return f"raftreg-proxy:{self._id}"
 
@@ -365,7 +403,7 @@ class Registration:
 
         Does nothing if the service is not registered, or if a successor uses the registration.
         """
-        if "DestinationServiceID" in self._body["Proxy"] and await self._is_current():
+        if self._service_id and await self._is_current():
             body = self._body_aside() | {"Checks": [self._last_check()]}
             await self._put("service/register", json=body)
 
@@ -376,8 +414,7 @@ class Registration:
         """
         if not await self._is_current():
             return
-        service_id = self._body["Proxy"].get("DestinationServiceID", "")
-        if service_id and await self._instance(service_id) is not None:
+        if self._service_id and await self._instance(self._service_id) is not None:
             await self._put("check/register", json=self._last_check() | {"ServiceID": self._id})
         else:
             await self._deregister()
@@ -403,9 +440,13 @@ class Registration:
 
     async def _host_address(self) -> str:
         """Return the address of this host in the agent's registration."""
-        response = await self._agent.ask("GET", "/v1/agent/self")
-        address: str = response.json(dict[str, Any])["Member"]["Addr"]
-        return address
+        try:
+            response = await self._agent.ask("GET", HOST_PATH)
+        except NotFound:  # an agent of version 0.1
+            response = await self._agent.ask("GET", "/v1/agent/self")
+            address: str = response.json(dict[str, Any])["Member"]["Addr"]
+            return address
+        return str(response.json(dict[str, str])["Address"])
 
     async def _put(self, path: str, *, json: Any = None, params: Params | None = None) -> None:
         await self._agent.ask("PUT", f"/v1/agent/{path}", json=json, params=params)
@@ -428,10 +469,19 @@ class Registration:
             _log.warning(f"{what}_stays", id=self._id, reason=error.message)
 
     def _log_failure(self, error: RaftregError) -> None:
-        """Log a failure once. `ConfigFollower` logs that the agent can't be reached."""
-        if error.message != self._logged and not isinstance(error, Unreachable):
+        """Log a failure once, unless a `ConfigFollower` logs the same one."""
+        is_new, self._logged = error.message != self._logged, error.message
+        if not is_new or isinstance(error, Unreachable):
+            return
+        if error.message != AclNotFound().message:
             _log.warning("sidecar_not_registered", id=self._id, reason=error.message)
-        self._logged = error.message
+        elif not self._has_follower:
+            log_refused_token(
+                self._settings.service,
+                self._agent.address,
+                error.message,
+                has_configuration=self._was_registered,
+            )
 
 
 def _ip(address: object) -> str:

@@ -58,8 +58,8 @@ class ServiceProbe:
     async def run(self) -> None:
         """Check every `INTERVAL_S` whether a probe is needed, until cancelled.
 
-        It is needed while the service is away, after a new address, and after calls that could not
-        connect.
+        A probe is needed while the service is away, after a new address, and after calls that could
+        not connect.
         """
         while True:
             failures = sum(

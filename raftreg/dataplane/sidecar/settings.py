@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
@@ -13,7 +12,6 @@ from raftreg.errors import ConfigurationError
 PUBLIC_PORT_FIRST: Final = 20_000
 ADMIN_PORT_FIRST: Final = 19_000
 PROXY_PORT_FIRST: Final = 18_000
-TOKEN_BYTES_MAX: Final = 4096
 
 
 class LocalUpstream(msgspec.Struct, frozen=True):
@@ -24,11 +22,7 @@ class LocalUpstream(msgspec.Struct, frozen=True):
 
 
 class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of `raftreg proxy`. A port of 0 is the lowest free one from a fixed number on.
-
-    Attributes:
-        http_token: Token for the agent; `http_token_file` names a file that holds it.
-    """
+    """Settings of `raftreg proxy`. A port of 0 is the lowest free one from a fixed number on."""
 
     service: Annotated[str, Flag(help="Service that the sidecar serves.", metavar="NAME")] = ""
     service_id: Annotated[
@@ -42,12 +36,20 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
             name="--upstream",
         ),
     ] = ()
-    http_addr: Annotated[str, Flag(help="Address of this host's agent.", metavar="HOST:PORT")] = (
-        "127.0.0.1:8500"
-    )
-    http_token: str = ""
+    http_addr: Annotated[
+        str,
+        Flag(help="Address of this host's agent.", metavar="HOST:PORT", default="127.0.0.1:8500"),
+    ] = "127.0.0.1"
+    # On a command line every user of the host can read the token.
+    http_token: Annotated[str, Flag(help="Token for the agent.", name="--token", hidden=True)] = ""
     http_token_file: Annotated[
-        str, Flag(help="File that holds the token for the agent.", metavar="FILE")
+        str,
+        Flag(
+            help="File that holds the token for the agent; read again when it changes.",
+            metavar="FILE",
+            name="--token-file",
+            alias="--http-token-file",
+        ),
     ] = ""
     bind: Annotated[
         str,
@@ -126,22 +128,6 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
                 both = f"{found[each.port].name!r} and {each.name!r}"
                 raise ConfigurationError(f"upstreams {both} have the same port {each.port}")
         return tuple(found.values())
-
-    def token(self) -> str | None:
-        """Return the token for the agent; None without one.
-
-        Raises:
-            ConfigurationError: The token file can't be read.
-        """
-        if self.http_token or not self.http_token_file:
-            return self.http_token or None
-        try:
-            data = Path(self.http_token_file).read_bytes()
-        except OSError as error:
-            raise ConfigurationError(
-                f"can't read the token file {self.http_token_file}: {error.strerror}"
-            ) from None
-        return data[:TOKEN_BYTES_MAX].decode("ascii", "replace").strip() or None
 
     def __repr__(self) -> str:
         return f"SidecarSettings(service={self.service!r}, http_addr={self.http_addr!r})"

@@ -24,6 +24,7 @@ from raftreg.errors import RaftregError
 from raftreg.mesh.advice import advice
 from raftreg.mesh.call_machine import CallMachine
 from raftreg.mesh.decide import Mesh, UnknownUpstream
+from raftreg.mesh.resilience.fault import Outage
 from raftreg.mesh.steps import Done, Refusal, Send, Substitute, Wait
 from raftreg.mesh.types import Call, Failure, Outcome, Reason
 
@@ -134,11 +135,13 @@ class TcpProxy:
                 connection.deny()
 
     def sweep(self) -> None:
-        """Reset connections that were idle for too long."""
+        """Reset connections that were idle for too long, or that an experiment resets."""
         now_s = self._engine.now_s()
         for connection in list(self._connections):
             relay = connection.relay
-            if relay is not None and relay.idle_s(now_s) >= self._limits.idle_s:
+            if relay is None:
+                continue
+            if relay.idle_s(now_s) >= self._limits.idle_s or connection.is_reset(now_s):
                 relay.abort()
 
     def resting(self, direction: str) -> int:
@@ -342,6 +345,11 @@ class _Connection:
             self.relay.abort()
         else:
             self.client.abort()
+
+    def is_reset(self, now_s: float) -> bool:
+        """Return whether a chaos experiment resets the connections to this service now."""
+        upstream = self.mesh.upstreams.get(self.upstream)
+        return upstream is not None and upstream.faults.outage(now_s) is Outage.RESET
 
     def rests(self, now_s: float, silence_s: float = REST_S) -> bool:
         """Tell whether the last bytes were a response, and it ended `silence_s` ago or earlier."""

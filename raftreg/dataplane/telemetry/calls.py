@@ -24,8 +24,12 @@ from raftreg.mesh.events import (
     NotRepeated,
     Repeated,
     Result,
+    VersionCalled,
 )
 from raftreg.mesh.histogram import BUCKETS, GREATEST_S, Histogram, upper_bound_s
+from raftreg.mesh.instance_calls import PROXY_KEYS_MAX, InstanceCalls, InstanceRow
+from raftreg.mesh.rollout.leg_counts import LegCounts
+from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.traffic import NAME_CHARS_MAX, OTHERS, Key, Sums, code_class
 from raftreg.mesh.types import Failure, Outcome
 
@@ -158,6 +162,8 @@ class CallMeter:
         self.failures = Tally()
         self.transitions = Tally()
         self.ejections = Tally()
+        self._legs = LegCounts()
+        self._instances = InstanceCalls(PROXY_KEYS_MAX)
 
     def __len__(self) -> int:
         return len(self._cells)
@@ -182,6 +188,7 @@ class CallMeter:
         if kind is CallEnded:
             self._count_call(cast(CallEnded, event))
         elif isinstance(event, AttemptEnded):
+            self._instances.count(event)
             if event.outcome is not None and event.outcome.failure is not None:
                 self.failures.add(event.upstream, event.target, event.outcome.failure.value)
         else:
@@ -217,6 +224,8 @@ class CallMeter:
 
     def _count_rare(self, event: Event) -> None:
         match event:
+            case VersionCalled():
+                self._legs.count(event)
             case Repeated():
                 self.retries.add(event.upstream)
             case NotRepeated():
@@ -236,8 +245,22 @@ class CallMeter:
         """Return the statistics since the last call of this method; keys may appear repeatedly."""
         return [(cell.key, cell.take()) for cell in self if cell.count]
 
+    def take_legs(self) -> tuple[LegRow, ...]:
+        """Return the calls to services in a rollout since the last call of this method."""
+        legs, self._legs = self._legs, LegCounts()
+        return legs.rows()
+
+    def take_instances(self) -> tuple[InstanceRow, ...]:
+        """Return the calls by instance since the last call of this method."""
+        instances, self._instances = self._instances, InstanceCalls(PROXY_KEYS_MAX)
+        return instances.rows()
+
     def end_window(self) -> None:
-        """End a window; remove unused cells if more than half of `CELLS_MAX` are taken."""
-        idle = {key for key, cell in self._cells.items() if cell.end_window() >= IDLE_WINDOWS}
+        """End a window; remove unused cells if more than half of `CELLS_MAX` are taken.
+
+        A cell stays while another status of its route is in use: their common histogram would
+        shrink, which Prometheus takes for a restart.
+        """
+        used = {key[:3] for key, cell in self._cells.items() if cell.end_window() < IDLE_WINDOWS}
         if len(self._cells) > CELLS_MAX // 2:
-            self._cells = {key: cell for key, cell in self._cells.items() if key not in idle}
+            self._cells = {key: cell for key, cell in self._cells.items() if key[:3] in used}

@@ -10,12 +10,16 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from raftreg.dataplane.engine import MeshEngine
+from raftreg.dataplane.telemetry.breakers import breaker_rows
 from raftreg.dataplane.telemetry.calls import CallMeter
 from raftreg.dataplane.telemetry.families import PoolUse, families
 from raftreg.http import exposition
+from raftreg.mesh.breaker_rows import BreakerRow
+from raftreg.mesh.instance_calls import InstanceRow
 from raftreg.mesh.proxy_config import is_exposed
 from raftreg.mesh.resilience.recovery import Recoveries
 from raftreg.mesh.resilience.retry_planner import Plan
+from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.traffic import Traffic
 
 
@@ -25,10 +29,16 @@ class Window(msgspec.Struct, frozen=True):
     Attributes:
         traffic: Outbound calls, and inbound calls from callers without a sidecar.
         recoveries: Durations of failures, by service.
+        legs: Outbound calls to both versions of services in a rollout.
+        breakers: Present states of breakers and bulkheads.
+        instances: Outbound calls by instance.
     """
 
     traffic: Traffic
     recoveries: dict[str, Recoveries]
+    legs: tuple[LegRow, ...] = ()
+    breakers: tuple[BreakerRow, ...] = ()
+    instances: tuple[InstanceRow, ...] = ()
 
 
 class Telemetry(Collector):
@@ -89,7 +99,14 @@ class Telemetry(Collector):
         self.outbound.end_window()
         self.inbound.end_window()
         traffic, self._traffic = self._traffic, Traffic()
-        return Window(traffic, self._recoveries())
+        breakers = () if self._engine is None else breaker_rows(self._engine)
+        return Window(
+            traffic,
+            self._recoveries(),
+            self.outbound.take_legs(),
+            breakers,
+            self.outbound.take_instances(),
+        )
 
     def adopt(self, plans: Mapping[str, Plan | None]) -> None:
         """Use the registry's retry plans by service; services without an entry keep theirs.

@@ -6,6 +6,7 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -108,6 +109,20 @@ async def test_no_agent() -> None:
         with pytest.raises(NoConfiguration, match=NOBODY) as caught:
             await mesh.get("http://api/", timeout_s=0.05)
         assert caught.value.definite
+
+
+async def test_a_refused_token(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """The error says so, and the next call finds the token that is in the file by then."""
+    file = tmp_path / "token"
+    file.write_text("old")
+    monkeypatch.setenv("CONSUL_HTTP_TOKEN_FILE", str(file))
+    async with agent_stand() as stand, MeshClient("web", agent=stand.address) as mesh:
+        stand.token = "new"
+        with pytest.raises(NoConfiguration, match="it refuses the token: ACL not found"):
+            await mesh.get("http://api/", timeout_s=0.5)
+        file.write_text("new")
+        with pytest.raises(MeshRefused):  # there is no instance
+            await mesh.get("http://api/", timeout_s=30.0)
 
 
 async def test_outside_of_its_block() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from random import Random
 from typing import Any
 
@@ -29,6 +29,7 @@ from raftreg.mesh.proxy_config import (
     UpstreamBody,
 )
 from raftreg.model import ConfigEntry
+from tests.streams import stream_server
 
 Talk = Callable[["Peer"], Awaitable[None]]
 #: Time limit of a test, for one that hangs.
@@ -124,32 +125,24 @@ class Instance:
         self.talk = talk
         self.connections = 0
         self.port = 0
-        self._server: asyncio.Server | None = None
-        self._open: set[asyncio.StreamWriter] = set()
+        self._listening = AsyncExitStack()
 
     async def start(self) -> Instance:
         """Start to listen."""
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
-        self.port = self._server.sockets[0].getsockname()[1]
+        self.port = await self._listening.enter_async_context(stream_server(self._serve))
         return self
 
     async def stop(self) -> None:
         """Close everything."""
-        if self._server is not None:
-            self._server.close()
-        for writer in list(self._open):
-            writer.transport.abort()
-        await until(lambda: not self._open)
+        await self._listening.aclose()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.connections += 1
-        self._open.add(writer)
         try:
             await self.talk(Peer(reader, writer))
         except (asyncio.IncompleteReadError, ConnectionError, RuntimeError):
             pass  # RuntimeError: uvloop's word for writing to a connection that is gone
         finally:
-            self._open.discard(writer)
             writer.close()
 
 

@@ -55,7 +55,9 @@ async def test_out_of_time() -> None:
         await peer.rest()
         gone.set()
 
-    async with rig(talk, api={"Timeouts": {"PerTry": "30ms"}, "Retry": {"RetriesMax": 0}}) as proxy:
+    async with rig(
+        talk, api={"Timeouts": {"PerTry": "300ms"}, "Retry": {"RetriesMax": 0}}
+    ) as proxy:
         head, _ = await proxy.ask(GET)
         assert (status_of(head), field(head, "x-raftreg-reason")) == (504, "upstream-failed")
         assert field(head, "x-raftreg-detail") == "timeout"

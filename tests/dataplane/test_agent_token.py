@@ -1,0 +1,45 @@
+"""The order in which a sidecar or program looks for its token."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from raftreg.dataplane.agent_token import token_source
+from raftreg.errors import ConfigurationError
+
+
+@pytest.mark.parametrize(
+    ("token", "file", "env", "found"),
+    [
+        ("given", "FILE", {"RAFTREG_HTTP_TOKEN": "env"}, "given"),
+        ("", "FILE", {"RAFTREG_HTTP_TOKEN": "env"}, "in the file"),
+        ("", "", {"RAFTREG_HTTP_TOKEN": "ours", "CONSUL_HTTP_TOKEN": "theirs"}, "ours"),
+        ("", "", {"CONSUL_HTTP_TOKEN": "theirs", "RAFTREG_HTTP_TOKEN_FILE": "FILE"}, "theirs"),
+        ("", "", {"CONSUL_HTTP_TOKEN_FILE": "FILE"}, "in the file"),
+        ("", "", {}, ""),
+    ],
+)
+def test_what_is_given_wins_over_the_environment(
+    tmp_path: Path, token: str, file: str, env: dict[str, str], found: str
+) -> None:
+    """And a token over a file."""
+    path = tmp_path / "token"
+    path.write_text("in the file\n")
+    env = {name: value.replace("FILE", str(path)) for name, value in env.items()}
+    assert token_source(token, file.replace("FILE", str(path)), env)() == found
+
+
+def test_the_file_is_read_each_time(tmp_path: Path) -> None:
+    """While it can't be read, the last token is in use."""
+    path = tmp_path / "token"
+    path.write_text("first\n")
+    source = token_source("", str(path), {})
+    path.write_text("second\n")
+    assert source() == "second"
+    path.unlink()
+    assert source() == "second"
+    assert "second" not in repr(source)
+    with pytest.raises(ConfigurationError, match="can't read the token file"):
+        token_source("", str(path), {})
