@@ -10,19 +10,23 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from random import SystemRandom
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.options import Consistency, ParamValue, Read
+from raftreg.client.tls import ClientTls, TlsOptions, client_tls
+from raftreg.client.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from raftreg.clock import SystemClock
-from raftreg.errors import ConfigurationError
+from raftreg.config import token_in
 from raftreg_cli.durations import Duration
+from raftreg_cli.hidden_rows import EMPTY, explained
 from raftreg_cli.listener import check_listener
 from raftreg_cli.output import Columns, Output, show, show_line
 from raftreg_cli.processes import process
@@ -31,9 +35,17 @@ P = ParamSpec("P")
 Command = Callable[Concatenate["Call", P], Awaitable[int | None]]
 F = TypeVar("F", bound=Callable[..., Any])
 HTTP_ADDR_DEFAULT = "127.0.0.1:8500"
-TOKEN_BYTES_MAX = 4096
+HTTPS_ADDR_DEFAULT = "127.0.0.1:8501"
 _SHORT_FORM = "raftreg.json"
 CONNECT_S_MAX = 2.0
+#: Options for HTTPS, with their fields of `TlsOptions`.
+_TLS_OPTIONS: Final = {
+    "ca_file": "ca_file",
+    "ca_path": "ca_path",
+    "client_cert": "client_cert",
+    "client_key": "client_key",
+    "tls_server_name": "server_name",
+}
 
 
 class Call(msgspec.Struct, frozen=True):
@@ -42,10 +54,14 @@ class Call(msgspec.Struct, frozen=True):
     Attributes:
         client: Client for the address that was given.
         output: Format of the output.
+        addresses: The addresses that were given.
+        connect: Creates a client for other addresses, with the same token and time limit.
     """
 
     client: RegistryClient
     output: Output
+    addresses: tuple[str, ...]
+    connect: Callable[[Sequence[str]], RegistryClient]
 
     async def get(self, path: str, **params: ParamValue) -> Any:
         """Send a GET request and return the JSON of the response."""
@@ -53,6 +69,8 @@ class Call(msgspec.Struct, frozen=True):
 
     def show(self, data: Any, table: Columns | str) -> None:
         """Print the result of the command, as `output.show`."""
+        if isinstance(table, Columns) and not table.rows:
+            click.get_current_context().meta[EMPTY] = True
         show(self.output, data, table)
 
     def show_line(self, data: Any, text: str) -> None:
@@ -61,6 +79,7 @@ class Call(msgspec.Struct, frozen=True):
 
 
 def _remember_output(ctx: click.Context, param: click.Parameter, value: str) -> Output:
+    """Store the output format for error messages. `--json` wins over `--output`."""
     del param
     output = Output.JSON if ctx.meta.get(_SHORT_FORM) else Output(value)
     ctx.meta["raftreg.output"] = output.value
@@ -68,6 +87,7 @@ def _remember_output(ctx: click.Context, param: click.Parameter, value: str) -> 
 
 
 def _remember_json(ctx: click.Context, param: click.Parameter, value: bool) -> None:
+    """Store `--json`. click handles options in the order in which they were typed."""
     ctx.meta[_SHORT_FORM] = value
     if value and "output" in ctx.params:  # --output came first
         ctx.params["output"] = _remember_output(ctx, param, Output.JSON.value)
@@ -124,6 +144,8 @@ def with_patient_client(command: Command[P]) -> Callable[..., None]:
 
 
 def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
+    """Return the function for `with_client` or, if `patient`, for `with_patient_client`."""
+
     @with_output
     @click.option(
         "--http-addr",
@@ -136,17 +158,18 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
         help="Agent or server address. With a comma-separated list, the next one is tried on "
         "failure.",
     )
+    @_tls_options
     @click.option(
         "--token-file",
         type=click.Path(path_type=Path),
-        envvar=["RAFTREG_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE"],
+        envvar=TOKEN_FILE_VARIABLES,
         show_envvar=True,
         metavar="FILE",
         help="File that holds the token. RAFTREG_HTTP_TOKEN holds the token itself.",
     )
     @click.option(
         "--token",
-        envvar=["RAFTREG_HTTP_TOKEN", "CONSUL_HTTP_TOKEN"],
+        envvar=TOKEN_VARIABLES,
         hidden=True,  # on a command line every user of the host could read it
     )
     @click.option(
@@ -163,25 +186,34 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
         addresses: str = options.pop("addresses")
         timeout_s: float = options.pop("timeout_s")
         token = _token(options.pop("token"), options.pop("token_file"))
+        tls = _tls(options)
         context = click.get_current_context()
+        if tls.enabled and context.get_parameter_source("addresses") is ParameterSource.DEFAULT:
+            addresses = HTTPS_ADDR_DEFAULT
         context.meta["raftreg.takes_stale"] = any(
             param.name == "stale" for param in context.command.params
         )
 
+        connect = functools.partial(
+            RegistryClient,
+            token=token,
+            timeout_s=timeout_s,
+            tls=tls,
+            clock=SystemClock(),
+            rng=SystemRandom(),
+        )
+
         async def connected() -> int | None:
-            servers = [part.strip() for part in addresses.split(",") if part.strip()]
+            servers = tuple(part.strip() for part in addresses.split(",") if part.strip())
             if not servers:
                 raise click.UsageError("--http-addr is empty: write HOST:PORT")
             if not patient:
-                await check_listener(servers, min(timeout_s, CONNECT_S_MAX))
-            async with RegistryClient(
-                servers,
-                token=token,
-                timeout_s=timeout_s,
-                clock=SystemClock(),
-                rng=SystemRandom(),
-            ) as client:
-                return await command(Call(client, output), *args, **options)
+                await check_listener(servers, min(timeout_s, CONNECT_S_MAX), tls)
+            async with (
+                connect(servers) as client,
+                explained(client, context.meta, has_token=bool(token)),
+            ):
+                return await command(Call(client, output, servers, connect), *args, **options)
 
         if code := process.run(connected()):
             sys.exit(code)
@@ -206,13 +238,23 @@ def reads(command: F) -> F:
     return run  # type: ignore[return-value]  # the same function with two options more
 
 
-def _token(token: str | None, file: Path | None) -> str | None:
-    if token or file is None:
-        return token
-    try:
-        data = file.read_bytes()
-    except OSError as problem:
-        raise ConfigurationError(f"can't read the token file {file}: {problem.strerror}") from None
-    if len(data) > TOKEN_BYTES_MAX:
-        raise ConfigurationError(f"{file} is too large for a token")
-    return data.decode("ascii", "replace").strip() or None
+def _tls_options(command: F) -> F:
+    """Add the options that Consul's commands have for HTTPS. `raftreg --help` lists them."""
+    for name in _TLS_OPTIONS:
+        command = click.option(f"--{name.replace('_', '-')}", name, hidden=True)(command)
+    return command
+
+
+def _tls(options: dict[str, Any]) -> ClientTls:
+    """Remove the options for HTTPS, and return the TLS of the client. They override variables."""
+    found = {field: options.pop(name) for name, field in _TLS_OPTIONS.items()}
+    given = {field: value for field, value in found.items() if value}
+    return client_tls(msgspec.structs.replace(TlsOptions.from_environment(), **given))
+
+
+def _token(token: str | None, file: Path | None) -> str:
+    """Return the token; "" without one. A file wins if the command line names it."""
+    source = click.get_current_context().get_parameter_source("token_file")
+    if file is None or (token and source is not ParameterSource.COMMANDLINE):
+        return token or ""
+    return token_in(file)

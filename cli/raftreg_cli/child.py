@@ -21,6 +21,8 @@ _FORWARDED = (
     signal.SIGUSR1,
     signal.SIGUSR2,
 )
+#: Signals that ask a program to end.
+ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 #: A terminal sends these to the whole foreground process group: the program gets them itself.
 _FROM_TERMINAL = (signal.SIGINT, signal.SIGQUIT)
 
@@ -30,10 +32,14 @@ class Child:
 
     Args:
         process: Its process.
+
+    Attributes:
+        ending: The program was asked to end by a signal that was forwarded.
     """
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self._process = process
+        self.ending = False
 
     @property
     def pid(self) -> int:
@@ -115,12 +121,18 @@ class _Forwarding:
             self._loop.remove_signal_handler(number)
 
     def _forward(self, number: signal.Signals) -> None:
+        """Send a signal to the program, unless the terminal has sent it there already."""
+        self._child.ending |= number in ENDING
         if number in _FROM_TERMINAL and _in_foreground():
             return
         self._child.send(number)
 
 
 def _in_foreground() -> bool:
+    """Return whether this process is in the terminal's foreground group.
+
+    False without a terminal.
+    """
     try:
         return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
     except (OSError, ValueError):

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import click
 
 from raftreg.client.cluster import RaftServer
@@ -120,15 +123,24 @@ async def autopilot_health(call: Call) -> int:
             peer.get("LastTerm", ""),
             peer.get("LastIndex", ""),
             peer.get("LastContact", ""),
+            _disk(peer),
         )
         for peer in found.get("Servers", [])
     ]
     headers = ("NODE", "ADDRESS", "HEALTH", "ROLE", "VOTER", "TERM", "INDEX", "LAST CONTACT")
-    call.show(found, columns(headers, rows))
+    call.show(found, columns((*headers, "DISK"), rows))
     return 0 if found.get("Healthy") else 1
 
 
+def _disk(server: Mapping[str, Any]) -> str:
+    """Return free space and time of syncs, as far as they are known."""
+    total, sync_ms = server.get("DiskTotalBytes"), server.get("FsyncP99Ms")
+    free = f"{server['DiskFreeBytes'] / total:.0%} free" if total else ""
+    return ", ".join(filter(None, (free, f"syncs within {sync_ms:g} ms" if sync_ms else ""))) or "-"
+
+
 def _role(server: RaftServer, seen: Member | None) -> str:
+    """Return the text for ROLE. `seen` is the server as the leader sees it; None: unknown."""
     if seen is not None and not seen.alive:
         return f"follower ({state(seen)})"
     return "leader" if server.leader else "follower"

@@ -93,6 +93,7 @@ def definition(service: ServiceOptions) -> dict[str, Any]:
 
 
 def _check(service: ServiceOptions) -> dict[str, Any] | None:
+    """Return the check that the options describe; None without one."""
     if service.check_http:
         target = {"HTTP": service.check_http}
     elif service.check_tcp is not None:
@@ -109,6 +110,7 @@ def _check(service: ServiceOptions) -> dict[str, Any] | None:
 
 
 def _tcp_target(service: ServiceOptions) -> str:
+    """Return the address for a TCP check: the given one, or that of the service."""
     if service.check_tcp:
         try:
             host, port = split_host_port(service.check_tcp, service.port)
@@ -121,6 +123,7 @@ def _tcp_target(service: ServiceOptions) -> str:
 
 
 def _pair(text: str) -> tuple[str, str]:
+    """Parse the `KEY=VALUE` of --meta."""
     key, equals, value = text.partition("=")
     if not key or not equals:
         raise click.BadParameter(f"{text!r}: write KEY=VALUE", param_hint="--meta")

@@ -39,6 +39,7 @@ def main() -> None:
 
 
 def _follow(parent: int, death_signal: int) -> None:
+    """Ask the kernel for a signal at the death of the parent, which must still be alive."""
     prctl = getattr(ctypes.CDLL(None, use_errno=True), "prctl", None)
     if prctl is None:
         return

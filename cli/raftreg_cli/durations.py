@@ -69,6 +69,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
     def _seconds(
         self, text: str, param: click.Parameter | None, ctx: click.Context | None
     ) -> float:
+        """Convert a text; see `convert` for the error. 0 needs no unit."""
         number = _number(text)
         if number is None:
             try:

@@ -43,6 +43,7 @@ async def health(
 
 
 def _path(node: str | None, service: str | None, state: str) -> str:
+    """Return the path of the narrowest read; the caller filters by the other conditions."""
     if node:
         return f"/v1/health/node/{segment(node)}"
     if service:
@@ -51,6 +52,7 @@ def _path(node: str | None, service: str | None, state: str) -> str:
 
 
 def _row(check: dict[str, Any]) -> tuple[str, ...]:
+    """Return the cells of a check, with its output on one line and cut off."""
     output = " ".join(check["Output"].split())
     if len(output) > _OUTPUT_LENGTH_MAX:
         output = output[: _OUTPUT_LENGTH_MAX - 1] + "…"

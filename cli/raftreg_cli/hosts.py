@@ -28,6 +28,7 @@ async def members(call: Call) -> None:
 
 
 def _member_row(member: dict[str, Any]) -> tuple[str, ...]:
+    """Return the cells of a member. Servers have the role "consul" in their tags."""
     tags = member.get("Tags") or {}
     role = "server" if tags.get("role") == "consul" else "agent"
     status = _MEMBER_STATUS.get(member.get("Status", 0), "none")

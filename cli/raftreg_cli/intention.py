@@ -127,6 +127,7 @@ async def delete(
 
 
 def _is_id(text: str) -> bool:
+    """Return whether a text is the id of an intention, not the name of a service."""
     try:
         UUID(text)
     except ValueError:
@@ -135,6 +136,7 @@ def _is_id(text: str) -> bool:
 
 
 def _show(call: Call, found: list[dict[str, Any]]) -> None:
+    """Print intentions. One without an action has permissions, which decide for each request."""
     rows = [
         (
             row["SourceName"],

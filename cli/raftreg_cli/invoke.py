@@ -86,7 +86,10 @@ def _fill(file: IO[bytes], data: bytes) -> None:
 
 
 async def _waited(process: asyncio.subprocess.Process, timeout_s: float | None) -> bool:
-    """Wait for the program's end; return True when it was stopped at the time limit."""
+    """Wait for the program's end. Return True if it was stopped at the time limit.
+
+    Cancelling this call also ends the program, and the programs that it has started.
+    """
     try:
         async with asyncio.timeout(timeout_s):
             await process.wait()
@@ -133,6 +136,7 @@ async def _drain(pipe: asyncio.StreamReader, tail: bytearray) -> None:
 
 
 async def _end_group(process: asyncio.subprocess.Process) -> None:
+    """Send SIGTERM to the program's process group, and SIGKILL if it still runs after `GRACE_S`."""
     for number in (signal.SIGTERM, signal.SIGKILL):
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, number)

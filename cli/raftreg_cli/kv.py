@@ -9,13 +9,16 @@ from typing import Any, BinaryIO
 
 import click
 
+from raftreg.client.api import RegistryClient
 from raftreg.client.options import Read
 from raftreg.client.records import duration_text
+from raftreg.client.tls import TlsOptions
 from raftreg.errors import Conflict, NotFound, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
-from raftreg_cli import kv_bulk
+from raftreg_cli import etcd_import, kv_bulk
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.durations import Duration
+from raftreg_cli.etcd import Etcd
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import (
     Output,
@@ -204,13 +207,42 @@ async def export(call: Call, prefix: str, target: Path | None) -> None:
 @kv.command("import")
 @click.argument("source", default="-")
 @click.option("--prefix", default="", help="Prefix to add to every key.")
+@click.option("--etcd", metavar="URL", help="Import from etcd; several URLs with commas.")
+@click.option("--etcd-prefix", default="", help="Only etcd's keys with this prefix.")
+@click.option("--etcd-ca-file", default="", metavar="FILE", help="CA of etcd's members.")
+@click.option("--etcd-cert", default="", metavar="FILE", help="Client certificate for etcd.")
+@click.option("--etcd-key", default="", metavar="FILE", help="Private key of that certificate.")
+@click.option("--follow", is_flag=True, help="With --etcd: go on with later changes.")
 @with_client
-async def import_(call: Call, source: str, prefix: str) -> None:
+async def import_(
+    call: Call,
+    /,
+    source: str,
+    prefix: str,
+    etcd: str | None,
+    etcd_prefix: str,
+    follow: bool,
+    **files: str,
+) -> None:
     """Write all entries of SOURCE, a file made by `kv export` (default: stdin).
 
     Existing keys are overwritten. Entries are written in groups; a group that is
-    refused changes nothing.
+    refused changes nothing. SOURCE may also be the output of `etcdctl get --prefix KEY -w json`.
+    A slash in front of etcd's keys is removed. Keys with a lease are not imported.
     """
+    if etcd is not None:
+        tls = TlsOptions(
+            enabled=False,
+            ca_file=files["etcd_ca_file"],
+            client_cert=files["etcd_cert"],
+            client_key=files["etcd_key"],
+        )
+        async with RegistryClient(etcd.split(","), token="", tls=tls) as members:
+            copier = etcd_import.Copier(Etcd(members, etcd_prefix), call.client, prefix)
+            await etcd_import.run(call, copier, follow=follow)
+        return
+    if follow:
+        raise click.UsageError("--follow needs --etcd")
     entries = kv_bulk.read_entries(source, prefix)
     with progress("importing keys", len(entries)) as advance:
         await kv_bulk.import_entries(call.client, entries, advance)
@@ -250,6 +282,7 @@ def read_value(text: str) -> bytes:
 
 
 def _bounded(file: BinaryIO, name: str) -> bytes:
+    """Read a value from a file. `name` names it in the error if it is too large."""
     data = file.read(KV_VALUE_BYTES_MAX + 1)
     if len(data) > KV_VALUE_BYTES_MAX:
         raise TooLarge(f"{name} is over the size limit of a value ({KV_VALUE_BYTES_MAX} bytes)")
@@ -270,11 +303,13 @@ def _fields(entry: KVEntry) -> list[tuple[str, object]]:
 
 
 def _preview(entry: KVEntry, length_max: int = 48) -> str:
+    """Return the beginning of a value as text."""
     text = entry.value[: 4 * length_max].decode("utf-8", "replace")
     return text if len(text) <= length_max else text[: length_max - 1] + "…"
 
 
 def _watch_text(key: str, index: int, entries: list[KVEntry], *, recurse: bool) -> str:
+    """Return the line for one change of `kv watch`."""
     if recurse:
         return f"[{index}] {len(entries)} keys under {printable(key)}"
     value = printable(_preview(entries[0], 200)) if entries else "(no such key)"

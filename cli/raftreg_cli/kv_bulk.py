@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TextIO
+from typing import IO
 
 import click
 import msgspec
@@ -16,20 +16,14 @@ from raftreg.client.cluster import kv_op
 from raftreg.client.records import kv_entry
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
+from raftreg_cli import etcd
+from raftreg_cli.kv_entry import Entry
 from raftreg_cli.output import Advance, progress
+from raftreg_cli.replacement import rewriting
 
 #: Total size of the values in a transaction, so that its JSON stays far below the limit of a body.
 GROUP_BYTES_MAX = 256 * 1024
 FILE_BYTES_MAX = 1 << 30
-
-
-class Entry(msgspec.Struct, frozen=True):
-    """An entry of an export file. `ttl_ms` is an extension of raftreg, only for keys with a TTL."""
-
-    key: str
-    flags: int = 0
-    value: bytes = b""
-    ttl_ms: int | msgspec.UnsetType = msgspec.UNSET
 
 
 async def export(client: RegistryClient, prefix: str, target: Path | None) -> int:
@@ -38,33 +32,37 @@ async def export(client: RegistryClient, prefix: str, target: Path | None) -> in
     Args:
         client: Client of the registry.
         prefix: Prefix of the keys.
-        target: File to write; None: stdout.
+        target: File to write; None: stdout. A file that exists is replaced at the end.
     """
     keys = await client.kv.keys(prefix)
     if target is None:
-        return await _export_to(sys.stdout, client, keys)
+        return await _export_to(sys.stdout.buffer, client, keys)
+    # Blocking writes are fine: nothing else runs in this process.
     try:
-        # Blocking writes are fine: nothing else runs in this process.
-        with target.open("w") as file:
+        with rewriting(target) as file:
             return await _export_to(file, client, keys)
     except OSError as problem:
         raise click.FileError(str(target), problem.strerror) from None
 
 
-async def _export_to(file: TextIO, client: RegistryClient, keys: Sequence[str]) -> int:
+async def _export_to(file: IO[bytes], client: RegistryClient, keys: Sequence[str]) -> int:
+    """Write the entries of these keys to an open file; return the number of entries.
+
+    Keys that were deleted in the meantime are missing.
+    """
     count = 0
-    file.write("[")
+    file.write(b"[")
     with progress("exporting keys", len(keys)) as advance:
         for start in range(0, len(keys), TXN_OPERATIONS_MAX):
             group = keys[start : start + TXN_OPERATIONS_MAX]
             for entry in await _get_all(client, group):
                 ttl_ms = entry.ttl_ms or msgspec.UNSET
                 shape = Entry(entry.key, entry.flags, entry.value, ttl_ms)
-                file.write(",\n" if count else "\n")
-                file.write(msgspec.json.encode(shape).decode())
+                file.write(b",\n" if count else b"\n")
+                file.write(msgspec.json.encode(shape))
                 count += 1
             advance(len(group))
-    file.write("\n]\n")
+    file.write(b"\n]\n")
     return count
 
 
@@ -83,7 +81,7 @@ async def _get_all(client: RegistryClient, keys: Sequence[str]) -> list[KVEntry]
 
 
 def read_entries(source: str, prefix: str) -> list[Entry]:
-    """Read an export file.
+    """Read an export file, or the output of `etcdctl get -w json`.
 
     Args:
         source: Path of the file, or "-" for stdin.
@@ -94,6 +92,10 @@ def read_entries(source: str, prefix: str) -> list[Entry]:
         TooLarge: The file, or one of its values, is over a limit.
     """
     data = _read(source)
+    if data.lstrip().startswith(b"{"):
+        found = etcd.from_output(data, source)
+        etcd.report(found.left_out)
+        return etcd.below(prefix, found.entries)
     try:
         entries = msgspec.json.decode(data, type=list[Entry])
     except (msgspec.DecodeError, UnicodeDecodeError) as problem:
@@ -109,6 +111,7 @@ def read_entries(source: str, prefix: str) -> list[Entry]:
 
 
 def _read(source: str) -> bytes:
+    """Read a file or stdin, up to the size limit."""
     try:
         with click.open_file(source, "rb") as file:
             data: bytes = file.read(FILE_BYTES_MAX + 1)

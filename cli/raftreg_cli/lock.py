@@ -130,6 +130,7 @@ def _options(
     lock_delay_s: float,
     retries: int | None,
 ) -> LockOptions:
+    """Convert the command's options. `--try` is another name of `--wait`."""
     if try_s is not None:
         if wait_s is not None:
             raise click.UsageError("--try and --wait are the same option: give one of them")
@@ -148,12 +149,14 @@ def _lock_key(prefix: str) -> str:
 
 
 def _lock(client: RegistryClient, prefix: str, limit: int, options: LockOptions) -> BaseLock:
+    """Return the lock, or a semaphore if it may have more than one holder."""
     if limit == 1:
         return client.lock(_lock_key(prefix), options)
     return client.semaphore(prefix, limit, options)
 
 
 async def _run(lock: BaseLock, command: tuple[str, ...], grace_s: float) -> int:
+    """Acquire the lock, run the program, and release the lock. Return the program's exit code."""
     async with lock as held:
         environment = {
             "CONSUL_LOCK_HELD": "true",

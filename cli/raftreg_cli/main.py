@@ -5,10 +5,11 @@ The exit code of each error is defined in `raftreg.errors`; `raftreg --help` lis
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 from importlib.metadata import version
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 import msgspec
@@ -26,11 +27,15 @@ from raftreg_cli.suggestions import COMMAND_OPTIONS, advice_on
 
 #: Names of commands with "module:attribute".
 COMMANDS = {
+    "acl": "raftreg_cli.acl.command:acl",
     "agent": "raftreg_cli.processes.serve:agent",
+    "bridge": "raftreg_cli.bridge.command:bridge",
+    "chaos": "raftreg_cli.chaos:chaos",
     "completion": "raftreg_cli.completion:completion",
     "config": "raftreg_cli.config.entry:config",
     "demo": "raftreg_cli.demo.command:demo",
     "dev": "raftreg_cli.processes.serve:dev",
+    "doctor": "raftreg_cli.doctor.command:doctor",
     "envoy": "raftreg_cli.envoy.command:envoy",
     "forget": "raftreg_cli.hosts:forget",
     "health": "raftreg_cli.health:health",
@@ -43,6 +48,7 @@ COMMANDS = {
     "nodes": "raftreg_cli.hosts:nodes",
     "operator": "raftreg_cli.cluster:operator",
     "proxy": "raftreg_cli.processes.run_proxy:proxy",
+    "rollout": "raftreg_cli.rollout:rollout",
     "rtt": "raftreg_cli.hosts:rtt",
     "run": "raftreg_cli.run:run",
     "server": "raftreg_cli.processes.serve:server",
@@ -51,11 +57,13 @@ COMMANDS = {
     "snapshot": "raftreg_cli.snapshot:snapshot",
     "status": "raftreg_cli.status:status",
     "template": "raftreg_cli.template.command:template",
+    "tls": "raftreg_cli.tls:tls",
     "version": "raftreg_cli.version:version_command",
     "watch": "raftreg_cli.watch:watch",
 }
 
-
+_E = TypeVar("_E", bound=BaseException)
+_DISK_FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _UNUSABLE = 2
 _INTERRUPTED = 130
 _BROKEN_PIPE = 141
@@ -65,7 +73,7 @@ _SAFE_TO_REPEAT = NoLeader.exit_code
 #: Exit codes with their meaning. `tests/cli/test_exits.py` compares them with `raftreg.errors`.
 EXIT_CODES = {
     0: "success",
-    1: "internal error, or a problem was found (`status`, `health --fail`)",
+    1: "internal error, or a problem was found (`status`, `doctor`, `health --fail`)",
     2: "invalid command line, file or value",
     3: "permission denied (by the token, or by an intention)",
     4: "not found",
@@ -158,6 +166,11 @@ class Commands(LazyGroup):
         except BrokenPipeError:
             _forget_stdout()
             ctx.exit(_BROKEN_PIPE)
+        except OSError as error:
+            if error.errno not in _DISK_FULL or _debug(ctx):
+                raise
+            _forget_stdout()
+            raise click.ClickException(f"the output can't be written: {error.strerror}") from error
         except KeyboardInterrupt:
             ctx.exit(_INTERRUPTED)  # click would make it 1
 
@@ -170,7 +183,9 @@ class Commands(LazyGroup):
                 raise
             raise Failure(error, ctx) from error
         except BaseExceptionGroup as group:
-            ours = _ours(group)
+            if (lost := _only(group, OSError)) is not None:
+                raise lost from group
+            ours = _only(group, RaftregError)
             if ours is None or _debug(ctx):
                 raise
             raise Failure(ours, ctx) from group
@@ -190,13 +205,16 @@ def cli(ctx: click.Context, debug: bool) -> None:
 
     To try it, start one in-memory server with `raftreg dev`, or a cluster with `raftreg demo`.
     `raftreg status` shows the state of a registry. Commands connect to the address in --http-addr
-    or RAFTREG_HTTP_ADDR, read a token from RAFTREG_HTTP_TOKEN, and print JSON with --json.
+    or RAFTREG_HTTP_ADDR, read a token from RAFTREG_HTTP_TOKEN, and print JSON with --json. For
+    HTTPS they have the options --ca-file, --ca-path, --client-cert, --client-key and
+    --tls-server-name, and read the variables that Consul's commands read.
     """
     ctx.meta["raftreg.debug"] = debug
 
 
 def main() -> None:
     """Run the console script. Tracebacks are shown only with --debug."""
+    _open_missing_streams()
     try:
         cli.main(prog_name="raftreg")
     except Exception as fault:
@@ -213,6 +231,8 @@ def _debug(ctx: click.Context) -> bool:
 
 def _hint(error: RaftregError, *, takes_stale: bool) -> str:
     """Return advice for the command line, which the error's own text can't contain."""
+    if error.code == "tls_failed":
+        return ""  # the text names the setting. The class would import the whole client
     if isinstance(error, NotHttp):
         return (
             "Commands need the HTTP port of an agent or server, 8500 unless configured otherwise."
@@ -232,21 +252,35 @@ def _hint(error: RaftregError, *, takes_stale: bool) -> str:
     return ""
 
 
-def _ours(group: BaseExceptionGroup[BaseException]) -> RaftregError | None:
-    """Return the first `RaftregError` of a group; None when the group has other errors, too."""
-    ours, others = group.split(RaftregError)
-    if others is not None or ours is None:
+def _only(group: BaseExceptionGroup[BaseException], kind: type[_E]) -> _E | None:
+    """Return the first error of a group; None if it has errors of other kinds, too."""
+    found, others = group.split(kind)
+    if others is not None or found is None:
         return None
-    first: Any = ours
+    first: Any = found
     while isinstance(first, BaseExceptionGroup):
         first = first.exceptions[0]
-    return first if isinstance(first, RaftregError) else None
+    return first if isinstance(first, kind) else None
 
 
 def _forget_stdout() -> None:
     """Redirect stdout after a broken pipe, so that the interpreter reports no error at its exit."""
     with open(os.devnull, "w") as nowhere:  # noqa: PTH123  # a device
         os.dup2(nowhere.fileno(), sys.stdout.fileno())
+
+
+def _open_missing_streams() -> None:
+    """Open /dev/null for standard streams that the caller has closed, as `>&-` does.
+
+    The next files and sockets would otherwise get their numbers, and their output.
+    """
+    for number, name in enumerate(("stdin", "stdout", "stderr")):
+        try:
+            os.fstat(number)
+        except OSError:
+            os.open(os.devnull, os.O_RDWR)  # gets the lowest free number
+            os.set_inheritable(number, True)
+            setattr(sys, name, os.fdopen(number, "w" if number else "r", closefd=False))
 
 
 if __name__ == "__main__":

@@ -159,6 +159,9 @@ def progress(what: str, total: int | None, *, in_bytes: bool = False) -> Iterato
         total: Number of steps; None when unknown.
         in_bytes: The steps are bytes.
     """
+    if not sys.stderr.isatty():  # older versions of rich print an empty line for a disabled bar
+        yield lambda _: None
+        return
     counter = DownloadColumn() if in_bytes else MofNCompleteColumn()
     bar = Progress(
         TextColumn("{task.description}"),
@@ -166,7 +169,6 @@ def progress(what: str, total: int | None, *, in_bytes: bool = False) -> Iterato
         counter,
         console=Console(stderr=True),
         transient=True,
-        disable=not sys.stderr.isatty(),
     )
     with bar:
         task = bar.add_task(what, total=total)

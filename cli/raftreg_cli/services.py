@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any
 
 import click
@@ -12,7 +12,7 @@ import click
 from raftreg.client.options import Read, segment
 from raftreg.client.records import HealthEntry
 from raftreg.config import join_host_port
-from raftreg.errors import InvalidRequest, NotFound
+from raftreg.errors import InvalidRequest, NotFound, RaftregError
 from raftreg.http.definition_files import Defined, DefinitionFile
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.definition import (
@@ -88,6 +88,7 @@ async def register(call: Call, file: Any, service: ServiceOptions | None) -> Non
     shapes = [_registered(item.body) for item in (*found.services, *found.checks)]
     call.show(shapes, "\n".join(f"Registered {shape['id']}." for shape in shapes))
     _warn_of_names(str(_registered(item.body)["name"]) for item in found.services)
+    await _warn_of_outage(call)
 
 
 async def _register_all(call: Call, found: DefinitionFile, file: str) -> None:
@@ -120,7 +121,20 @@ def _warn_of_names(names: Iterable[str]) -> None:
             click.echo(f"Warning: DNS clients can't find {name!r}: {fault}", err=True)
 
 
+async def _warn_of_outage(call: Call) -> None:
+    """Warn if the agent can't reach the registry: it keeps new services and registers them later.
+
+    An agent that does not tell gives no warning, such as Consul's.
+    """
+    with suppress(RaftregError, KeyError):
+        stats = (await call.get("/v1/agent/self"))["Stats"]["agent"]
+        if stats["lease_held"] == "false":
+            text = "the registry has no leader or can't be reached: other hosts find this later"
+            click.echo(f"Warning: {text}", err=True)
+
+
 def _registered(body: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the result of a registration for JSON output. `body` may be a service or a check."""
     fields = {name.lower().replace("_", ""): value for name, value in body.items()}
     name = fields.get("name")
     return {
@@ -174,6 +188,7 @@ async def watch(call: Call, name: str, tags: tuple[str, ...], passing: bool) -> 
 
 
 async def _has(call: Call, node: str, service_id: str) -> bool:
+    """Return whether a host has this instance in the catalog."""
     entry = await call.client.catalog.node(node)
     return entry is not None and any(instance.id == service_id for instance in entry.services)
 
@@ -183,6 +198,7 @@ def _count(entries: list[HealthEntry], status: str) -> int:
 
 
 def _check_rows(entry: Mapping[str, Any]) -> list[tuple[str, ...]]:
+    """Return a row for each check of an instance, or one row if it has no checks."""
     service, node = entry["Service"], entry["Node"]
     address = join_host_port(service["Address"] or node["Address"], service["Port"])
     instance = (service["ID"], node["Node"], address)
@@ -211,6 +227,7 @@ def _shape(entry: HealthEntry) -> dict[str, Any]:
 def _delta(
     before: Mapping[str, dict[str, Any]], now: Mapping[str, dict[str, Any]]
 ) -> dict[str, list[dict[str, Any]]]:
+    """Compare two results by instance. Both map a key of the instance to its JSON form."""
     return {
         "added": [shape for key, shape in now.items() if key not in before],
         "changed": [s for key, s in now.items() if key in before and before[key] != s],
@@ -221,6 +238,7 @@ def _delta(
 def _delta_text(
     index: int, name: str, delta: Mapping[str, list[dict[str, Any]]], total: int
 ) -> str:
+    """Describe a change: a line for each instance that was added, changed or removed."""
     signs = {"added": "+", "changed": "~", "removed": "-"}
     lines = [
         f"  {signs[kind]} {shape['id']} on {shape['node']} {shape['address']} {shape['status']}"

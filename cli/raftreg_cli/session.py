@@ -106,6 +106,7 @@ async def destroy(call: Call, session_id: str) -> None:
 
 
 def _show(call: Call, found: list[dict[str, Any]]) -> None:
+    """Print sessions. Durations are those of Consul's JSON: `LockDelay` counts nanoseconds."""
     rows = [
         (
             row["ID"],

@@ -70,6 +70,7 @@ def _warn(text: str) -> None:
 
 
 def _options(kind: type[msgspec.Struct]) -> Iterator[tuple[str, Callable[..., Any]]]:
+    """Yield name and option of each setting that has a flag."""
     defaults = {field.name: field.default for field in msgspec.structs.fields(kind)}
     for name, annotated in get_type_hints(kind, include_extras=True).items():
         hint, flag = config.split_flag(annotated)
@@ -78,6 +79,7 @@ def _options(kind: type[msgspec.Struct]) -> Iterator[tuple[str, Callable[..., An
 
 
 def _option(field: str, hint: Any, flag: Flag, default: object) -> Callable[..., Any]:
+    """Make the option for a setting. Its help names the default and the environment variable."""
     name = flag.name or "--" + field.replace("_", "-")
     if hint is bool:
         name = f"{name}/--no-{name[2:]}"
@@ -86,8 +88,9 @@ def _option(field: str, hint: Any, flag: Flag, default: object) -> Callable[...,
     notes = [f"[default: {default_text}]"] if default_text else []
     notes.append(f"[env var: {config.env_name(field)}]")
     return click.option(
-        name,
+        *filter(None, (name, flag.alias)),
         field,
+        hidden=flag.hidden,
         help="  ".join([flag.help, *notes]),
         metavar=flag.metavar or None,
         default=None,  # not given: `config.load` looks further

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from raftreg.client.options import Read
-from raftreg.clock import SystemClock, new_id
+from raftreg.clock import SystemClock
 from raftreg_cli import snapshot_file
 from raftreg_cli.call import Call, reads, with_client, with_output
 from raftreg_cli.lazy import LazyGroup
@@ -24,9 +24,11 @@ from raftreg_cli.output import (
     show,
     yes_option,
 )
+from raftreg_cli.replacement import replacing
 
 _CHUNK_BYTES = 64 * 1024
 _RESTORE_S_MAX = 3600.0
+_PRIVATE = 0o600
 _file = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 
 
@@ -40,21 +42,23 @@ def snapshot() -> None:
 @reads
 @with_client
 async def save(call: Call, file: Path, read: Read) -> None:
-    """Write a snapshot to FILE. An existing FILE is replaced only by a verified snapshot."""
-    partial = file.with_name(f".{file.name}.{new_id()}.partial")
+    """Write a snapshot to FILE. An existing FILE is replaced only by a verified snapshot.
+
+    Only you can read FILE, because it holds the private key of the mesh's certificate authority.
+    """
     try:
-        with progress("saving", None, in_bytes=True) as advance:
+        with (
+            progress("saving", None, in_bytes=True) as advance,
+            replacing(file, _PRIVATE) as (target, partial),  # nothing else runs here
+        ):
             async with call.client.snapshot.save(read=read) as stream:
-                with partial.open("xb") as target:  # nothing else runs here
-                    async for chunk in stream:
-                        target.write(chunk)
-                        advance(len(chunk))
-        label = await asyncio.to_thread(snapshot_file.verify, partial)
-        partial.replace(file)
+                async for chunk in stream:
+                    target.write(chunk)
+                    advance(len(chunk))
+            target.flush()
+            label = await asyncio.to_thread(snapshot_file.verify, partial)
     except OSError as problem:
         raise click.FileError(str(file), problem.strerror) from None
-    finally:
-        partial.unlink(missing_ok=True)
     size = _size(file)
     data = {"file": str(file), "bytes": size, "index": label.index}
     call.show(data, f"Saved {size} bytes to {file} (index {label.index}).")
@@ -62,9 +66,14 @@ async def save(call: Call, file: Path, read: Read) -> None:
 
 @snapshot.command("restore")
 @_file
+@click.option(
+    "--keep-tokens",
+    is_flag=True,
+    help="Keep the present tokens, policies and roles, as for a snapshot of another cluster.",
+)
 @yes_option
 @with_client
-async def restore(call: Call, file: Path, yes: bool) -> None:
+async def restore(call: Call, file: Path, keep_tokens: bool, yes: bool) -> None:
     """Replace the WHOLE registry with FILE. It is verified before anything is sent.
 
     On a terminal the command shows the age of FILE and asks for confirmation.
@@ -78,7 +87,9 @@ async def restore(call: Call, file: Path, yes: bool) -> None:
         yes=yes,
     )
     with progress("restoring", size, in_bytes=True) as advance:
-        await call.client.snapshot.restore(_sent(file, advance), deadline_s=_RESTORE_S_MAX)
+        await call.client.snapshot.restore(
+            _sent(file, advance), keep_tokens=keep_tokens, deadline_s=_RESTORE_S_MAX
+        )
     data = {"file": str(file), "bytes": size, "index": label.index, "restored": True}
     call.show(data, f"Restored {file} ({description}).")
 
@@ -110,6 +121,7 @@ def _size(file: Path) -> int:
 
 
 async def _sent(file: Path, advance: Advance) -> AsyncIterator[bytes]:
+    """Yield the file in pieces, and advance the progress bar when a piece was sent."""
     with file.open("rb") as source:  # nothing else runs here
         while chunk := source.read(_CHUNK_BYTES):
             yield chunk

@@ -112,6 +112,7 @@ def inspect(path: Path) -> Contents:
 
 
 def _summary(path: Path, state: IO[bytes]) -> dict[str, snapshot.TableSummary]:
+    """Return the size of each table in state.bin. Another program's format is an InvalidRequest."""
     try:
         return snapshot.summary(_chunks(state))
     except snapshot.SnapshotError as problem:
@@ -123,6 +124,7 @@ def _summary(path: Path, state: IO[bytes]) -> dict[str, snapshot.TableSummary]:
 
 @contextmanager
 def _archive(path: Path) -> Iterator[tarfile.TarFile]:
+    """Open an archive. Errors while it is read in the block name the file; see `verify`."""
     try:
         # Not tarfile's own "r|gz", which raises TypeError for a truncated gzip header.
         with gzip.open(path) as plain, tarfile.open(fileobj=plain, mode="r|") as archive:

@@ -127,8 +127,10 @@ def _json(response: Response | None, otherwise: Any) -> Any:
 
 
 def _member(server: Mapping[str, Any]) -> Member:
+    """Convert a server of any of the endpoints that list servers. Some fields may be missing."""
     contact_s = _contact_s(str(server.get("LastContact", "")))
     connected = server.get("SerfStatus", "alive") == "alive"
+    disk_bytes = server.get("DiskTotalBytes")
     return Member(
         id=str(server.get("ID", "")),
         name=str(server.get("Name") or server.get("Node", "")),
@@ -137,6 +139,7 @@ def _member(server: Mapping[str, Any]) -> Member:
         voter=bool(server.get("Voter", True)),
         alive=connected and (contact_s or 0.0) < status_report.SILENT_S,
         contact_s=contact_s,
+        disk_free=server["DiskFreeBytes"] / disk_bytes if disk_bytes else None,
     )
 
 
@@ -172,10 +175,12 @@ def _failing(rows: list[dict[str, Any]]) -> tuple[FailingCheck, ...]:
 
 
 def _subject(row: Mapping[str, Any]) -> str:
+    """Name the instance or host that a check belongs to."""
     return f"{row['ServiceID']} on {row['Node']}" if row["ServiceID"] else f"host {row['Node']}"
 
 
 def _disk_free(host: Mapping[str, Any]) -> float | None:
+    """Return the free share of the host's disk; None if it is unknown."""
     disk = host.get("Disk") or {}
     return 1 - disk["usedPercent"] / 100 if "usedPercent" in disk else None
 

@@ -24,6 +24,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         contact_s: Seconds since the leader last heard from it; None: unknown.
+        disk_free: Free share of its disk, 0 to 1; None: unknown.
     """
 
     id: str
@@ -33,6 +34,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     voter: bool = True
     alive: bool = True
     contact_s: float | None = None
+    disk_free: float | None = None
 
 
 class FailingCheck(msgspec.Struct, frozen=True, kw_only=True):
@@ -107,6 +109,10 @@ def problems(seen: Observation) -> list[str]:
 
 
 def _cluster_problems(seen: Observation) -> Iterator[str]:
+    """Yield the problems of servers and leader.
+
+    If the cluster is unknown, only the reason for that.
+    """
     if not seen.servers and seen.is_server:
         yield (
             f"{seen.asked} belongs to no cluster yet: it waits for the number of servers that "
@@ -146,6 +152,7 @@ def _cluster_problems(seen: Observation) -> Iterator[str]:
 
 
 def _host_problems(seen: Observation) -> Iterator[str]:
+    """Yield the problems of hosts. Dead servers are left out: they are reported as servers."""
     servers = {server.name for server in seen.servers if not server.alive}
     for host in seen.silent_hosts:
         if host not in servers:
@@ -153,8 +160,10 @@ def _host_problems(seen: Observation) -> Iterator[str]:
                 f"Host {host} is silent: its services are not found. If it will not return, run "
                 f"`raftreg forget {host}`."
             )
-    if seen.disk_free is not None and seen.disk_free < DISK_FREE_MIN:
-        yield f"The disk of {seen.asked} is nearly full: {seen.disk_free:.0%} free."
+    others = ((each.name, each.disk_free) for each in seen.servers if each.name != seen.asked)
+    for name, free in ((seen.asked, seen.disk_free), *others):
+        if free is not None and free < DISK_FREE_MIN:
+            yield f"The disk of {name} is nearly full: {free:.0%} free."
     if seen.clock_ahead_s is not None and abs(seen.clock_ahead_s) > CLOCK_OFF_S:
         ahead = _clock(seen.clock_ahead_s)
         yield f"The clock of {seen.asked} is {ahead} {seen.clock_of}: check NTP."
@@ -187,6 +196,7 @@ def lines(seen: Observation) -> Iterator[str]:
 
 
 def _asked(seen: Observation) -> Iterator[str]:
+    """Yield the facts about the host that answered, as far as they are known."""
     yield f"{seen.asked} ({'server' if seen.is_server else 'agent'})"
     if seen.version:
         yield f"raftreg {seen.version}"

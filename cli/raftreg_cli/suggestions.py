@@ -27,6 +27,7 @@ SUGGESTIONS: Final[Mapping[str, str]] = {
     "operator raft list-peers": "operator raft peers",
     "operator raft remove-peer": "operator raft remove",
     "operator usage": "status",
+    "validate": "doctor",
     # etcdctl
     "elect": "lock",
     "endpoint": "status",
@@ -162,6 +163,7 @@ def advice_on(error: click.UsageError, words: Sequence[str]) -> str:
 
 
 def _on_option(unknown: str, command: click.Command, words: Sequence[str]) -> str:
+    """Return advice on an unknown option; "" without advice."""
     own = words[: words.index("--")] if "--" in words else words
     known = {name for param in command.params for name in param.opts}
     if meant := option_for(unknown, own, known):
@@ -174,6 +176,7 @@ def _on_option(unknown: str, command: click.Command, words: Sequence[str]) -> st
 
 
 def _on_value(param: click.Parameter, words: Sequence[str]) -> str:
+    """Return advice on an invalid value; "" without advice."""
     if meant := option_for("", words, param.opts):
         return f" Write {meant}, with two dashes."  # `-output=json` is read as `-o utput=json`
     if param.name == "file" and "--port" in words:
@@ -182,6 +185,7 @@ def _on_value(param: click.Parameter, words: Sequence[str]) -> str:
 
 
 def _on_surplus(words: str, ctx: click.Context) -> str:
+    """Return advice on words that the command does not expect; "" without advice."""
     if words in _LISTING:
         return f". `{ctx.command_path}` lists by itself."
     takes_value = any(param.name == "value" for param in ctx.command.params)
@@ -189,4 +193,5 @@ def _on_surplus(words: str, ctx: click.Context) -> str:
 
 
 def _runs_a_program(command: click.Command) -> bool:
+    """Return whether a command takes a program with its arguments."""
     return any(param.nargs == -1 and param.type is click.UNPROCESSED for param in command.params)

@@ -91,6 +91,15 @@ def _nothing() -> None:
 
 
 class _Watcher:
+    """Runs the handler for changes of one read, with the newest data each time.
+
+    Args:
+        call: The running command.
+        options: Data to watch.
+        handler: Program and arguments; () prints the data instead.
+        timeout_s: Time limit of a run; None: no limit.
+    """
+
     def __init__(
         self, call: Call, options: WatchOptions, handler: tuple[str, ...], timeout_s: float | None
     ) -> None:
@@ -117,12 +126,17 @@ class _Watcher:
                         return code
 
     async def _follow(self, patience_s: float | None) -> None:
+        """Collect the changes for `run`.
+
+        Without `patience_s`, a registry that can't be reached is no error.
+        """
         async with aclosing(self._read.watch(self._call.client, patience_s)) as changes:
             async for change in changes:
                 self._pending.add(change.index, change.value)
                 self._arrived.set()
 
     async def _handle(self, index: int, value: Any) -> int:
+        """Run the handler with the data on stdin, or print the data. Return the exit code."""
         data = msgspec.json.encode(value)
         if not self._handler:
             click.echo(data)
@@ -139,6 +153,7 @@ class _Watcher:
 
 
 def _problem(ended: Ended) -> str:
+    """Describe how a handler failed; "" if it succeeded."""
     if ended.timed_out:
         return "was stopped at its time limit"
     return f"ended with code {ended.code}: {ended.output}".rstrip(": ") if ended.code else ""

@@ -143,10 +143,12 @@ def _json(response: Response) -> Any:
 
 
 def _list(response: Response) -> Any:
+    """Return the rows of a response; [] for status 404."""
     return [] if response.status == 404 else response.json()
 
 
 def _first(response: Response) -> Any:
+    """Return the only row of a response; None if there is none."""
     found = _list(response)
     return found[0] if found else None
 
@@ -176,6 +178,10 @@ class Pending:
             self._pending = (index, value)
 
     def _add_events(self, index: int, events: list[dict[str, Any]]) -> None:
+        """Add the events after the last one that was seen.
+
+        Of a long list the oldest are dropped.
+        """
         ids = [event["ID"] for event in events]
         if self._last_event in ids:
             events = events[ids.index(self._last_event) + 1 :]

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import Self
+
+from tests.streams import stream_server
 
 _CHUNK_BYTES = 64 * 1024
 
@@ -25,11 +28,12 @@ class Relay:
         self._target = (host, port)
         self._cut = False
         self._open: set[asyncio.StreamWriter] = set()
-        self._server: asyncio.Server | None = None
+        self._listening = AsyncExitStack()
+        self._port = 0
         self.refused = 0
 
     async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
+        self._port = await self._listening.enter_async_context(stream_server(self._accept))
         return self
 
     async def __aexit__(
@@ -39,16 +43,12 @@ class Relay:
         trace: TracebackType | None,
     ) -> None:
         self.cut()
-        if self._server is not None:
-            self._server.close()
-            await self._server.wait_closed()
+        await self._listening.aclose()
 
     @property
     def address(self) -> str:
         """Address of the relay, as host:port."""
-        assert self._server is not None
-        host, port = self._server.sockets[0].getsockname()
-        return f"{host}:{port}"
+        return f"127.0.0.1:{self._port}"
 
     def cut(self) -> None:
         """Abort all connections, and refuse new ones."""

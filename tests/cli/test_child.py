@@ -24,7 +24,7 @@ async def test_the_exit_code_is_kept(code: int) -> None:
     assert await _code(sys.executable, "-c", f"raise SystemExit({code})") == code
 
 
-async def test_a_death_by_signal_is_told_as_shells_do() -> None:
+async def test_a_signal_gives_the_exit_code_of_shells() -> None:
     """Signal N is 128 + N."""
     program = "import os, signal; os.kill(os.getpid(), signal.SIGKILL)"
     assert await _code(sys.executable, "-c", program) == 128 + signal.SIGKILL
@@ -91,7 +91,7 @@ async def test_no_program_outlives_its_starter() -> None:
 
 
 async def test_a_parent_that_is_gone_already() -> None:
-    """A program whose parent died before it could be guarded is not started at all."""
+    """A program whose parent has died before its start is not started."""
     command = die_with_parent.command([sys.executable, "-c", "print('ran')"])
     command[3] = "1"  # the process id of a parent that is not ours
     process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)

@@ -12,7 +12,8 @@ from typing import Any, Protocol
 
 import pytest
 
-from tests.cli.conftest import Dev, Ran, command_line
+from raftreg_cli.cluster import _disk
+from tests.cli.conftest import START_S_MAX, Dev, Ran, command_line
 
 
 class Raftreg(Protocol):
@@ -83,8 +84,8 @@ def test_kv_export_then_import_is_the_same(raftreg: Raftreg, tmp_path: Path) -> 
     assert exported == [{**entry, "key": f"cli/{entry['key']}"} for entry in entries]
 
 
-def test_kv_value_over_the_limit_is_refused_here(raftreg: Raftreg) -> None:
-    """512 KiB is the most; the text says so, nothing is sent."""
+def test_kv_value_over_the_limit_is_refused_locally(raftreg: Raftreg) -> None:
+    """The text contains the limit, and nothing is sent."""
     ran = raftreg("kv", "put", "cli/big", "-", stdin=b"x" * (512 * 1024 + 1))
     assert ran.code == 2
     assert "524288" in ran.err
@@ -120,10 +121,8 @@ def test_service_from_a_file(raftreg: Raftreg, tmp_path: Path) -> None:
     assert [one["id"] for one in made] == ["f1", "f2"]
 
 
-def test_a_file_is_registered_whole_or_what_is_left_out_is_named(
-    raftreg: Raftreg, tmp_path: Path
-) -> None:
-    """Checks beside services are registered too; settings and entries are not, and are named."""
+def test_a_file_is_registered_with_its_checks(raftreg: Raftreg, tmp_path: Path) -> None:
+    """Settings and configuration entries in the file are ignored with a warning."""
     file = tmp_path / "web.hcl"
     file.write_text(
         'node_name = "a"\nservice { name = "f3" port = 1 }\n'
@@ -135,6 +134,11 @@ def test_a_file_is_registered_whole_or_what_is_left_out_is_named(
     assert "node_name" in ran.err
     assert "raftreg config write" in ran.err
     assert "f3 alive" in raftreg("services", "show", "f3").out
+    for ending in ("yaml", "hcl"):
+        other = tmp_path / f"web.{ending}"
+        other.write_text("name: web\nport: 80\n")
+        ran = raftreg("services", "register", str(other))
+        assert (ran.code, "YAML is not supported; use JSON or HCL" in ran.err) == (2, True)
     file.write_text('service { name = "f3" }\nchekcs { name = "x" }')
     ran = raftreg("services", "register", str(file))
     assert (ran.code, "did you mean" in ran.err) == (2, True)
@@ -155,14 +159,30 @@ def test_session_life(raftreg: Raftreg) -> None:
     assert raftreg("session", "renew", made["ID"]).code == 4
 
 
-def test_who_is_there(raftreg: Raftreg, dev: Dev) -> None:
-    """Members, nodes, peers and health agree on the one node."""
+def test_commands_agree_on_the_members(raftreg: Raftreg, dev: Dev) -> None:
+    """Members, nodes, peers and health show the same node."""
     assert _json(raftreg("members", "-o", "json"))[0]["Name"] == "dev-1"
     assert _json(raftreg("nodes", "-o", "json"))[0]["Address"] == dev.address
     assert _json(raftreg("operator", "raft", "peers", "-o", "json"))[0]["leader"] is True
     assert _json(raftreg("operator", "autopilot", "health", "-o", "json"))["Healthy"] is True
     checks = _json(raftreg("health", "--node", "dev-1", "-o", "json"))
     assert "serfHealth" in {check["CheckID"] for check in checks}
+
+
+@pytest.mark.parametrize(
+    ("server", "text"),
+    [
+        ({}, "-"),
+        ({"DiskFreeBytes": 7, "DiskTotalBytes": 10}, "70% free"),
+        (
+            {"DiskFreeBytes": 7, "DiskTotalBytes": 10, "FsyncP99Ms": 0.5},
+            "70% free, syncs within 0.5 ms",
+        ),
+    ],
+)
+def test_the_disk_of_a_server(server: dict[str, float], text: str) -> None:
+    """Servers of earlier versions tell nothing about it."""
+    assert _disk(server) == text
 
 
 def test_status_is_one_page(raftreg: Raftreg, dev: Dev) -> None:
@@ -189,11 +209,17 @@ def test_snapshot_there_and_back(raftreg: Raftreg, tmp_path: Path) -> None:
     file = tmp_path / "backup.snap"
     raftreg("kv", "put", "cli/snap", "old")
     saved = _json(raftreg("snapshot", "save", str(file), "-o", "json"))
+    assert file.stat().st_mode & 0o777 == 0o600  # it holds private keys
     assert saved["bytes"] == file.stat().st_size
     raftreg("kv", "put", "cli/snap", "new")
     assert raftreg("snapshot", "restore", str(file)).code == 0
     assert raftreg("kv", "get", "cli/snap").out == "old"
     assert [one.name for one in tmp_path.iterdir()] == ["backup.snap"]
+    device = tmp_path / "device"  # such as /dev/null, which root could replace
+    os.mkfifo(device)
+    ran = raftreg("snapshot", "save", str(device))
+    assert (ran.code, device.is_fifo()) == (2, True)
+    assert "not a regular file" in ran.err
 
 
 def test_a_damaged_snapshot_is_not_sent(raftreg: Raftreg, tmp_path: Path) -> None:
@@ -220,18 +246,18 @@ def test_a_damaged_snapshot_is_not_sent(raftreg: Raftreg, tmp_path: Path) -> Non
         (("no-such-command",), "No such command"),
     ],
 )
-def test_a_bad_command_line_says_what_to_write(
+def test_an_invalid_command_line_gives_a_hint(
     raftreg: Raftreg, arguments: tuple[str, ...], said: str
 ) -> None:
-    """Exit code 2, one hint, no traceback."""
+    """The exit code is 2, with one hint and no traceback."""
     ran = raftreg(*arguments)
     assert ran.code == 2
     assert said in ran.err
     assert "Traceback" not in ran.err
 
 
-def test_nobody_there_exits_with_8(raftreg: Raftreg) -> None:
-    """The error says where it looked and how to name another place."""
+def test_an_unreachable_server_exits_with_8(raftreg: Raftreg) -> None:
+    """The error names the address, and the option for another one."""
     ran = raftreg("nodes", "--http-addr", "127.0.0.1:1", "--timeout", "0.2")
     assert ran.code == 8
     assert "127.0.0.1:1" in ran.err
@@ -267,20 +293,32 @@ async def test_watches_print_a_line_a_change_until_interrupted(
     assert b"Traceback" not in err
 
 
-def test_a_reader_that_goes_away_is_no_fault(dev: Dev) -> None:
-    """`raftreg … | head` ends quietly."""
+@pytest.mark.parametrize("command", [("nodes",), ("watch", "--type", "nodes")])
+def test_a_reader_that_goes_away_is_no_fault(dev: Dev, command: tuple[str, ...]) -> None:
+    """`raftreg … | head` ends quietly, with the code of a program that SIGPIPE ended."""
     reader, writer = os.pipe()
     os.close(reader)
     done = subprocess.run(
-        command_line("nodes"),
+        command_line(*command),
         env=dev.environment(),
         stdout=writer,
         stderr=subprocess.PIPE,
+        timeout=START_S_MAX,
         check=False,
     )
     os.close(writer)
-    assert b"Traceback" not in done.stderr
-    assert b"fault of raftreg" not in done.stderr
+    assert (done.returncode, done.stderr) == (141, b"")
+
+
+def test_output_without_a_place(dev: Dev) -> None:
+    """A full disk is named. Without stdin and stdout a command does its work."""
+    script = 'set +e; "$@" >/dev/full; echo $?; "$@" <&- >&-; echo $?'
+    shell = ("sh", "-c", script, "sh", *command_line("kv", "export"))
+    done = subprocess.run(
+        shell, env=dev.environment(), capture_output=True, timeout=START_S_MAX, check=False
+    )
+    said = b"Error: the output can't be written: No space left on device\n"
+    assert (done.stdout, done.stderr) == (b"1\n0\n", said)
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])

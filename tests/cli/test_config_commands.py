@@ -23,7 +23,7 @@ def _json(ran: Ran) -> Any:
 
 
 def test_an_entry_is_written_read_listed_and_deleted(raftreg_here: Raftreg, tmp_path: Path) -> None:
-    """From a file of TOML or from stdin; codes tell what went wrong."""
+    """The entry comes from a TOML file or stdin. Errors have their exit codes."""
     file = tmp_path / "web.toml"
     file.write_text('kind = "service-defaults"\nname = "cli-web"\nprotocol = "http"\n')
     assert "Wrote service-defaults cli-web" in raftreg_here("config", "write", str(file)).out
@@ -59,7 +59,7 @@ SPLIT = {"Kind": "service-splitter", "Name": "cli-many", "Splits": [{"Weight": 1
 
 
 def test_a_folder_is_written_as_a_whole(raftreg_here: Raftreg, tmp_path: Path) -> None:
-    """In any order of files; --check writes nothing; what is wrong is named with its file."""
+    """The files may be in any order. With --check nothing is written. Errors name the file."""
     folder = tmp_path / "entries"
     (folder / "web").mkdir(parents=True)
     (folder / ".hidden").mkdir()
@@ -80,8 +80,8 @@ def test_a_folder_is_written_as_a_whole(raftreg_here: Raftreg, tmp_path: Path) -
     assert (ran.code, "b.yaml: write entries as JSON, HCL or TOML" in ran.err) == (2, True)
 
 
-def test_what_has_no_effect_is_told(raftreg_here: Raftreg) -> None:
-    """Consul's files are taken as they are; what nothing heeds is named, with what does it."""
+def test_settings_without_effect_cause_warnings(raftreg_here: Raftreg) -> None:
+    """Consul's files are accepted. A warning names the setting that replaces an ineffective one."""
 
     def warned(text: str) -> str:
         ran = raftreg_here("config", "write", "-", "--check", stdin=text.encode())
@@ -110,7 +110,7 @@ def test_what_has_no_effect_is_told(raftreg_here: Raftreg) -> None:
 
 
 def test_versions_are_listed_compared_and_restored(raftreg_here: Raftreg) -> None:
-    """By revision; who and why stand beside them."""
+    """The list has the author and reason of each revision."""
     entry = {"Kind": "service-defaults", "Name": "cli-old", "Protocol": "http"}
 
     def write(*options: str, **fields: str) -> None:
@@ -123,6 +123,8 @@ def test_versions_are_listed_compared_and_restored(raftreg_here: Raftreg) -> Non
     write(Protocol="grpc")
     newer, older = _json(raftreg_here("config", "history", *key, "-o", "json"))
     assert (older["Author"], older["Message"], "@" in newer["Author"]) == ("ann", "für später", 1)
+    everything = raftreg_here("config", "history").out.splitlines()
+    assert "cli-old" in everything[1]
     table = raftreg_here("config", "history", *key).out.splitlines()
     assert "changed Protocol" in table[1]
     assert "ann" in table[2]

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import socket
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from raftreg.errors import ConfigurationError
 from raftreg_agent import definitions
+from raftreg_cli.chaos_orders import holds_raftreg
 from raftreg_cli.demo import cluster
 from raftreg_cli.demo import plan as plans
 
 
-def test_a_busy_block_is_passed_over(tmp_path: Path) -> None:
-    """A port that is taken on one address moves the whole demo to the next block."""
+def test_a_busy_block_is_skipped(tmp_path: Path) -> None:
+    """If a port is in use on one address, the whole demo uses the next block."""
     with socket.socket() as taken:
         taken.bind(("127.0.211.12", 18500))
         taken.listen()
@@ -22,8 +24,8 @@ def test_a_busy_block_is_passed_over(tmp_path: Path) -> None:
     assert {host.address.split(".")[2] for host in found.hosts} == {"212"}
 
 
-def test_nothing_free_is_said_clearly(tmp_path: Path) -> None:
-    """The error names the address and the way out."""
+def test_an_error_names_the_port_in_use(tmp_path: Path) -> None:
+    """If no block is free, the error also names the option for another port."""
     with socket.socket(type=socket.SOCK_DGRAM) as taken:
         taken.bind(("127.0.213.1", 18600))
         with pytest.raises(ConfigurationError, match=r"127\.0\.213\.1:18600/udp.*--base-port"):
@@ -43,18 +45,30 @@ def test_every_host_has_its_own_address(tmp_path: Path) -> None:
 
 
 def test_the_agent_reads_the_definitions(tmp_path: Path) -> None:
-    """An agent loads the definitions that the demo writes: each sample with its check."""
+    """An agent loads the definitions that the demo writes: samples that do not register."""
     layout = plans.plan(tmp_path, 10, 8500)
     cluster.write_files(layout)
     for host in layout.agents:
         loaded = definitions.load(plans.definitions_dir(layout, host), host.name)
         names = {service.service.name for service in loaded.services.values()}
-        assert names == {sample.name for sample in host.samples}
+        assert names == {sample.name for sample in host.samples if not plans.restarts(host, sample)}
         assert all(len(service.checks) == 1 for service in loaded.services.values())
 
 
-def test_the_key_is_for_its_owner_alone(tmp_path: Path) -> None:
-    """Nobody else on the host may read the servers' key."""
+def test_experiments_can_kill_a_sample(tmp_path: Path) -> None:
+    """A sample does not count as a part of raftreg, which is never killed."""
+    host = plans.plan(tmp_path, 10, 8500).agents[0]
+    command = plans.sample_command(host, plans.WEB)
+    program = command[command.index("--") + 1 :]
+    with subprocess.Popen([*program, "--port", "0"]) as sample:
+        try:
+            assert not holds_raftreg(sample.pid)
+        finally:
+            sample.kill()
+
+
+def test_only_the_owner_can_read_the_key(tmp_path: Path) -> None:
+    """Other users of the host can't read the servers' key."""
     layout = plans.plan(tmp_path, 10, 8500)
     cluster.write_files(layout)
     assert plans.key_file(layout).stat().st_mode & 0o077 == 0

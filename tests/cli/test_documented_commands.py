@@ -53,6 +53,7 @@ def arguments(text: str) -> list[str]:
 def test_documented_commands_are_accepted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Commands, options and arguments exist, and the values have the right form."""
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("RAFTREG_BRIDGE_CONSUL", "10.0.0.5")  # the page sets it once
     refused, count = [], 0
     for place, words in commands():
         for word in words:

@@ -13,7 +13,7 @@ from raftreg_cli.durations import Duration, duration_text
     [("10s", 10.0), ("1m30s", 90.0), ("250ms", 0.25), ("2h", 7200.0), (" 5s ", 5.0), ("0", 0.0)],
 )
 def test_a_duration_has_its_unit(text: str, seconds: float) -> None:
-    """As Consul and Go write it; only 0 needs no unit."""
+    """The notation is Go's. Only 0 needs no unit."""
     assert Duration().convert(text, None, None) == seconds
 
 
@@ -37,8 +37,8 @@ def test_a_bare_number_is_seconds_only_where_it_always_was() -> None:
         (Duration(10, 86_400), "25h", "the maximum is 1d"),
     ],
 )
-def test_what_is_refused_says_what_to_write(kind: Duration, text: str, said: str) -> None:
-    """Nonsense and durations out of range."""
+def test_errors_show_the_notation(kind: Duration, text: str, said: str) -> None:
+    """Malformed durations and those out of range are refused."""
     with pytest.raises(click.BadParameter, match=said):
         kind.convert(text, None, None)
 

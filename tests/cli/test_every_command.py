@@ -56,8 +56,8 @@ def _example(param: click.Parameter, file: Path) -> str:
 
 
 @pytest.mark.parametrize("name", ALL)
-def test_help_is_whole(name: str) -> None:
-    """Every command explains itself in whole sentences, none of them cut off."""
+def test_help_has_complete_sentences(name: str) -> None:
+    """The help of no command is cut off."""
     ran = CliRunner().invoke(cli, [*name.split(), "--help"])
     assert ran.exit_code == 0, ran.output
     usage, *text = ran.output.splitlines()
@@ -101,18 +101,16 @@ def test_programs_can_read_every_command(name: str) -> None:
         "version",
     ],
 )
-def test_what_commands_read_is_json_for_programs(
-    raftreg_here: Callable[..., Ran], words: str
-) -> None:
-    """An object or a list, alone on stdout."""
+def test_reading_commands_print_json(raftreg_here: Callable[..., Ran], words: str) -> None:
+    """With --json, stdout has one object or list and nothing else."""
     ran = raftreg_here(*words.split(), "--json")
     assert isinstance(ran.json(), dict | list), ran.err
     assert ran.out == raftreg_here(*words.split(), "--output", "json").out or words in LIVELY
 
 
 @pytest.mark.parametrize("name", sorted(set(ASKING) - PATIENT - WITHOUT_DATA))
-def test_where_nobody_listens_every_command_ends_with_8(name: str, tmp_path: Path) -> None:
-    """With one plain sentence that names the address, and one that says what to do."""
+def test_without_a_server_every_command_exits_with_8(name: str, tmp_path: Path) -> None:
+    """The error names the address, and a hint says what to do."""
     file = tmp_path / "file.json"
     file.write_text("{}")
     words = name.split()

@@ -23,8 +23,8 @@ def test_every_error_has_a_documented_code() -> None:
     assert not undocumented
 
 
-def test_only_what_may_have_happened_exits_with_7() -> None:
-    """A script may repeat after any code but 7: that one alone says that it may have happened."""
+def test_only_unknown_outcomes_exit_with_7() -> None:
+    """After any other code a script may repeat the command."""
     for kind in _tree(RaftregError):
         error = RaftregError.__new__(kind)
         assert (exit_code(error) == 7) is (not kind.definite), kind.__name__

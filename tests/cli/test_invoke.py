@@ -14,7 +14,7 @@ from tests.e2e.waiting import until
 
 
 @pytest.mark.parametrize("size_bytes", [0, 10, 3_000_000])
-async def test_a_program_need_not_read_what_it_is_given(size_bytes: int) -> None:
+async def test_a_program_need_not_read_its_input(size_bytes: int) -> None:
     """A program that does not read its input neither hangs nor changes its exit code."""
     counts = [sys.executable, "-c", "import sys; print(len(sys.stdin.buffer.read()))"]
     given = b"x" * size_bytes
@@ -31,15 +31,18 @@ async def test_output_is_bounded_and_arguments_stay_as_they_are() -> None:
     assert (await invoke(["echo", "$HOME; *"], capture=True)).output == "$HOME; *\n"
 
 
-async def test_how_a_program_ended_is_told_as_a_shell_does() -> None:
-    """127 when there is none, 126 when it is none, 128 + N for a signal."""
+async def test_exit_codes_are_those_of_shells() -> None:
+    """127 for an unknown program, 126 for a file that can't be executed, 128 + N for signal N."""
     assert (await invoke(["/no/such/program"])).code == 127
     assert (await invoke(["/etc/passwd"])).code == 126
     assert (await invoke(["sh", "-c", "kill -9 $$"])).code == 137
 
 
-async def test_when_time_is_over_all_of_it_ends(tmp_path: Path) -> None:
-    """Also what the program has started; a child that keeps our pipe open delays nothing."""
+async def test_the_time_limit_ends_all_processes(tmp_path: Path) -> None:
+    """Processes that the program has started end, too.
+
+    One that keeps the output open delays nothing.
+    """
     pid = tmp_path / "pid"
     ended = await invoke(["sh", "-c", f"sleep 600 & echo $! > {pid}; wait"], timeout_s=1.0)
     assert ended.timed_out
@@ -63,7 +66,7 @@ def _runs(pid: int) -> bool:
 
 
 async def test_a_call_that_is_cancelled_ends_its_program(tmp_path: Path) -> None:
-    """Nothing is left running behind the caller's back."""
+    """No process is left after the cancellation."""
     pid = tmp_path / "pid"
 
     async def started() -> bool:

@@ -16,7 +16,8 @@ from raftreg.client.records import TxnOutcome
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
 from raftreg_cli import kv_bulk
-from raftreg_cli.kv_bulk import GROUP_BYTES_MAX, Entry
+from raftreg_cli.kv_bulk import GROUP_BYTES_MAX
+from raftreg_cli.kv_entry import Entry
 
 
 class _FakeTxn:
@@ -61,15 +62,15 @@ async def test_every_entry_is_sent_once_and_in_order(sizes: list[int]) -> None:
         assert size <= GROUP_BYTES_MAX or len(group) == 1
 
 
-async def test_a_refused_group_says_how_far_it_came() -> None:
-    """The error names the key, the reason, and the number of keys that are in."""
+async def test_a_refused_group_reports_the_progress() -> None:
+    """The error has the key, the reason, and the number of imported keys."""
     entries = [Entry(f"k{i}") for i in range(TXN_OPERATIONS_MAX + 3)]
     with pytest.raises(Conflict, match=f"'k65'.*not this one; {TXN_OPERATIONS_MAX} keys"):
         await kv_bulk.import_entries(_client(_FakeTxn(refuse="k65")), entries, lambda steps: None)
 
 
-def test_reads_what_consul_writes(tmp_path: Path) -> None:
-    """The form is that of `consul kv export`; unknown fields are passed over."""
+def test_reads_exports_of_consul(tmp_path: Path) -> None:
+    """The format is that of `consul kv export`. Unknown fields are ignored."""
     file = tmp_path / "keys.json"
     file.write_text(json.dumps([{"key": "a/b", "flags": 7, "value": "aGk=", "other": 1}]))
     assert kv_bulk.read_entries(str(file), "p/") == [Entry("p/a/b", 7, b"hi")]
@@ -78,8 +79,8 @@ def test_reads_what_consul_writes(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "text", ["", "{}", "[1]", '[{"flags": 1}]', '[{"key": "a", "value": "%"}]', '[{"key": ""}]']
 )
-def test_what_is_no_export_is_refused(tmp_path: Path, text: str) -> None:
-    """A bad file changes nothing and is named."""
+def test_malformed_exports_are_refused(tmp_path: Path, text: str) -> None:
+    """The error names the file, and nothing is written."""
     file = tmp_path / "keys.json"
     file.write_text(text)
     with pytest.raises(InvalidRequest, match=r"keys\.json"):
@@ -110,10 +111,10 @@ async def test_a_ttl_goes_with_its_key(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "trouble", [TxnOutcome(errors=((1, "key doesn't exist"),)), TooLarge("64 MB")]
 )
-async def test_an_export_leaves_out_only_what_is_gone(
+async def test_an_export_omits_only_deleted_keys(
     tmp_path: Path, trouble: TxnOutcome | TooLarge
 ) -> None:
-    """A key that is deleted during the export costs no other key, and neither do large values."""
+    """A key that is deleted during the export affects no other key. Large values are read, too."""
 
     class _Store:
         async def keys(self, prefix: str) -> list[str]:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from pathlib import Path
 
 import pytest
 
+from raftreg.client.tls import TlsFailed, TlsOptions, client_tls
 from raftreg.errors import NotHttp, Unreachable
 from raftreg_cli.listener import check_listener
 from tests.cli.conftest import free_address
+from tests.http.tls_rig import Authority, listening
+from tests.streams import stream_server
 
 
 async def _hangs_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -27,10 +31,10 @@ async def _answers(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -
 async def test_the_port_of_another_protocol_is_named(port: int, name: str) -> None:
     """Unless HTTP is served there after all."""
     host = free_address()
-    async with await asyncio.start_server(_hangs_up, host, port):
+    async with stream_server(_hangs_up, host, port):
         with pytest.raises(NotHttp, match=f"{host}:{port} does not speak HTTP.*{name}"):
             await check_listener([f"{host}:{port}"], 5.0)
-    async with await asyncio.start_server(_answers, host, port):
+    async with stream_server(_answers, host, port):
         await check_listener([f"{host}:{port}"], 5.0)
 
 
@@ -41,3 +45,19 @@ async def test_one_address_of_several_is_enough() -> None:
         await check_listener([f"{host}:1", f"{host}:2"], 5.0)
     with socket.create_server((host, 8500)):
         await check_listener([f"{host}:1", host], 5.0)
+
+
+async def test_faults_of_tls_are_told_at_once(tmp_path: Path) -> None:
+    """Without a retry until the command's time limit."""
+    files = Authority(tmp_path)
+    files.issue("s", "localhost")
+    no_certificate = TlsOptions(ca_file=files.path("ca.pem"), server_name="localhost")
+    host = free_address()
+    async with listening(files.settings("s", verify_client=True), host=host, https=8501):
+        for address, options, fault in (
+            (f"https://{host}", TlsOptions(), "unknown CA; set RAFTREG_CACERT"),
+            (host, no_certificate, "set RAFTREG_CLIENT_CERT and RAFTREG_CLIENT_KEY"),
+            (f"http://{host}:8501", TlsOptions(), "write https:// instead of http://"),
+        ):
+            with pytest.raises(TlsFailed, match=fault):
+                await check_listener([address], 5.0, client_tls(options))

@@ -79,8 +79,8 @@ async def test_a_lost_lock_ends_the_program(dev: Dev) -> None:
     assert b"no longer held" in err or b"has ended" in err
 
 
-async def test_no_wait_when_told_so(dev: Dev) -> None:
-    """--wait 0 tries once; a held lock is a conflict and the program never runs."""
+async def test_wait_0_tries_once(dev: Dev) -> None:
+    """If the lock is held, the command ends with a conflict and never runs the program."""
     holder = await _start(dev, "cli/lock/busy")
     await _held(holder)
     second = await _start(dev, "cli/lock/busy", "--wait", "0")
@@ -166,8 +166,8 @@ async def test_a_dead_holder_makes_room(dev: Dev) -> None:
                 program.send_signal(signal.SIGTERM)
 
 
-async def test_the_programs_code_can_be_left_out(dev: Dev) -> None:
-    """--no-child-exit-code gives 0 whatever the program's code was."""
+async def test_the_programs_exit_code_can_be_ignored(dev: Dev) -> None:
+    """With --no-child-exit-code the exit code is always 0."""
     for option, code in (("--child-exit-code", 7), ("--no-child-exit-code", 0)):
         process = await asyncio.create_subprocess_exec(
             *command_line("lock", option, "cli/lock/code", "--", "sh", "-c", "exit 7"),

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from raftreg.errors import InvalidRequest
 from raftreg.http.filter import compile_filter
 from raftreg.http.filter_fields import HEALTH_ENTRY
-from raftreg_cli.mesh.rollback import steps_back
-from raftreg_cli.mesh.split_plan import plan
+from raftreg.mesh.rollback_plan import steps_back
+from raftreg.mesh.split_plan import plan
 from tests.cli.test_config_commands import Raftreg
 
 V1, V2 = ({"Filter": f'Service.Meta.version == "v{number}"'} for number in (1, 2))
@@ -104,10 +104,10 @@ def test_a_subset_is_made_with_one_for_all_others() -> None:
         ({"v1": 10}, {"v1": {}}, "'v1' has no filter"),
     ],
 )
-def test_what_can_t_be_split_is_told_with_what_to_do(
+def test_impossible_splits_are_refused(
     wanted: dict[str, float], subsets: dict[str, Any], text: str
 ) -> None:
-    """An unknown subset, too much, an ambiguous rest."""
+    """The error for unknown subsets, too large shares and an ambiguous rest says what to do."""
     with pytest.raises(InvalidRequest) as caught:
         plan("api", wanted, {}, resolver={"Subsets": subsets}, splitter={})
     assert text in caught.value.message

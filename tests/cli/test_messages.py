@@ -16,10 +16,8 @@ from tests.cli.conftest import Dev, Ran, command_line
 Raftreg = Callable[..., Ran]
 
 
-def test_lookup_tells_a_failing_service_from_an_unknown_one(
-    raftreg_here: Raftreg, dev: Dev
-) -> None:
-    """All end with exit code 4; the text says what to look at."""
+def test_lookup_explains_an_empty_result(raftreg_here: Raftreg, dev: Dev) -> None:
+    """The text differs for unknown and for failing services. The exit code is always 4."""
     options = ("--name", "orders", "--address", dev.address, "--port", "7", "--tag", "v1")
     assert raftreg_here("services", "register", *options, "--check-tcp").code == 0
     for arguments, said in (
@@ -43,16 +41,16 @@ def test_nothing_is_deregistered_without_a_word(raftreg_here: Raftreg) -> None:
         assert "Nothing to remove" in ran.out
 
 
-def test_a_name_that_dns_can_not_carry_is_warned_of(raftreg_here: Raftreg) -> None:
-    """It is registered all the same: HTTP finds it."""
+def test_a_name_that_is_invalid_in_dns_causes_a_warning(raftreg_here: Raftreg) -> None:
+    """The service is registered, since HTTP finds it."""
     ran = raftreg_here("services", "register", "--name", "my web")
     assert ran.code == 0
     assert "DNS clients can't find 'my web'" in ran.err
     assert raftreg_here("services", "deregister", "my web").code == 0
 
 
-def test_a_key_that_was_not_there_is_not_said_to_be_deleted(raftreg_here: Raftreg) -> None:
-    """As for services: no error, and a true sentence."""
+def test_deleting_an_unknown_key_is_reported(raftreg_here: Raftreg) -> None:
+    """It is no error, as for services."""
     assert "There was no key 'nosuch'." in raftreg_here("kv", "delete", "nosuch").out
     raftreg_here("kv", "put", "such", "1")
     assert raftreg_here("kv", "delete", "such").out == "Deleted such.\n"
@@ -90,10 +88,8 @@ def test_on_a_terminal_a_restore_asks_first(
     assert raftreg_here("kv", "get", "restored").out == ("old" if code == 0 else "new")
 
 
-def test_on_a_terminal_nobody_deletes_all_keys_by_an_empty_variable(
-    raftreg_here: Raftreg, dev: Dev
-) -> None:
-    """`raftreg kv delete --recurse "$PREFIX"`; scripts are not asked."""
+def test_deleting_all_keys_needs_a_confirmation(raftreg_here: Raftreg, dev: Dev) -> None:
+    """`raftreg kv delete --recurse "$PREFIX"` may have an empty variable. Scripts are not asked."""
     raftreg_here("kv", "put", "precious", "1")
     person, terminal = os.openpty()
     os.write(person, b"n\n")
@@ -110,8 +106,8 @@ def test_on_a_terminal_nobody_deletes_all_keys_by_an_empty_variable(
     assert raftreg_here("kv", "get", "precious").out == "1"
 
 
-def test_a_snapshot_tells_its_age(raftreg_here: Raftreg, tmp_path: Path) -> None:
-    """`inspect` needs no registry."""
+def test_inspect_shows_the_age_of_a_snapshot(raftreg_here: Raftreg, tmp_path: Path) -> None:
+    """The command needs no registry."""
     file = tmp_path / "backup.snap"
     assert raftreg_here("snapshot", "save", str(file)).code == 0
     ran = raftreg_here("snapshot", "inspect", str(file))
@@ -124,6 +120,7 @@ def test_the_welcome_of_dev_names_commands_that_work_as_they_stand() -> None:
     """The commands contain the address and ports if they are not the default ones."""
     text = welcome(DevSettings(node="a").server("data"))
     assert "HTTP: 127.0.0.1:8500  DNS: 127.0.0.1:8600" in text
+    assert "Open http://127.0.0.1:8500/ui/ in a browser" in text
     assert "--http-addr" not in text
     other = DevSettings(node="a", client="0.0.0.0", http_port=9000, dns_port=-1)
     text = welcome(other.server("data"))

@@ -31,8 +31,8 @@ def test_columns_line_up_and_lose_nothing(rows: list[tuple[str, int]]) -> None:
         assert line[width:].strip() == row[1]
 
 
-def test_nothing_found_is_said_apart(capsys: pytest.CaptureFixture[str]) -> None:
-    """An empty table leaves stdout empty, so that a script counts no line."""
+def test_an_empty_table_is_reported_on_stderr(capsys: pytest.CaptureFixture[str]) -> None:
+    """Stdout is empty, so that a script counts no line."""
     show(Output.TABLE, [], columns(("A",), []))
     captured = capsys.readouterr()
     assert captured.out == ""
@@ -40,7 +40,7 @@ def test_nothing_found_is_said_apart(capsys: pytest.CaptureFixture[str]) -> None
 
 
 @pytest.mark.parametrize(("no_colour", "plain"), [("", False), ("1", True)])
-def test_who_wants_no_colour_gets_plain_text(
+def test_no_color_gives_plain_text(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], no_colour: str, plain: bool
 ) -> None:
     """NO_COLOR leaves no escape code at all on a terminal, not even for bold."""

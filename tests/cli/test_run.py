@@ -40,7 +40,10 @@ async def _until_instances(http: str, service: str, count: int) -> None:
 
 
 async def test_registered_while_it_runs(dev: Dev) -> None:
-    """It is found while the program runs; SIGTERM is the program's, and so is the exit code."""
+    """The service is found while the program runs.
+
+    SIGTERM reaches the program, and its exit code is returned.
+    """
     process = await _start(dev, "--name", "runner", "--port", "77", "--tag", "t")
     await _running(process)
     await _until_instances(dev.http, "runner", 1)
@@ -51,7 +54,7 @@ async def test_registered_while_it_runs(dev: Dev) -> None:
 
 
 async def test_its_check_decides_over_its_health(dev: Dev) -> None:
-    """With --check-tcp and nobody listening it is registered, and critical."""
+    """With --check-tcp and no listener the service is registered, and critical."""
     options = ("--name", "deaf", "--address", dev.address, "--port", "7", "--check-tcp")
     process = await _start(dev, *options, "--interval", "1s")
     await _running(process)
@@ -65,7 +68,7 @@ async def test_its_check_decides_over_its_health(dev: Dev) -> None:
 
 
 async def test_the_program_runs_without_an_agent() -> None:
-    """Nobody to register with: the program runs all the same, and a sentence says so."""
+    """A warning says that the service is not registered."""
     nobody = Dev("127.0.0.1", f"{free_address()}:8500")
     program = "import sys; print('ran'); sys.exit(5)"
     process = await _start(nobody, "--name", "alone", program=program)

@@ -56,15 +56,15 @@ def _settings(**fields: object) -> ServerSettings:
         ({"bind": "10.0.0.1", "encrypt_key_file": "k"}, False),
     ],
 )
-def test_an_open_raft_port_is_warned_of(fields: dict[str, object], warned: bool) -> None:
-    """Without key or certificates on a reachable address the log says what that means."""
+def test_an_open_raft_port_causes_a_warning(fields: dict[str, object], warned: bool) -> None:
+    """Without key or certificates on a reachable address the log describes the risk."""
     with capture_logs() as logs:
         run_server._warn_when_open(_settings(**fields))
     assert [entry["log_level"] for entry in logs] == ["warning"] * warned
 
 
-def test_the_replica_gets_what_the_settings_say() -> None:
-    """Addresses, files and times arrive; the Raft log has a directory of its own."""
+def test_the_replica_gets_its_settings() -> None:
+    """It gets addresses, files and times. The Raft log has a directory of its own."""
     made = run_server.replica_settings(
         _settings(node="n", bind="10.0.0.1", raft_port=1, join=("a", "b:2"), client="10.0.0.1")
     )

@@ -41,8 +41,8 @@ def _members() -> dict[str, bytes]:
     return {"meta.json": meta, "state.bin": state, "SHA256SUMS": sums.encode()}
 
 
-def test_a_whole_archive_is_measured(tmp_path: Path) -> None:
-    """`inspect` shows every table with rows and bytes, as JSON too."""
+def test_inspect_shows_all_tables(tmp_path: Path) -> None:
+    """Each table has its number of rows and bytes, also with --json."""
     file = tmp_path / "backup.snap"
     file.write_bytes(_archive(_members()))
     result = CliRunner().invoke(cli, ["snapshot", "inspect", str(file), "-o", "json"])
@@ -61,7 +61,7 @@ def test_the_order_of_members_does_not_matter(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["meta.json", "state.bin", "SHA256SUMS"])
 def test_a_missing_member_is_named(tmp_path: Path, name: str) -> None:
-    """The error says what is not there."""
+    """The error names the member that the archive lacks."""
     members = _members()
     del members[name]
     file = tmp_path / "backup.snap"
@@ -99,8 +99,8 @@ def test_a_cut_or_altered_file_is_an_error_of_ours(
     assert found.label.meta == {"ID": "x", "Index": 7}
 
 
-def test_every_cut_of_an_archive_is_refused_with_a_sentence(tmp_path: Path) -> None:
-    """Also one inside the gzip header, where the standard library's own reader fails oddly."""
+def test_every_truncated_archive_is_refused(tmp_path: Path) -> None:
+    """If the gzip header is incomplete, the standard library raises another error."""
     whole = _archive(_members())
     file = tmp_path / "backup.snap"
     for flags in (b"", b"\x04", b"\xff"):

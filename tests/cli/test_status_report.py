@@ -45,8 +45,8 @@ def _with(**changed: object) -> Observation:
     return Observation(**{**fields, **changed})
 
 
-def test_when_all_is_well_the_first_line_says_so() -> None:
-    """Without problems the exit code is 0."""
+def test_without_problems() -> None:
+    """The first line says so, and the exit code is 0."""
     assert next(lines(_ALL_WELL)) == "All is well."
     assert exit_code(_ALL_WELL) == 0
     assert shape(_ALL_WELL)["ok"] is True
@@ -67,6 +67,10 @@ def test_when_all_is_well_the_first_line_says_so() -> None:
         (_with(checks=(_CHECK,)), "web-1 on host-2 is critical (web answers): refused"),
         (_with(disk_free=0.04), "The disk of host-1 is nearly full: 4% free."),
         (
+            _with(servers=(*_ALL_WELL.servers[:2], _server("c", address="", disk_free=0.02))),
+            "The disk of c is nearly full: 2% free.",
+        ),
+        (
             _with(clock_ahead_s=864_000.0),
             "The clock of host-1 is 10d ahead of the servers': check NTP.",
         ),
@@ -82,8 +86,8 @@ def test_each_fault_is_one_sentence_with_its_place(seen: Observation, said: str)
     assert exit_code(seen) == 1
 
 
-def test_without_a_leader_it_says_how_many_servers_are_missing() -> None:
-    """Exit code 6, as of every command that needs a leader."""
+def test_without_a_leader_the_missing_servers_are_counted() -> None:
+    """The exit code is 6, as for every command that needs a leader."""
     alone = _server(name="a", address="10.0.0.1:8300")
     seen = _with(servers=(alone, _DEAD, _server(name="b", address="", alive=False)))
     assert problems(seen)[0] == (
@@ -92,7 +96,7 @@ def test_without_a_leader_it_says_how_many_servers_are_missing() -> None:
     assert exit_code(seen) == 6
 
 
-def test_without_a_server_it_says_how_old_the_rest_is() -> None:
+def test_without_a_server_the_age_is_shown() -> None:
     """An agent still knows hosts and services."""
     seen = _with(servers=(), age_s=510.0)
     assert "can't reach a server" in problems(seen)[0]
@@ -100,15 +104,15 @@ def test_without_a_server_it_says_how_old_the_rest_is() -> None:
     assert exit_code(seen) == 6
 
 
-def test_a_first_server_says_what_it_waits_for() -> None:
-    """It is no fault that it knows no other server."""
+def test_a_first_server_waits_for_others() -> None:
+    """It is no error that it knows no other server."""
     seen = _with(servers=(), is_server=True)
     assert "belongs to no cluster yet" in problems(seen)[0]
     assert exit_code(seen) == 6
 
 
 def test_a_removed_server_does_not_judge_the_cluster() -> None:
-    """It hears no leader, though there is one."""
+    """It knows no leader, although the cluster has one."""
     servers = tuple(_server(name, address="", alive=False) for name in ("a", "b"))
     seen = _with(asked="c", is_server=True, servers=servers)
     assert len(problems(seen)) == 1

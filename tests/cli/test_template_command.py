@@ -95,10 +95,10 @@ def lines(file: Path) -> int:
     return len(file.read_text().splitlines()) if file.exists() else 0
 
 
-async def test_a_file_is_replaced_whole_and_only_when_it_differs(
+async def test_a_file_is_replaced_only_if_it_differs(
     dev: Dev, client: RegistryClient, tmp_path: Path
 ) -> None:
-    """Its mode and a link to it stay; a change that does not show leaves it alone, runs nothing."""
+    """Mode and symbolic link stay. An equal text neither touches the file nor runs the command."""
     real, link, ran = tmp_path / "real.conf", tmp_path / "link.conf", tmp_path / "ran"
     real.write_text("old")
     real.chmod(0o640)
@@ -209,7 +209,7 @@ async def test_a_reload_outlives_its_process(dev: Dev, tmp_path: Path) -> None:
 
 
 def test_a_file_keeps_its_owner(tmp_path: Path) -> None:
-    """The new text belongs to whom the old one did, with the same mode; a new file gets its own."""
+    """The new text has the owner and mode of the old file."""
     file = tmp_path / "file"
     file.write_bytes(b"old")
     owner = (65534, 65534) if os.geteuid() == 0 else (os.geteuid(), os.getegid())
@@ -226,8 +226,8 @@ def test_a_file_keeps_its_owner(tmp_path: Path) -> None:
         files.stage(tmp_path / "missing" / "file", b"new", 0o640)
 
 
-async def test_sighup_reads_everything_again(dev: Dev, tmp_path: Path) -> None:
-    """A new template takes effect; one that is broken is told, and the old one stays in force."""
+async def test_sighup_reloads_templates(dev: Dev, tmp_path: Path) -> None:
+    """A new template takes effect. An invalid one is logged, and the old one stays in force."""
     source = tmp_path / "t.j2"
     source.write_text("first\n")
     (tmp_path / "template.toml").write_text("[[template]]\nsource='t.j2'\ndestination='out'\n")
@@ -241,10 +241,10 @@ async def test_sighup_reads_everything_again(dev: Dev, tmp_path: Path) -> None:
         await holds(tmp_path / "out", "second\n")
 
 
-async def test_without_a_registry_files_stay_as_they_are(
+async def test_without_a_registry_files_do_not_change(
     dev: Dev, client: RegistryClient, tmp_path: Path
 ) -> None:
-    """Started while nobody is there, or cut off later: the text stays; then it follows again."""
+    """This holds at the start and after a lost connection. Later the file follows again."""
     out = tmp_path / "out"
     out.write_text("kept")
     (tmp_path / "t.j2").write_text("{{ kv('away') }}\n")
@@ -290,8 +290,8 @@ def test_once_and_dry(raftreg: Callable[..., Ran], tmp_path: Path) -> None:
     assert ran.code == 8
 
 
-def test_a_missing_jinja_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the extra the command says what to install."""
+def test_a_missing_jinja_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The error says what to install."""
     there = importlib.util.find_spec
     monkeypatch.setattr(
         importlib.util, "find_spec", lambda name: None if name == "jinja2" else there(name)

@@ -67,8 +67,8 @@ def failed(directory: Path, text: str, answers: dict[Query, Any] | None = None) 
     return found.message
 
 
-def test_a_template_shows_what_it_asks_for(tmp_path: Path) -> None:
-    """Services, instances, nodes, keys, trees and variables, with Jinja's usual means."""
+def test_a_template_can_use_all_functions(tmp_path: Path) -> None:
+    """It has services, instances, nodes, keys, trees and variables."""
     answers: dict[Query, Any] = {
         Services(): (ServiceName("db", ()), ServiceName("web", ("blue", "http"))),
         Service("web"): (instance(1), instance(2, weight=3)),
@@ -156,8 +156,8 @@ def test_the_sandbox_holds(tmp_path: Path, text: str) -> None:
     failed(inner, text, {Tree("a"): {}})
 
 
-def test_too_much_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither the text nor the number of questions grows without bound."""
+def test_text_and_queries_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A template with a longer text or more queries fails."""
     monkeypatch.setattr(engine, "TEXT_BYTES_MAX", 1000)
     assert "longer than 1000 bytes" in failed(tmp_path, "{% for i in range(999) %}xx{% endfor %}")
     answers: dict[Query, Any] = {Key(f"k{i}"): b"" for i in range(engine.QUERIES_MAX + 1)}
@@ -181,10 +181,8 @@ def test_too_much_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         ("x" * 64, False, False),
     ],
 )
-def test_what_may_stand_in_a_configuration(
-    tmp_path: Path, value: str, host: bool, label: bool
-) -> None:
-    """`is host` and `is dns_label` keep out what could be mistaken for syntax."""
+def test_tests_for_safe_values(tmp_path: Path, value: str, host: bool, label: bool) -> None:
+    """`is host` and `is dns_label` refuse values that could be read as syntax."""
     text = "{{ kv('v') is host }} {{ kv('v') is dns_label }}"
     assert rendered(tmp_path, text, {Key("v"): value.encode()}) == f"{host} {label}"
 
@@ -197,7 +195,7 @@ def test_what_may_stand_in_a_configuration(
 def test_a_burst_is_one_rendering_and_never_late(
     min_s: float, more_s: float, gaps_s: list[float]
 ) -> None:
-    """Due a quiet `min_s` after the last change, or `max_s` after the first, whichever is first."""
+    """It is due `min_s` after the last change, or `max_s` after the first if that is earlier."""
     wait = spec.Wait(min_s, min_s + more_s)
     due, now, first, last = Debounce(wait), 0.0, None, 0.0
     for gap_s in gaps_s:
@@ -251,7 +249,7 @@ def test_a_bad_file_is_refused_with_its_reason(tmp_path: Path, text: str, said: 
 @pytest.mark.parametrize(
     "templates", [[], ["only-in"], ["a:"], ["a:b:'"], ["a:x", "b:x"], ["a:b", "c:./b"], ["a:a"]]
 )
-def test_what_can_not_be_done_is_refused(templates: list[str]) -> None:
-    """Nothing to do, a text without OUT, one file written twice, a template over itself."""
+def test_contradictory_templates_are_refused(templates: list[str]) -> None:
+    """Examples: no template, none with OUT, two for one file, a template that overwrites itself."""
     with pytest.raises(ConfigurationError):
         spec.checked(spec.from_options(templates, ""))

@@ -146,10 +146,10 @@ async def handlers_told(out: Path, holds: Callable[[list[Any]], bool]) -> None:
     await until("handlers told", done)
 
 
-async def test_one_handler_at_a_time_is_told_the_newest(
+async def test_one_handler_runs_with_the_newest_data(
     dev: Dev, client: RegistryClient, tmp_path: Path
 ) -> None:
-    """While a handler runs changes are gathered; afterwards one handler is told how things are."""
+    """Changes during a run are combined for the next one."""
     out, gate = tmp_path / "told", tmp_path / "gate"
     os.mkfifo(gate)
     opener = os.open(gate, os.O_RDWR)
@@ -172,10 +172,10 @@ async def test_one_handler_at_a_time_is_told_the_newest(
     assert all(one["same"] == one["index"] for one in told(out))
 
 
-async def test_all_events_are_told_in_order(
+async def test_all_events_are_delivered_in_order(
     dev: Dev, client: RegistryClient, tmp_path: Path
 ) -> None:
-    """Of events none is passed over, however many come while the handler runs; none comes twice."""
+    """No event is lost or repeated, however many arrive while the handler runs."""
     out = tmp_path / "told"
 
     def payloads(found: list[Any]) -> list[int]:
@@ -208,7 +208,7 @@ async def test_the_handler_ends_with_the_watch(dev: Dev, tmp_path: Path) -> None
 
 
 def test_once_ends_with_the_handlers_code(raftreg: Callable[..., Ran]) -> None:
-    """--once tells the present state and ends; a handler that fails is named."""
+    """--once runs the handler with the present data. A failed handler is reported."""
     ran = raftreg("watch", "--type", "nodes", "--once")
     assert (ran.code, [node["Node"] for node in json.loads(ran.out)]) == (0, ["dev-1"])
     ran = raftreg("watch", "--type", "nodes", "--once", "--", "sh", "-c", "exit 3")
@@ -230,10 +230,10 @@ def test_once_ends_with_the_handlers_code(raftreg: Callable[..., Ran]) -> None:
         (["--type", "checks", "--service", "s", "--state", "any"], "exclude each other"),
     ],
 )
-def test_options_that_do_not_go_together(
+def test_contradictory_options_are_refused(
     raftreg: Callable[..., Ran], arguments: list[str], said: str
 ) -> None:
-    """A mistake ends at once with exit code 2 and says what is wrong."""
+    """The exit code is 2, and the text gives the reason."""
     ran = raftreg("watch", *arguments)
     assert ran.code == 2
     assert said in ran.err

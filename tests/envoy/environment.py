@@ -20,6 +20,7 @@ from raftreg.dataplane.sidecar import app as dataplane
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg_agent.app import AgentApp
 from raftreg_cli.envoy.bootstrap import Identity, arguments, bootstrap
+from raftreg_cli.envoy.sidecar import written
 from tests.agent.mesh import free_port, running, stop_accepting
 from tests.agent.registry import agent_of, registry
 
@@ -231,7 +232,8 @@ class EnvoySidecar(Sidecar):
         agent = ("127.0.0.1", self.environment.agent.http_port)
         body = bootstrap(identity, agent, ("127.0.0.1", free_port()))
         given = ("--concurrency", "1", "-l", "error")
-        process = await asyncio.create_subprocess_exec(ENVOY, *arguments(body, given, drain_s=1.0))
+        file = self.environment.parts.enter_context(written(body))
+        process = await asyncio.create_subprocess_exec(ENVOY, *arguments(file, given, drain_s=1.0))
 
         async def stop() -> None:
             process.terminate()

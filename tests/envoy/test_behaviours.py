@@ -253,7 +253,12 @@ async def test_faults_on_purpose(caller: Sidecar, env: Environment, api: str) ->
     """Calls that match a rule are refused or delayed until the rule ends."""
     until_then, past = unix_time(3600), unix_time(-1)
     faults = [
-        {"Until": until_then, "Abort": {"Status": 418}, "Headers": {"x-abort": "1"}},
+        {
+            "Until": until_then,
+            "Abort": {"Status": 418},
+            "Headers": {"x-abort": "1"},
+            "Sources": [caller.service.upper()],
+        },
         {"Until": until_then, "Blackhole": {"Hold": "50ms"}, "Headers": {"x-lose": ""}},
         {"Until": past, "Abort": {"Status": 418}},
     ]
@@ -308,9 +313,12 @@ async def test_like_calls_go_to_one_instance(caller: Sidecar, env: Environment, 
     await env.configure("service-resolver", api, LoadBalancer=balancer)
     for number in range(3):
         await env.instance(api, f"{api}-{number}")
+    known: set[str] = set()
+    while len(known) < 3:  # until the sidecar knows all instances
+        known = {(await caller.call(api, x_user=str(at))).by for at in range(20)}
     chosen = [{each.by for each in await calls(caller, api, 3, x_user=str(at))} for at in range(20)]
     assert {len(each) for each in chosen} == {1}
-    assert len(set.union(*chosen)) == 3
+    assert set.union(*chosen) == known
 
 
 async def test_instances_may_be_known_by_name(caller: Sidecar, env: Environment, api: str) -> None:

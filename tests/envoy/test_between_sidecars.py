@@ -64,7 +64,7 @@ async def test_so_many_calls_from_each_source(
 ) -> None:
     """Callers are told apart by their certificates, whatever they say themselves."""
     await intend(env, callee, {"Name": "*", "Action": "allow"})
-    limit = {"Rate": {"PerSecond": 1000, "Burst": 1000}, "Rates": {caller.service: _SELDOM}}
+    limit = {"Rate": {"PerSecond": 1000, "Burst": 1000}, "Rates": {caller.service.upper(): _SELDOM}}
     block = {"RateLimit": limit}
     await env.configure("service-defaults", callee.service, Protocol="http", Raftreg=block)
     await answered(caller, callee, "/", 429)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import os
 import signal
 import socket
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 from click.testing import CliRunner
@@ -17,7 +20,14 @@ from structlog.testing import capture_logs
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg_cli.envoy import binary
 from raftreg_cli.envoy.binary import find_envoy
-from raftreg_cli.envoy.sidecar import EnvoySidecar, admin_address
+from raftreg_cli.envoy.bootstrap import arguments
+from raftreg_cli.envoy.sidecar import (
+    EnvoySidecar,
+    admin_address,
+    bootstrap_of,
+    token_of,
+    written,
+)
 from raftreg_cli.main import cli
 from tests.agent.mesh import free_port
 from tests.envoy.environment import Environment, Sidecar, connected, until
@@ -27,17 +37,19 @@ in_session = pytest.mark.asyncio(loop_scope="session")
 
 @asynccontextmanager
 async def running(env: Environment, *flags: str) -> AsyncIterator[asyncio.subprocess.Process]:
-    """Run the command beside a service."""
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "raftreg_cli.main", "envoy"),
-        *("--http-addr", env.agent.http_address, *flags, "--", "--concurrency", "1"),
-    )
-    try:
-        yield process
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
+    """Run the command beside a service. Files that it leaves when it is killed are deleted."""
+    with TemporaryDirectory() as folder:
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "raftreg_cli.main", "envoy"),
+            *("--http-addr", env.agent.http_address, *flags, "--", "--concurrency", "1"),
+            env={**os.environ, "TMPDIR": folder},
+        )
+        try:
+            yield process
+        finally:
+            if process.returncode is None:
+                process.kill()
+                await process.wait()
 
 
 async def passing(env: Environment, service: str) -> bool:
@@ -140,6 +152,29 @@ async def test_two_that_start_at_once_share_no_port() -> None:
     settings = SidecarSettings(service="web")
     async with AsyncExitStack() as first, AsyncExitStack() as second:
         assert admin_address(settings, first) != admin_address(settings, second)
+
+
+@pytest.mark.parametrize(
+    ("client", "found"), [("0.0.0.0", "127.0.0.1"), ("10.0.0.5", "127.0.0.1"), ("127.0.0.2",) * 2]
+)
+def test_the_admin_port_is_on_a_loopback_address(client: str, found: str) -> None:
+    """Also if other containers use the sidecar: it shows the token, and can stop Envoy."""
+    settings = SidecarSettings(service="web", client=client, admin_port=19_000)
+    assert admin_address(settings) == (found, 19_000)
+
+
+def test_the_token_is_in_a_file_of_its_user_alone(tmp_path: Path) -> None:
+    """Every user can read the command line of a process."""
+    file = tmp_path / "token"
+    file.write_text("secret\n")
+    settings = SidecarSettings(service="web", http_token_file=str(file))
+    body = bootstrap_of(settings, "web-sidecar-proxy", ("127.0.0.1", 1), token_of(settings)())
+    with written(body) as name:
+        written_file = Path(name)
+        assert written_file.stat().st_mode & 0o777 == 0o600
+        assert json.loads(written_file.read_text())["node"]["metadata"]["token"] == "secret"
+        assert "secret" not in " ".join(arguments(name, (), drain_s=1.0))
+    assert not written_file.exists()
 
 
 async def test_a_missing_agent_is_told() -> None:

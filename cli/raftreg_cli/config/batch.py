@@ -61,4 +61,5 @@ def summary(change: Mapping[str, Any]) -> str:
 
 
 def _prefix(places: Sequence[str], number: int) -> str:
+    """Return the beginning of an error message: the origin of an operation, if it is known."""
     return f"{places[number]}: " if number < len(places) else ""

@@ -20,19 +20,39 @@ _INDEXES = frozenset({"CreateIndex", "ModifyIndex"})
 
 
 @click.command("history")
-@click.argument("kind")
-@click.argument("name")
+@click.argument("kind", required=False)
+@click.argument("name", required=False)
 @reads
 @with_client
-async def history(call: Call, kind: str, name: str, read: Read) -> None:
+async def history(call: Call, kind: str | None, name: str | None, read: Read) -> None:
     """List the versions of an entry with time, author, change and message.
 
-    Authors and messages are not verified.
+    Without KIND and NAME, list the newest changes of all entries. Authors and messages are not
+    verified.
     """
+    if kind is None:
+        await _show_all(call, read)
+        return
+    if name is None:
+        raise click.UsageError("Missing argument 'NAME'.")
     found = await versions_of(call, kind, name, read)
     headers = ("REVISION", "WHEN", "WHO", "CHANGE", "MESSAGE")
     rows = [
         (each["Revision"], _when(each), _author(each), _change(each), each["Message"] or "-")
+        for each in found
+    ]
+    call.show(found, columns(headers, rows))
+
+
+async def _show_all(call: Call, read: Read) -> None:
+    """Show the newest changes of all entries."""
+    found = await call.get("/v1/mesh/config/versions", **read.params())
+    headers = ("REVISION", "WHEN", "WHO", "KIND", "NAME", "CHANGE", "MESSAGE")
+    rows = [
+        (
+            *(each["Revision"], _when(each), _author(each), each["Kind"], each["Name"]),
+            *(_change(each), each["Message"] or "-"),
+        )
         for each in found
     ]
     call.show(found, columns(headers, rows))
@@ -128,10 +148,12 @@ def _when(version: Mapping[str, Any]) -> str:
 
 
 def _author(version: Mapping[str, Any]) -> str:
+    """Return the author of a version, or else the client's address; "-" if both are unknown."""
     return version["Author"] or version["Address"] or "-"
 
 
 def _change(version: Mapping[str, Any]) -> str:
+    """Describe a change, with the revision that it restored if it was a restore."""
     origin = version.get("RestoredFrom")
     if origin is None:
         return summary(version)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
@@ -13,7 +14,7 @@ import msgspec
 from raftreg.clock import Clock
 from raftreg.dataplane.client import MeshClient
 from raftreg.errors import RaftregError
-from raftreg_cli.demo.plan import ENTRIES, WEB, Host, Plan
+from raftreg_cli.demo.plan import AGREEMENT, ENTRIES, WEB, Host, Plan
 from raftreg_cli.demo.probe import Probe
 
 #: Name of this client in the mesh.
@@ -23,6 +24,8 @@ _UNDER_WAY_MAX: Final = 100
 _KEPT: Final = 100
 _TIMEOUT_S: Final = 10.0
 START_S_MAX: Final = 60.0
+#: Number of calls after which experiments are allowed: failures at the start would prevent them.
+_CALLS_BEFORE_EXPERIMENTS: Final = 100
 
 
 #: Service, version and address of each instance in a chain of calls.
@@ -66,7 +69,10 @@ class Caller:
 
     async def run(self) -> None:
         """Call until cancelled."""
-        async with MeshClient(CALLER, agent=self._host.http) as mesh, asyncio.TaskGroup() as tasks:
+        async with (
+            MeshClient(CALLER, agent=f"http://{self._host.http}") as mesh,
+            asyncio.TaskGroup() as tasks,
+        ):
             while True:
                 if self._under_way < _UNDER_WAY_MAX:
                     self._under_way += 1
@@ -74,6 +80,10 @@ class Caller:
                 await asyncio.sleep(1 / CALLS_PER_S)
 
     async def _call(self, mesh: MeshClient) -> None:
+        """Call the chain of services once, and record the result.
+
+        Failures before the first success are not recorded.
+        """
         began_s = self._clock.monotonic()
         error = ""
         path: Path = ()
@@ -122,7 +132,9 @@ async def calling(
 
     async def work() -> None:
         await probe.until("a leader", lambda: _configured(probe, layout), START_S_MAX)
-        await caller.run()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(caller.run())
+            await _agree(probe, layout, caller)
 
     async with asyncio.TaskGroup() as tasks:
         running = tasks.create_task(work())
@@ -137,3 +149,18 @@ async def _configured(probe: Probe, layout: Plan) -> bool:
     for entry in ENTRIES:
         await probe.at(layout.servers[0]).request("PUT", "/v1/config", json=entry)
     return True
+
+
+async def _agree(probe: Probe, layout: Plan, caller: Caller) -> None:
+    """Agree to chaos experiments with `web`, once calls succeed."""
+
+    async def agreed() -> bool:
+        if caller.count < _CALLS_BEFORE_EXPERIMENTS:
+            return False
+        client = probe.at(layout.agents[0])
+        await client.request("PUT", "/v1/config", json=AGREEMENT)
+        await client.request("PUT", "/v1/mesh/chaos/cluster", json={"Enabled": True})
+        return True
+
+    # The demo works without it, so there is no time limit: its end ends this wait.
+    await probe.until("the agreement to experiments", agreed, math.inf)

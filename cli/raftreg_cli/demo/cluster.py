@@ -207,6 +207,8 @@ def write_files(layout: Plan) -> None:
         target = plans.definitions_dir(layout, host)
         target.mkdir(parents=True, exist_ok=True)
         for sample in host.samples:
+            if plans.restarts(host, sample):
+                continue  # `raftreg run` registers it
             text = msgspec.json.encode(plans.service_definition(host, sample))
             (target / f"{sample.name}.json").write_bytes(msgspec.json.format(text, indent=2))
 
@@ -216,5 +218,9 @@ def _private(path: str, flags: int) -> int:
 
 
 def _environment() -> Mapping[str, str]:
-    """Return the environment without settings of raftreg, which are meant for other processes."""
-    return {k: v for k, v in os.environ.items() if not k.startswith(("RAFTREG_", "CONSUL_"))}
+    """Return the environment without settings of raftreg, which are meant for other processes.
+
+    The hosts of the demo agree to chaos experiments.
+    """
+    own = {k: v for k, v in os.environ.items() if not k.startswith(("RAFTREG_", "CONSUL_"))}
+    return own | {"RAFTREG_CHAOS_ENABLED": "true", "RAFTREG_CHAOS_OPEN": "true"}

@@ -63,6 +63,7 @@ def demo(once: bool, wanted: Path | None, base_port: int, mesh: bool, output: Ou
 async def _demo(
     once: bool, wanted: Path | None, base_port: int, output: Output, *, mesh: bool
 ) -> int:
+    """Start everything, show or check it, and stop it. Return the exit code."""
     clock = SystemClock()
     start = clock.monotonic()
     with _cancelled_by_signals(), directory(wanted) as files:

@@ -19,8 +19,10 @@ from rich.text import Text
 from raftreg.errors import RaftregError
 from raftreg_cli.demo.calls import Caller
 from raftreg_cli.demo.cluster import Cluster
-from raftreg_cli.demo.plan import API, STOCK, WEB, Host, instance_id
+from raftreg_cli.demo.experiments import START_TEXT as CHAOS_TEXT
+from raftreg_cli.demo.plan import API, API_V2, STOCK, WEB, Host, instance_id
 from raftreg_cli.demo.probe import Probe, View
+from raftreg_cli.demo.rollouts import START_TEXT
 from raftreg_cli.output import Columns, columns, plain_lines, rich_table
 
 REFRESH_S = 0.5
@@ -39,6 +41,7 @@ async def run_live(cluster: Cluster, probe: Probe, caller: Caller | None) -> Non
 async def _live(
     cluster: Cluster, probe: Probe, caller: Caller | None, restart: asyncio.Event
 ) -> None:
+    """Update the tables on the terminal until cancelled."""
     console = Console()
     console.print(Text(hints_text(cluster)))
     with Live(console=console, auto_refresh=False, transient=True) as live:
@@ -68,6 +71,7 @@ async def _plain(cluster: Cluster, probe: Probe, restart: asyncio.Event) -> None
 
 
 async def _observe(cluster: Cluster, probe: Probe) -> View | None:
+    """Return the state from any host that answers, servers first; None if there is no such host."""
     up = tuple(host for host in cluster.plan.servers if cluster.servers[host.name].running)
     try:
         return await probe.view((*up, *cluster.plan.agents))
@@ -76,6 +80,7 @@ async def _observe(cluster: Cluster, probe: Probe) -> View | None:
 
 
 async def _pause(cluster: Cluster, restart: asyncio.Event) -> None:
+    """Wait until the next update. If the user has asked for it, restart dead processes."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(REFRESH_S):
             await restart.wait()
@@ -92,6 +97,10 @@ def tables_of(cluster: Cluster, view: View | None) -> list[tuple[str, Columns]]:
 
 
 def _nodes(cluster: Cluster, view: View | None) -> Columns:
+    """Return the table of nodes.
+
+    Columns that need an answer of the registry are "-" without `view`.
+    """
     processes = {**cluster.servers, **cluster.agents}
     rows = []
     for host in cluster.plan.hosts:
@@ -112,6 +121,7 @@ def _nodes(cluster: Cluster, view: View | None) -> Columns:
 
 
 def _role(host: Host, view: View | None) -> str:
+    """Return the role of a running host. Without `view`, servers count as followers."""
     if not host.raft_port:
         return "agent"
     leads = view is not None and view.leader.rpartition(":")[0] == host.address
@@ -158,12 +168,12 @@ def _fingerprint(cluster: Cluster, view: View | None) -> str:
 def hints_text(cluster: Cluster) -> str:
     """Return commands to copy into another terminal."""
     server, agent = cluster.plan.servers[0], cluster.plan.agents[0]
-    stocked = cluster.plan.agents[1]
+    stocked, last = cluster.plan.agents[1:]
     killed = instance_id(agent, API)
     raftreg = f"{os.path.dirname(sys.executable)}/raftreg"  # noqa: PTH120  # only text
     return "\n".join(
         [
-            "Try, in another terminal:",
+            f"Open http://{agent.http}/ui/ in a browser. Try, in another terminal:",
             f"  {raftreg} lookup {WEB.name} --http-addr {agent.http}",
             f"  curl 'http://{agent.http}/v1/health/service/{WEB.name}?passing&pretty'",
             f"  dig @{agent.address} -p {agent.dns_port} {WEB.name}.service.consul SRV",
@@ -171,8 +181,17 @@ def hints_text(cluster: Cluster) -> str:
                 [
                     f"  {raftreg} mesh top --http-addr {agent.http}    # calls between services",
                     f"  {raftreg} mesh split {API.name} v2=10 --http-addr {agent.http}",
+                    f"  {raftreg} {START_TEXT} --http-addr {agent.http}",
+                    f"  {raftreg} rollout status {API.name} --watch=false --http-addr {agent.http}",
+                    f"  curl -X PUT -d 3 http://{stocked.address}:{API_V2.port}/errors"
+                    "  # v2 fails, and its rollout is undone (then: 0)",
                     f"  kill -9 {cluster.samples[killed].pid}    # {killed} dies; no call fails",
-                    f"  curl -X PUT -d 800 http://{stocked.address}:{STOCK.port}/slow  # (then: 0)",
+                    f"  {raftreg} {CHAOS_TEXT} --http-addr {agent.http}"
+                    f"    # {WEB.name} dies every few seconds; no call fails",
+                    f"  curl -X PUT -d 800 http://{stocked.address}:{STOCK.port}/slow"
+                    "  # calls avoid this slow instance (then: 0)",
+                    f"  curl -X PUT -d 800 http://{last.address}:{STOCK.port}/slow"
+                    f"  # {STOCK.name} is slow everywhere: breakers open (then: 0)",
                 ]
                 if cluster.sidecars
                 else []

@@ -88,7 +88,7 @@ class MeshScenario:
     async def _slow(self, host: Host, sample: Sample) -> None:
         """Make an instance slow, and wait until its circuit breaker keeps calls away from it."""
         name, errors = instance_id(host, sample), self._caller.errors
-        await _put(host, sample, "slow", str(_SLOW_MS))
+        await put_behaviour(host, sample, "slow", str(_SLOW_MS))
         self._caller.last.clear()  # earlier slow calls have other causes
 
         async def fast() -> bool:
@@ -102,7 +102,7 @@ class MeshScenario:
             f"{name} takes {_SLOW_MS} ms: its breakers opened, calls avoid it",
             f"slow calls until then: {slow}; failed: none",
         )
-        await _put(host, sample, "slow", "0")
+        await put_behaviour(host, sample, "slow", "0")
 
     def _was_slow(self) -> bool:
         return any(call.took_s >= _SLOW_MS / 1000 for call in self._caller.last)
@@ -156,6 +156,7 @@ class MeshScenario:
         return await self._probe.until(what, condition, SETTLE_S_MAX, watch=self._cluster.check)
 
     def _no_errors_since(self, errors: int, when: str) -> None:
+        """Raise a DemoFailure if calls have failed since the counter had the value `errors`."""
         if self._caller.errors > errors:
             text = next((call.error for call in reversed(self._caller.last) if call.error), "")
             raise DemoFailure(f"{self._caller.errors - errors} calls failed after {when}: {text}")
@@ -165,7 +166,7 @@ def _names(call: Called) -> list[str]:
     return [name for name, _, _ in call.path]
 
 
-async def _put(host: Host, sample: Sample, what: str, value: str) -> None:
+async def put_behaviour(host: Host, sample: Sample, what: str, value: str) -> None:
     """Change the behaviour of a sample service."""
     url = f"http://{join_host_port(host.address, sample.port)}/{what}"
     async with aiohttp.ClientSession() as session, session.put(url, data=value) as response:

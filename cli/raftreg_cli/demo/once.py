@@ -14,10 +14,12 @@ from raftreg.errors import RaftregError
 from raftreg.model import SERF_HEALTH, Status
 from raftreg_cli.demo.calls import Caller
 from raftreg_cli.demo.cluster import Cluster, DemoFailure
+from raftreg_cli.demo.experiments import ChaosScenario
 from raftreg_cli.demo.mesh import MeshScenario
 from raftreg_cli.demo.plan import SAMPLES, WEB, Host, sample_counts
 from raftreg_cli.demo.probe import STALE, Probe, raftreg
 from raftreg_cli.demo.report import Report
+from raftreg_cli.demo.rollouts import RolloutScenario
 
 START_S_MAX = 60.0
 RECOVER_S_MAX = 30.0
@@ -58,6 +60,7 @@ class Scenario:
         await self._check_lookup("a lookup at the end")
 
     async def _all_healthy(self) -> None:
+        """Wait until all processes work together."""
         await wait_healthy(self._cluster, self._probe, START_S_MAX)
         leader = await self._leader()
         view = await self._probe.view(self._plan.servers)
@@ -69,6 +72,7 @@ class Scenario:
         )
 
     async def _write_before(self) -> None:
+        """Write the keys whose survival is checked later."""
         client = self._probe.at(self._plan.agents[0])
         for number in range(KEYS_BEFORE):
             await client.kv.put(f"demo/before/{number:02}", str(number).encode())
@@ -95,6 +99,7 @@ class Scenario:
         self._report.ok(f"{what} by CLI, HTTP and DNS: same result", *shown)
 
     def _targets(self, service: str) -> set[tuple[str, int]]:
+        """Return the expected addresses of a service's instances."""
         return {
             (host.address, sample.port)
             for host in self._plan.agents
@@ -114,7 +119,7 @@ class Scenario:
         self._cluster.expected_down.add(process.name)
         clock = self._probe.clock
         async with RegistryClient(
-            [host.http for host in survivors], attempt_timeout_s=_ATTEMPT_S
+            [f"http://{host.http}" for host in survivors], attempt_timeout_s=_ATTEMPT_S
         ) as client:
             await client.status.leader()  # connections are open before the clock starts
             killed_at = clock.monotonic()
@@ -138,6 +143,7 @@ class Scenario:
         return leader
 
     async def _all_written_is_there(self, dead: Host) -> None:
+        """Check that no acknowledged write is missing after the death of the leader."""
         host = next(server for server in self._plan.servers if server is not dead)
         entries = await self._probe.at(host).kv.list("demo/")
         found = {entry.key for entry in entries}
@@ -170,6 +176,11 @@ class Scenario:
         )
 
     async def _leader(self, hosts: tuple[Host, ...] = ()) -> Host:
+        """Wait until one of these servers knows a leader, and return it.
+
+        By default any server may know it.
+        """
+
         async def known() -> Host | None:
             return self._cluster.server_at(await self._probe.leader(hosts or self._plan.servers))
 
@@ -209,6 +220,7 @@ async def wait_healthy(cluster: Cluster, probe: Probe, limit_s: float) -> None:
 
 
 async def _dns_knows(probe: Probe, host: Host, wanted: dict[str, int]) -> bool | None:
+    """Return True if a host's DNS knows all instances, else None, as `Probe.until` expects."""
     for sample in SAMPLES:
         if len(await probe.dns_srv(host, sample.name)) != wanted[sample.name]:
             return None
@@ -230,6 +242,8 @@ async def run_once(cluster: Cluster, probe: Probe, caller: Caller | None, report
         if caller is not None:
             looked_at = cluster.sidecars
             await MeshScenario(cluster, probe, caller, report).run()
+            await ChaosScenario(cluster, probe, caller, report).run()
+            await RolloutScenario(cluster, probe, caller, report).run()
     except RaftregError as error:
         logs = [
             f"--- {process.name}\n{process.log_tail()}"
@@ -245,6 +259,7 @@ def _targets_text(targets: Iterable[tuple[str, int]]) -> str:
 
 
 def _some(keys: Iterable[str], count_max: int = 5) -> str:
+    """List the first few keys, with the number of the others."""
     ordered = sorted(keys)
     more = f" and {len(ordered) - count_max} more" if len(ordered) > count_max else ""
     return ", ".join(ordered[:count_max]) + more

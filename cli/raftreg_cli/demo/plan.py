@@ -13,6 +13,7 @@ import msgspec
 
 from raftreg.config import join_host_port
 from raftreg.errors import ConfigurationError
+from raftreg_cli.demo import sample_service
 
 HTTP_PORT_DEFAULT = 8500
 #: Values for the third byte of 127.0.x.y, in the order in which they are tried.
@@ -163,6 +164,7 @@ def ports(host: Host) -> list[int]:
 
 
 def _taken(address: str, port: int, kind: socket.SocketKind) -> str | None:
+    """Describe why a port can't be used; None if it is free."""
     with socket.socket(socket.AF_INET, kind) as probe:
         if kind == socket.SOCK_STREAM:
             # As the listeners do: closed connections of an earlier run do not matter.
@@ -202,6 +204,7 @@ def agent_command(layout: Plan, host: Host) -> list[str]:
 
 
 def _raftreg(kind: str, layout: Plan, host: Host) -> list[str]:
+    """Return the part of the command line that servers and agents share."""
     return [
         *(sys.executable, "-m", "raftreg_cli.main", kind),
         *("--node", host.name, "--data-dir", str(layout.directory / host.name / "data")),
@@ -210,10 +213,36 @@ def _raftreg(kind: str, layout: Plan, host: Host) -> list[str]:
     ]
 
 
+def restarts(host: Host, sample: Sample) -> bool:
+    """Return whether `raftreg run` registers a sample service and restarts it after a failure.
+
+    Chaos experiments can kill these instances. The others are in the agents' definition files.
+    """
+    return host.sidecars and sample == WEB
+
+
 def sample_command(host: Host, sample: Sample) -> list[str]:
-    """Return the command line of a sample service."""
+    """Return the command line of a sample service, with `raftreg run` if that restarts it."""
+    program = _program(host, sample)
+    if not restarts(host, sample):
+        return program
+    service = service_definition(host, sample)["service"]
+    check = service["check"]
+    return [
+        *(sys.executable, "-m", "raftreg_cli.main", "run", "--restart", "--http-addr", host.http),
+        *("--name", service["name"], "--id", service["id"], "--port", str(service["port"])),
+        *(part for tag in service["tags"] for part in ("--tag", tag)),
+        *(part for key, value in service["meta"].items() for part in ("--meta", f"{key}={value}")),
+        *("--check-http", check["http"], "--interval", check["interval"]),
+        *("--check-timeout", check["timeout"], "--", *program),
+    ]
+
+
+def _program(host: Host, sample: Sample) -> list[str]:
+    """Return the command line of a sample service without `raftreg run`."""
     command = [
-        *(sys.executable, "-m", "raftreg_cli.demo.sample_service"),
+        # The file, not the module: experiments never kill programs that run as a part of raftreg.
+        *(sys.executable, "-I", sample_service.__file__),
         *("--name", sample.name, "--version", sample.version),
         *("--bind", host.address, "--port", str(sample.port)),
     ]
@@ -267,6 +296,12 @@ def service_definition(host: Host, sample: Sample) -> dict[str, Any]:
     }
 
 
+#: Agreement of the owner of `web` to experiments. The objective is wide, for busy machines.
+AGREEMENT: dict[str, Any] = {
+    "Kind": "service-defaults",
+    "Name": WEB.name,
+    "Raftreg": {"Chaos": {"Enabled": True, "HealthyMin": 1}, "Objective": {"P99": "5s"}},
+}
 #: Configuration entries for calls between the sample services.
 ENTRIES: tuple[dict[str, Any], ...] = (
     {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},

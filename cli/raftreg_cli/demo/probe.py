@@ -63,7 +63,9 @@ class Probe:
         self.clock = clock
         self._stack = AsyncExitStack()
         self._clients = {
-            host.name: RegistryClient([host.http], timeout_s=_QUESTION_TIMEOUT_S, rng=rng)
+            host.name: RegistryClient(
+                [f"http://{host.http}"], timeout_s=_QUESTION_TIMEOUT_S, rng=rng
+            )
             for host in layout.hosts
         }
 
@@ -109,6 +111,7 @@ class Probe:
         raise failure
 
     async def _view_of(self, client: RegistryClient) -> View:
+        """Read the state from one host. Its parts may be of slightly different times."""
         leader = await client.status.leader()
         checks = await client.health.state(None, read=STALE)
         names = await client.catalog.services(read=STALE)
@@ -127,9 +130,9 @@ class Probe:
         """
         query = dns.message.make_query(f"{service}.service.consul.", "SRV", use_edns=True)
         try:
-            answer = await dns.asyncquery.udp(
-                query, host.address, port=host.dns_port, timeout=_QUESTION_TIMEOUT_S
-            )
+            # dnspython's own timeout can lose a cancellation on Python 3.11.
+            async with asyncio.timeout(_QUESTION_TIMEOUT_S):
+                answer = await dns.asyncquery.udp(query, host.address, port=host.dns_port)
         except (dns.exception.DNSException, OSError) as error:
             raise DemoFailure(f"DNS at {host.address}:{host.dns_port}: {error!r}") from error
         addresses = {
@@ -189,7 +192,7 @@ async def raftreg(host: Host, *arguments: str) -> bytes:
     """
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "raftreg_cli.main", *arguments),
-        *("--http-addr", host.http),
+        *("--http-addr", f"http://{host.http}"),  # RAFTREG_HTTP_SSL may be set
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
@@ -208,6 +211,7 @@ async def raftreg(host: Host, *arguments: str) -> bytes:
 
 
 async def _autopilot(client: RegistryClient) -> dict[str, dict[str, Any]]:
+    """Return the health of the servers by name; empty while there is no leader."""
     try:
         found = await client.operator.autopilot_health()
     except RaftregError:  # there is no leader

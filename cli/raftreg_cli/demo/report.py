@@ -62,6 +62,7 @@ class Report:
         return ok
 
     def _add(self, step: Step) -> None:
+        """Add a step, and print it unless the output is JSON."""
         self.steps.append(step)
         if self._output is not Output.TABLE:
             return

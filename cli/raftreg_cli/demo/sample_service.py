@@ -4,8 +4,9 @@
 
 `GET /` returns the identity of the instance and, with `--calls URL`, the response of that URL.
 `GET /health` is for health checks. `PUT /health` with the body `failing` or `ok` changes its
-response, `PUT /slow` with a number of milliseconds delays `GET /`. To start quickly, the program
-uses only the standard library.
+response, `PUT /slow` with a number of milliseconds delays `GET /`, and `PUT /errors` with a number
+N lets every Nth `GET /` fail (0: none). To start quickly, the program uses only the standard
+library.
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ class SampleService(ThreadingHTTPServer):
         self.healthy = True
         self.slow = threading.Event()  # never set: waiting for it is the delay
         self.slow_ms = 0
+        self.error_every = 0
         self._answered = 0
         self._lock = threading.Lock()
 
@@ -62,6 +64,8 @@ class SampleService(ThreadingHTTPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
+    """Handles the requests of one connection; the module describes the paths."""
+
     server: SampleService
     protocol_version = "HTTP/1.1"
     timeout = _IDLE_S_MAX
@@ -76,12 +80,13 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_PUT(self) -> None:
         length = self.headers.get("Content-Length", "0")
-        known = self.path in ("/health", "/slow")
+        known = self.path in ("/health", "/slow", "/errors")
         if not known or not length.isdecimal() or int(length) > _BODY_BYTES_MAX:
             self.close_connection = True
             self._answer(
                 HTTPStatus.BAD_REQUEST,
-                "PUT /health takes `ok` or `failing`, PUT /slow a number of milliseconds",
+                "PUT /health takes `ok` or `failing`, PUT /slow a number of milliseconds, "
+                "PUT /errors a number N: every Nth request fails",
             )
             return
         body = self.rfile.read(int(length)).strip()
@@ -89,20 +94,29 @@ class _Handler(BaseHTTPRequestHandler):
             self.server.slow_ms = min(int(body), _SLOW_MS_MAX) if body.isdigit() else 0
             self._answer(HTTPStatus.OK, f"waits {self.server.slow_ms} ms")
             return
+        if self.path == "/errors":
+            self.server.error_every = int(body) if body.isdigit() else 0
+            self._answer(HTTPStatus.OK, f"fails every {self.server.error_every} requests; 0: never")
+            return
         self.server.healthy = body != b"failing"
         self._health()
 
     def _work(self) -> None:
+        """Answer `GET /`, after the delay and the call of the next service."""
         server = self.server
         if server.slow_ms:
             server.slow.wait(server.slow_ms / 1000)
         host, port = server.server_address[:2]
+        answered = server.count()
+        if server.error_every and answered % server.error_every == 0:
+            self._answer(HTTPStatus.INTERNAL_SERVER_ERROR, "set to fail by PUT /errors")
+            return
         shape = {
             "service": server.name,
             "version": server.version,
             "address": f"{host!s}:{port}",
             "pid": os.getpid(),
-            "answered": server.count(),
+            "answered": answered,
         }
         status = HTTPStatus.OK
         if server.calls:

@@ -7,6 +7,7 @@ everything else. https://www.envoyproxy.io/docs/envoy/latest/configuration/overv
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -31,24 +32,35 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
         proxy_id: Id of the sidecar's registration.
         instance: Distinguishes several Envoys with one registration.
         upstreams: Upstreams in addition to those of the registration, as "name:port".
+        version_log: Path of the file for the calls to services in a rollout; "": none.
     """
 
     service: str
     proxy_id: str
     instance: str = ""
     upstreams: tuple[str, ...] = ()
+    version_log: str = ""
 
 
 Address = tuple[str, int]
 
 
-def bootstrap(identity: Identity, agent: Address, admin: Address) -> dict[str, Any]:
+def bootstrap(
+    identity: Identity,
+    agent: Address | Path,
+    admin: Address,
+    tls: dict[str, Any] | None = None,
+    token: str = "",
+) -> dict[str, Any]:
     """Return the bootstrap configuration.
 
     Args:
         identity: Identity of the sidecar.
-        agent: Address of the agent's HTTP API.
+        agent: Address of the agent's HTTP API, or path of its Unix socket.
         admin: Listen address of Envoy's admin interface.
+        tls: Transport socket for HTTPS; None for plain HTTP.
+        token: Token for the agent; "" for none. Envoy's REST client sends no header of ours, so the
+            token is in the metadata of the node, which Envoy sends in each request.
     """
     monitor = {
         "name": "envoy.resource_monitors.global_downstream_max_connections",
@@ -66,26 +78,28 @@ def bootstrap(identity: Identity, agent: Address, admin: Address) -> dict[str, A
                 "instance": identity.instance,
                 "admin": join_host_port(*admin),
                 "upstreams": list(identity.upstreams),
+                **({"token": token} if token else {}),
+                **({"version_log": identity.version_log} if identity.version_log else {}),
             },
         },
         "admin": {"address": socket(*admin)},
         "dynamic_resources": {"cds_config": SOURCE, "lds_config": SOURCE},
-        "static_resources": {"clusters": [_agent_cluster(agent)]},
+        "static_resources": {"clusters": [_agent_cluster(agent, tls)]},
         "overload_manager": {"resource_monitors": [monitor]},
         "stats_flush_interval": span(FLUSH_S),
     }
 
 
-def arguments(body: dict[str, Any], given: Sequence[str], *, drain_s: float) -> list[str]:
+def arguments(config_file: str, given: Sequence[str], *, drain_s: float) -> list[str]:
     """Return Envoy's command-line arguments: the given ones, and defaults for the others.
 
     Args:
-        body: The bootstrap configuration.
+        config_file: File with the bootstrap configuration.
         given: Arguments of the user.
         drain_s: Time limit for the connections of a listener that was changed, in seconds.
     """
     named = {each.partition("=")[0] for each in given}
-    found = ["--config-yaml", msgspec.json.encode(body).decode()]
+    found = ["--config-path", config_file]
     for names, values in _DEFAULTS:
         if not named.intersection(names):
             found += [names[0], *values]
@@ -100,18 +114,27 @@ _DEFAULTS: Final[Sequence[tuple[tuple[str, ...], tuple[str, ...]]]] = (
     (("--concurrency",), ("2",)),
     (("--log-level", "-l"), ("warning",)),
     (("--component-log-level",), ("config:error",)),
+    (("--file-flush-interval-msec",), ("1000",)),
     (("--disable-hot-restart", "--restart-epoch", "--base-id", "--use-dynamic-base-id"), ()),
 )
 
 
-def _agent_cluster(agent: Address) -> dict[str, Any]:
+def _agent_cluster(agent: Address | Path, tls: dict[str, Any] | None) -> dict[str, Any]:
+    """Return the cluster through which Envoy reaches the agent."""
     limits = dict.fromkeys(
         ("max_connections", "max_pending_requests", "max_requests"), _WAITING_MAX
     )
-    endpoint = {"endpoint": {"address": socket(*agent)}}
+    found: dict[str, Any] = {"type": "STATIC"}
+    if isinstance(agent, Path):
+        address = {"pipe": {"path": str(agent)}}
+    else:
+        address = socket(*agent)
+        found = found if is_ip(agent[0]) else BY_NAME
+    endpoint = {"endpoint": {"address": address}}
     return {
         "name": AGENT,
-        **({"type": "STATIC"} if is_ip(agent[0]) else BY_NAME),
+        **found,
+        **({} if tls is None else {"transport_socket": tls}),
         "connect_timeout": "1s",
         "circuit_breakers": {"thresholds": [limits]},
         "load_assignment": {"cluster_name": AGENT, "endpoints": [{"lb_endpoints": [endpoint]}]},

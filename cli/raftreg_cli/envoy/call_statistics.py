@@ -11,14 +11,16 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 import msgspec
 
 from raftreg.dataplane.telemetry.telemetry import Window
+from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.histogram import Histogram
 from raftreg.mesh.resilience.retry_planner import Plan
+from raftreg.mesh.rollout.leg_counts import LegCounts
 from raftreg.mesh.traffic import CodeClass, Key, Sums, Traffic
 from raftreg_agent.xds.resources.messages import STRANGERS
 
@@ -110,6 +112,7 @@ class _Calls:
                 yield code, self._sums(code, count)
 
     def _sums(self, code: CodeClass, count: int) -> Sums:
+        """Return the sums of calls with one status class. All retries count for the first class."""
         sums = Sums()
         sums.count = count
         sums.errors = count if code in (CodeClass.FAILED, CodeClass.SERVER_ERROR) else 0
@@ -144,6 +147,7 @@ class EnvoyCallStatistics:
         self._before: dict[tuple[str, float], int] = {}
         self._tcp: set[str] = set()
         self._calls: defaultdict[tuple[str, str], _Calls] = defaultdict(_Calls)
+        self._versions = LegCounts()
 
     @property
     def waiting(self) -> bool:
@@ -165,13 +169,19 @@ class EnvoyCallStatistics:
             self._add(name, duration_s, count - before if count >= before else count)
         self._before = counts
 
+    def count_versions(self, calls: Iterable[VersionCalled]) -> None:
+        """Count calls to services in a rollout by version."""
+        for call in calls:
+            self._versions.count(call)
+
     def take(self) -> Window:
         """End a reporting window and return its calls."""
         traffic = Traffic()
         for (source, destination), calls in self._calls.items():
             rows = [(Key(source, destination, "", code), sums) for code, sums in calls.take()]
             traffic.merge(rows)
-        return Window(traffic, {})
+        versions, self._versions = self._versions, LegCounts()
+        return Window(traffic, {}, versions.rows())
 
     def services(self) -> list[str]:
         """Return no services: Envoy does not use learned retry delays."""
@@ -181,6 +191,7 @@ class EnvoyCallStatistics:
         """Do nothing, for the same reason."""
 
     def _add(self, name: str, duration_s: float, count: int) -> None:
+        """Add the increase of one counter or bucket. Counters of other things are ignored."""
         if not count:
             return
         if found := _READ_HTTP.fullmatch(name):

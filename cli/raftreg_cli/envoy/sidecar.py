@@ -4,26 +4,36 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+import os
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from random import SystemRandom
 from typing import Any, Final
+from urllib.parse import urlsplit
 
+import msgspec
 import structlog
 
+from raftreg.client.retry import base_url, socket_path
+from raftreg.client.tls import TlsOptions
 from raftreg.clock import SystemClock
-from raftreg.config import join_host_port, split_host_port
+from raftreg.config import is_loopback, join_host_port
 from raftreg.dataplane.agent_client import AgentClient
+from raftreg.dataplane.agent_token import TokenSource, token_source
 from raftreg.dataplane.reporter import REPORT_EVERY_S, Reporter
 from raftreg.dataplane.sidecar.app import NOTICE_S, QUIET_S
 from raftreg.dataplane.sidecar.registration import Registration
 from raftreg.dataplane.sidecar.settings import ADMIN_PORT_FIRST, SidecarSettings
 from raftreg.dataplane.sockets import bound_from, reserve
 from raftreg.dataplane.tcp.proxy import REST_S
-from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.errors import ConfigurationError, Forbidden, RaftregError
 from raftreg_agent.xds.resources.messages import INBOUND
 from raftreg_cli.child import Child, started
+from raftreg_cli.envoy.agent_tls import agent_tls
 from raftreg_cli.envoy.bootstrap import FLUSH_S, Address, Identity, arguments, bootstrap
 from raftreg_cli.envoy.call_statistics import QUERY, EnvoyCallStatistics, Stats
+from raftreg_cli.envoy.version_log import VersionLog
 
 #: Interval at which Envoy's state is read.
 _POLL_S: Final = 0.5
@@ -36,7 +46,7 @@ _ACTIVITY_QUERY: Final = {
 _LAST_STATISTICS_S: Final = 2 * FLUSH_S
 #: Time between SIGTERM and SIGKILL for Envoy.
 _GRACE_S: Final = 5.0
-_HTTP_PORT: Final = 8500
+_LOOPBACK: Final = "127.0.0.1"
 
 _log = structlog.get_logger(__name__)
 
@@ -57,13 +67,18 @@ class EnvoySidecar:
         self._registered = asyncio.Event()
         self._proxy_id = ""
         self._died = False
-        self._agent = AgentClient(settings.http_addr, token=settings.token())
-        self._registration = Registration(self._agent, settings, self._found)
+        self._token = token_of(settings)
+        self._envoys_token = ""
+        self._agent = AgentClient(settings.http_addr, token=self._token)
+        self._registration = Registration(self._agent, settings, self._found, has_follower=False)
+        #: Envoy's configuration file, deleted when Envoy has read it.
+        self._file = contextlib.ExitStack()
         #: Reserved ports, released after Envoy has ended.
         self._reserved = contextlib.AsyncExitStack()
         self._admin_address = admin_address(settings, self._reserved)
-        self._admin = AgentClient(join_host_port(*self._admin_address))
+        self._admin = AgentClient(f"http://{join_host_port(*self._admin_address)}")
         self._calls = EnvoyCallStatistics(settings.service)
+        self._versions = VersionLog(settings.service)
         self._reporter = Reporter(
             self._agent,
             self._calls,
@@ -80,6 +95,8 @@ class EnvoySidecar:
             stop: Event that starts draining.
             opened: Called when Envoy was started.
         """
+        self._reserved.callback(self._versions.close)
+        self._reserved.callback(self._file.close)
         async with self._reserved, self._agent, self._admin, asyncio.TaskGroup() as tasks:
             registering = tasks.create_task(self._register())
             code = 0
@@ -96,12 +113,15 @@ class EnvoySidecar:
         """Keep the sidecar registered; log a warning if the agent can't be reached at the start."""
         try:
             await self._agent.ask("GET", "/v1/agent/self")
+        except Forbidden:
+            pass  # it is there; the registration needs other permissions
         except RaftregError as error:
             remedy = "start an agent on this host, or set its address with --http-addr"
             _log.warning("agent_missed", reason=error.message, remedy=remedy)
         await self._registration.run()
 
     def _found(self, proxy_id: str) -> None:
+        """Note the id of the registration, with which Envoy can start."""
         if proxy_id:  # "": the service is not registered, which is logged
             self._proxy_id = proxy_id
             self._registered.set()
@@ -112,9 +132,17 @@ class EnvoySidecar:
         if reserved is not None:
             with reserved:
                 self._reserved.enter_context(reserve(*reserved.getsockname()[:2]))
-        body = bootstrap_of(self._settings, self._proxy_id, self._admin_address)
+        self._envoys_token = self._token()
+        body = bootstrap_of(
+            self._settings,
+            self._proxy_id,
+            self._admin_address,
+            self._envoys_token,
+            self._versions.open(),
+        )
+        file = self._file.enter_context(written(body))
         _log.info("envoy_starts", program=self._program, admin=join_host_port(*self._admin_address))
-        return [self._program, *arguments(body, self._given, drain_s=self._settings.drain_s)]
+        return [self._program, *arguments(file, self._given, drain_s=self._settings.drain_s)]
 
     async def _supervise(self, child: Child, tasks: asyncio.TaskGroup, stop: asyncio.Event) -> int:
         """Report health and statistics until Envoy ends or is stopped; return the exit code."""
@@ -136,6 +164,7 @@ class EnvoySidecar:
         return 0
 
     async def _watch_health(self) -> None:
+        """Tell the registration whether Envoy accepts calls, until cancelled."""
         while True:
             serving = await self._is_listening()
             if serving != self._registration.serving:
@@ -149,13 +178,27 @@ class EnvoySidecar:
             found = await self._admin.ask("GET", "/listeners", params={"format": "json"})
         except RaftregError:
             return False
+        self._file.close()
         statuses = found.json(dict[str, Any]).get("listener_statuses", ())
         return any(each.get("name") == INBOUND for each in statuses)
 
     async def _report(self) -> None:
+        """Send statistics regularly, until cancelled."""
         while True:
             await asyncio.sleep(REPORT_EVERY_S)
+            self._check_token()
             await self._send_statistics()
+
+    def _check_token(self) -> None:
+        """Log once if the token has changed: Envoy can't read its bootstrap configuration again."""
+        token = self._token()
+        if token != self._envoys_token:
+            self._envoys_token = token
+            _log.warning(
+                "token_changed",
+                consequence="Envoy uses the former token, and gets no changes when that ends",
+                remedy="restart this sidecar",
+            )
 
     async def _report_last(self) -> None:
         """Report the last calls, for whose durations Envoy needs some time."""
@@ -171,6 +214,7 @@ class EnvoySidecar:
         try:
             stats = await self._admin.ask("GET", "/stats", params=QUERY)
             self._calls.update(stats.json(Stats))
+            self._calls.count_versions(self._versions.read())
         except RaftregError as error:
             _log.debug("no_figures", reason=error.message)
             return
@@ -209,27 +253,65 @@ def _has_tcp(counters: dict[str, int]) -> bool:
     return any(name.startswith("tcp.") and value for name, value in counters.items())
 
 
-def bootstrap_of(settings: SidecarSettings, proxy_id: str, admin: Address) -> dict[str, Any]:
+def token_of(settings: SidecarSettings) -> TokenSource:
+    """Return the source of the token for the agent.
+
+    Raises:
+        ConfigurationError: The token file can't be read.
+    """
+    return token_source(settings.http_token, settings.http_token_file, os.environ)
+
+
+@contextlib.contextmanager
+def written(body: dict[str, Any]) -> Iterator[str]:
+    """Write the bootstrap configuration to a temporary file, which only this user can read.
+
+    The configuration may hold a token, and every user can read the command line of a process.
+    """
+    with tempfile.NamedTemporaryFile(prefix="raftreg-envoy-", suffix=".json") as file:
+        file.write(msgspec.json.encode(body))
+        file.flush()
+        yield file.name
+
+
+def bootstrap_of(
+    settings: SidecarSettings, proxy_id: str, admin: Address, token: str, version_log: str = ""
+) -> dict[str, Any]:
     """Return the bootstrap configuration of a sidecar.
 
     Args:
         settings: Settings of the sidecar.
         proxy_id: Id of its registration.
         admin: Listen address of Envoy's admin interface.
+        token: Token for the agent; "" for none.
+        version_log: Path of the file for the calls to services in a rollout; "": none.
+
+    Raises:
+        ConfigurationError: The address of the agent, or an option for HTTPS, can't be used.
     """
     identity = Identity(
         service=settings.service,
         proxy_id=proxy_id,
         upstreams=tuple(f"{each.name}:{each.port}" for each in settings.called),
+        version_log=version_log,
     )
-    agent = split_host_port(settings.http_addr.removeprefix("http://").rstrip("/"), _HTTP_PORT)
-    return bootstrap(identity, agent, admin)
+    options = TlsOptions.from_environment()
+    url = base_url(settings.http_addr, tls=options.enabled)
+    if (path := socket_path(url)) is not None:
+        return bootstrap(identity, Path(path), admin, token=token)
+    parts = urlsplit(url)
+    host, port = parts.hostname or "", parts.port or 0  # `base_url` has checked both
+    tls = agent_tls(host, options) if parts.scheme == "https" else None
+    return bootstrap(identity, (host, port), admin, tls, token)
 
 
 def admin_address(
     settings: SidecarSettings, reservations: contextlib.AsyncExitStack | None = None
 ) -> Address:
     """Return the listen address of Envoy's admin interface; chooses a free port if none is set.
+
+    The interface asks nobody who they are, shows the token, and can stop Envoy. So it is always on
+    a loopback address, whatever address the service's own listeners have.
 
     Args:
         settings: Settings of the sidecar.
@@ -238,14 +320,15 @@ def admin_address(
     Raises:
         ConfigurationError: No port is free.
     """
+    address = settings.client if is_loopback(settings.client) else _LOOPBACK
     if settings.admin_port:
-        return settings.client, settings.admin_port
+        return address, settings.admin_port
     try:
-        with bound_from(settings.client, ADMIN_PORT_FIRST) as free:
+        with bound_from(address, ADMIN_PORT_FIRST) as free:
             port = int(free.getsockname()[1])
             if reservations is not None:
-                reservations.enter_context(reserve(settings.client, port))
-            return settings.client, port
+                reservations.enter_context(reserve(address, port))
+            return address, port
     except OSError as error:
         raise ConfigurationError(f"no port for Envoy's admin: {error.strerror}") from error
 

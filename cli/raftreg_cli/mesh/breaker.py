@@ -202,6 +202,7 @@ def breaker_settings(
 
 
 def _change(text: str) -> tuple[str, Any]:
+    """Parse a `FIELD=VALUE` of --set. A value that is not JSON is a text."""
     name, mark, value = text.partition("=")
     if not (name and mark):
         raise InvalidRequest(f"--set {text}: write FIELD=VALUE, for example ErrorRateMax=0.3")

@@ -37,6 +37,7 @@ def as_text(service: str, trial: Trial, settings: BreakerSettings) -> Iterator[s
 
 
 def _timeline(steps: tuple[Step, ...], lasts_s: float) -> Iterator[str]:
+    """Yield a row of characters for each measured value, one character per step."""
     rows = {
         "would fail": heights(step.doomed / max(step.calls, 1) for step in steps),
         "breaker": "".join(_STATES[step.state] for step in steps),
@@ -51,6 +52,7 @@ def _timeline(steps: tuple[Step, ...], lasts_s: float) -> Iterator[str]:
 
 
 def _changes(transitions: tuple[Transition, ...]) -> Iterator[str]:
+    """Yield a line for each transition of the breaker, up to `_LISTED_MAX`."""
     if not transitions:
         yield "The breaker never opened."
     for each in transitions[:_LISTED_MAX]:
@@ -62,6 +64,7 @@ def _changes(transitions: tuple[Transition, ...]) -> Iterator[str]:
 
 
 def _balance(trial: Trial, settings: BreakerSettings) -> Iterator[str]:
+    """Yield sentences that compare the simulation with and without the breaker."""
     if not trial.transitions:
         yield f"{trial.failed:,} calls failed."
         yield (
@@ -119,6 +122,7 @@ def as_json(trial: Trial) -> dict[str, Any]:
 
 
 def _lasts_s(trial: Trial) -> float:
+    """Return the length of the simulation: the start of the last step, and the length of a step."""
     steps = trial.steps
     return steps[-1].at_s + (steps[1].at_s if len(steps) > 1 else 0.0)
 

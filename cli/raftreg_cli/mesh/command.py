@@ -9,6 +9,7 @@ from raftreg_cli.lazy import LazyGroup
 #: Names of commands with "module:attribute".
 COMMANDS: dict[str, str] = {
     "breaker": "raftreg_cli.mesh.breaker:breaker",
+    "breakers": "raftreg_cli.mesh.breakers:breakers",
     "proxies": "raftreg_cli.mesh.proxies:proxies",
     "retries": "raftreg_cli.mesh.retries:retries",
     "rollback": "raftreg_cli.mesh.rollback:rollback",

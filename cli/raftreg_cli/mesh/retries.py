@@ -67,6 +67,7 @@ def _curve(curve: list[CurvePointJson], plan: PlanJson | None) -> Iterator[str]:
 
 
 def _plans(learned: LearnedJson) -> Iterator[str]:
+    """Yield a table that compares the learned delays with the default ones."""
     rows = [
         (
             name,

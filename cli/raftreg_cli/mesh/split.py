@@ -9,10 +9,10 @@ import click
 
 from raftreg.client.options import segment
 from raftreg.errors import InvalidRequest
+from raftreg.mesh.split_plan import plan
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.config.batch import send
-from raftreg_cli.mesh.split_plan import plan
 from raftreg_cli.output import printable
 
 _HTTP = frozenset({"http", "http2", "grpc"})
@@ -107,6 +107,7 @@ async def entry_of(call: Call, kind: str, name: str) -> Entry:
 
 
 async def _require_http(call: Call, service: str) -> None:
+    """Raise an InvalidRequest if the calls of a service can't be split, with the remedy."""
     chain = (await call.get(f"/v1/discovery-chain/{segment(service)}"))["Chain"]
     if chain["Protocol"] not in _HTTP:
         entry = f'{{"Kind": "service-defaults", "Name": "{service}", "Protocol": "http"}}'
@@ -123,6 +124,7 @@ def _write(kind: str, service: str, old: Entry, **fields: Any) -> dict[str, Any]
 
 
 def _pair(text: str) -> tuple[str, str]:
+    """Parse a `NAME=VALUE` argument."""
     name, mark, value = text.partition("=")
     if not mark or not name.strip():
         raise click.UsageError(f"{text!r}: write NAME=VALUE")
@@ -130,6 +132,7 @@ def _pair(text: str) -> tuple[str, str]:
 
 
 def _percent(name: str, text: str) -> float:
+    """Parse the share of a subset. A percent sign is accepted."""
     try:
         share = float(text.removesuffix("%"))
     except ValueError:

@@ -34,6 +34,11 @@ def rate(per_second: float) -> str:
     return f"{per_second:,.0f}" if per_second >= 100 else f"{per_second:.3g}"
 
 
+def short_target(target: str) -> str:
+    """Return the name of a target without partition, namespace and datacenter: `v2.api`."""
+    return target.rpartition(".default.default.")[0] or target
+
+
 def bar(share: float, width: int) -> str:
     """Return a bar that fills a share of `width` characters."""
     eighths = round(min(max(share, 0.0), 1.0) * width * 8)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from functools import partial
+from typing import TypeVar
 
 import click
 from rich.console import Group
@@ -11,10 +13,10 @@ from rich.live import Live
 from rich.text import Text
 
 from raftreg.errors import RaftregError
-from raftreg.mesh.traffic_json import TrafficJson, TrafficRowJson
+from raftreg.mesh.traffic_json import LegJson, TrafficJson, TrafficRowJson
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
-from raftreg_cli.mesh.text import duration, percent, rate
+from raftreg_cli.mesh.text import duration, percent, rate, short_target
 from raftreg_cli.output import Columns, Output, columns, rich_table
 
 PATH = "/v1/mesh/traffic"
@@ -22,7 +24,14 @@ EMPTY = (
     "No calls in the last 20 seconds. Only calls through a sidecar (`raftreg proxy --service "
     "NAME`) or a MeshClient are counted."
 )
+NO_LEGS = (
+    "No calls to a service in a rollout in the last 20 seconds. `raftreg rollout start` begins a "
+    "rollout."
+)
+_Row = TypeVar("_Row", TrafficRowJson, LegJson)
 _HEADERS = ("CALLER", "SERVICE", "CALLS/S", "ERRORS", "P50", "P99", "RETRIES")
+_INSTANCE_HEADERS = ("SERVICE", "TARGET", "INSTANCE", "CALLS/S", "ERRORS", "MEAN")
+_LEG_HEADERS = ("CALLER", "SERVICE", "ROUTE", "VERSION", "CALLS/S", "ERRORS", "4XX", "P50", "P90")
 
 
 @click.command()
@@ -32,6 +41,16 @@ _HEADERS = ("CALLER", "SERVICE", "CALLS/S", "ERRORS", "P50", "P99", "RETRIES")
     help="Print one table and exit. Default when the output is not a terminal.",
 )
 @click.option("--routes", is_flag=True, help="One row per route and status class (2xx, 4xx, 5xx).")
+@click.option(
+    "--legs",
+    is_flag=True,
+    help="Compare the old and the new version of services in a rollout, by the first attempts.",
+)
+@click.option(
+    "--instances",
+    is_flag=True,
+    help="One row per called instance, with the calls of all services. Retries count, too.",
+)
 @click.option(
     "--service", default="", metavar="NAME", help="Show only calls from and to this service."
 )
@@ -44,23 +63,39 @@ _HEADERS = ("CALLER", "SERVICE", "CALLS/S", "ERRORS", "P50", "P99", "RETRIES")
     help="Time between two updates.",
 )
 @with_client
-async def top(call: Call, once: bool, routes: bool, service: str, interval_s: float) -> None:
+async def top(
+    call: Call,
+    once: bool,
+    routes: bool,
+    legs: bool,
+    instances: bool,
+    service: str,
+    interval_s: float,
+) -> None:
     """Show which services call which: rate, errors, latency and retries of the last 20 seconds.
 
     Errors are responses with status 5xx and calls without a response. `*` combines callers,
     services or routes with few calls. `(unknown)` is a caller without a certificate.
     """
+    if routes and legs:
+        raise click.UsageError("--legs always has one row per route: leave out --routes.")
+    if instances and (routes or legs):
+        raise click.UsageError("--instances can't be combined with --routes or --legs.")
+    shape = leg_table if legs else partial(table, routes=routes)
+    shape = instance_table if instances else shape
+    empty = NO_LEGS if legs else EMPTY
+    params = {"service": service} if service else {}
     if once or call.output is Output.JSON or not sys.stdout.isatty():
-        found = chosen(await call.get(PATH), service)
-        call.show(found, table(found, routes=routes))
+        found = chosen(await call.get(PATH, **params), service)
+        call.show(found, shape(found))
         return
     with Live(Text("Loading…"), screen=True, auto_refresh=False) as live:
         last = Text("No data yet.")
         while True:
             try:
-                found = chosen(await call.get(PATH), service)
-                picture = table(found, routes=routes)
-                last = rich_table(picture) if picture.rows else Text(EMPTY)  # type: ignore[assignment]
+                found = chosen(await call.get(PATH, **params), service)
+                picture = shape(found)
+                last = rich_table(picture) if picture.rows else Text(empty)  # type: ignore[assignment]
                 note = "Sums of the last 20 seconds. Press Ctrl-C to exit."
             except RaftregError as error:
                 note = f"Not updated: {error.message}"
@@ -71,10 +106,17 @@ async def top(call: Call, once: bool, routes: bool, service: str, interval_s: fl
 def chosen(traffic: TrafficJson, service: str) -> TrafficJson:
     """Return the calls from and to a service; "" selects all calls."""
 
-    def wanted(rows: list[TrafficRowJson]) -> list[TrafficRowJson]:
+    def wanted(rows: list[_Row]) -> list[_Row]:
         return [row for row in rows if service in ("", row["Source"], row["Destination"])]
 
-    return TrafficJson(Edges=wanted(traffic["Edges"]), Rows=wanted(traffic["Rows"]))
+    return TrafficJson(
+        Edges=wanted(traffic["Edges"]),
+        Rows=wanted(traffic["Rows"]),
+        Legs=wanted(traffic.get("Legs", [])),
+        Instances=[
+            row for row in traffic.get("Instances", []) if service in ("", row["Destination"])
+        ],
+    )
 
 
 def table(traffic: TrafficJson, *, routes: bool = False) -> Columns:
@@ -92,6 +134,41 @@ def table(traffic: TrafficJson, *, routes: bool = False) -> Columns:
         caller, service, *figures = _cells(row)
         rows.append((caller, service, row["Route"] or "-", row["Code"], *figures))
     return columns(headers, rows, EMPTY)
+
+
+def leg_table(traffic: TrafficJson) -> Columns:
+    """Return the calls to both versions of services in a rollout as a table."""
+    rows = [
+        (
+            row["Source"] or "(unknown)",
+            row["Destination"],
+            row["Route"] or "-",
+            row["Leg"],
+            rate(row["PerSecond"]),
+            percent(row["ErrorShare"]),
+            percent(row["ClientErrorShare"]),
+            duration(row["P50Ms"]),
+            duration(row["P90Ms"]),
+        )
+        for row in traffic.get("Legs", [])
+    ]
+    return columns(_LEG_HEADERS, rows, NO_LEGS)
+
+
+def instance_table(traffic: TrafficJson) -> Columns:
+    """Return the calls by instance as a table."""
+    rows = [
+        (
+            row["Destination"],
+            short_target(row["Target"]),
+            row["Instance"],
+            rate(row["PerSecond"]),
+            percent(row["ErrorShare"]),
+            duration(row["MeanMs"]),
+        )
+        for row in traffic.get("Instances", [])
+    ]
+    return columns(_INSTANCE_HEADERS, rows, EMPTY)
 
 
 def _cells(row: TrafficRowJson) -> tuple[str, ...]:

@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 import importlib.util
 from collections.abc import Callable
+from copy import copy
 from random import Random
 from typing import Final
 
 from raftreg.clock import Clock
 from raftreg.config import ServerSettings
 from raftreg.core.catalog import Catalog
-from raftreg.core.changes import Topic
+from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import Command
 from raftreg.core.delta import CatalogDelta
 from raftreg.core.mesh_reads import ingress_instances
 from raftreg.core.results import TxnResult
 from raftreg.dns.backends import QueryAnswer, QueryLookup, QueryRow
+from raftreg.dns.visible_view import VisibleView
 from raftreg.errors import NoLeader
 from raftreg.http.checks import CheckKind
 from raftreg.http.watch import WatchHub
@@ -24,14 +26,18 @@ from raftreg.model import SERF_HEALTH, Status
 from raftreg.raft.api import ReplicaAPI
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
+from raftreg_agent.access import DnsIdentity
 from raftreg_agent.external import ExternalChecks
 from raftreg_agent.local import default_runners
 from raftreg_agent.mesh.config_service import Registry
+from raftreg_agent.tokens import ProcessTokens
 
 #: Time without a leader after which a server runs no external checks. The other servers then run
 #: them: they see this server's lease end after about the same time.
 _CUT_OFF_S: Final = 3.0
 _CONFIRM_S: Final = 1.0
+#: Published with every change of access control.
+ACCESS: Final[Topic] = ("acl", "")
 
 
 def mesh_registry(replica: ReplicaAPI, machine: RegistryMachine) -> Registry:
@@ -60,12 +66,35 @@ def mesh_registry(replica: ReplicaAPI, machine: RegistryMachine) -> Registry:
     )
 
 
-def ingress_lookup(machine: RegistryMachine) -> QueryLookup:
-    """Return the DNS backend that finds the ingress gateways of a service."""
+def dns_view(machine: RegistryMachine, tokens: ProcessTokens, identity: DnsIdentity) -> VisibleView:
+    """Return the part of this server's catalog that DNS may show.
+
+    It follows the changes of access control and of this process's tokens.
+    """
+    view = VisibleView(lambda: machine.state.catalog, identity.rights)
+
+    def changed(topics: tuple[Topic, ...], *_: object) -> None:
+        if ACCESS in topics or ALL in topics:
+            view.refresh()
+
+    machine.on_change(changed)
+    tokens.on_change(view.refresh)
+    return view
+
+
+def ingress_lookup(machine: RegistryMachine, view: Callable[[], Catalog]) -> QueryLookup:
+    """Return the DNS backend that finds the ingress gateways of a service.
+
+    Args:
+        machine: Holds the configuration.
+        view: Returns the part of the catalog that DNS may show.
+    """
 
     async def lookup(name: str, source_address: str) -> QueryAnswer | None:
         del source_address
-        found = ingress_instances(machine.state, name).value
+        state = copy(machine.state)
+        state.catalog = view()
+        found = ingress_instances(state, name).value
         rows = tuple(
             QueryRow(node=entry.node, instance=entry.service, status=entry.status)
             for entry in found
@@ -131,6 +160,7 @@ class ServerRegistry:
         return frozenset(server.name for server in status.servers if self._is_alive(server.name))
 
     def _is_alive(self, name: str) -> bool:
+        """Return whether a server's agent renews its lease."""
         lease = self.catalog().check(name, SERF_HEALTH)
         return lease is not None and lease.status is Status.PASSING
 

@@ -38,8 +38,9 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False) -> _T:
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
+    """Return uvloop's event loop; None if it is not installed."""
     try:
-        import uvloop  # noqa: PLC0415  # optional: the extra `fast`
+        import uvloop  # noqa: PLC0415  # not on Windows, and not on PyPy
     except ImportError:
         return None
     return uvloop.new_event_loop

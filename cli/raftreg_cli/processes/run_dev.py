@@ -59,8 +59,8 @@ async def run_dev(settings: DevSettings) -> None:
 def welcome(settings: ServerSettings) -> str:
     """Return the first message of `raftreg dev`: its addresses, and commands to copy and try."""
     host = reachable(settings.client)
-    http = join_host_port(host, settings.http_port)
-    default = (host, settings.http_port) == ("127.0.0.1", HTTP_PORT_DEFAULT)
+    http = settings.local_http
+    default = http == join_host_port("127.0.0.1", HTTP_PORT_DEFAULT)
     where = "" if default else f" --http-addr {http}"
     ready = f"raftreg is ready. HTTP: {http}"
     commands = [
@@ -73,4 +73,5 @@ def welcome(settings: ServerSettings) -> str:
         name = f"web.service.{settings.dns.domain}"
         commands.insert(2, f"dig @{host} -p {settings.dns_port} {name} SRV")
     steps = "\n".join(f"  {command}" for command in commands)
-    return f"\n{ready}\nNow try, in another terminal:\n{steps}\n"
+    page = f"{http if '://' in http else f'http://{http}'}/ui/"
+    return f"\n{ready}\nOpen {page} in a browser. Now try, in another terminal:\n{steps}\n"

@@ -58,6 +58,7 @@ def proxy(settings: SidecarSettings, command: tuple[str, ...]) -> None:
 
 
 async def _run(settings: SidecarSettings, command: Sequence[str]) -> int:
+    """Run the sidecar, alone or with the program. Return the exit code."""
     from raftreg.dataplane.sidecar.app import Sidecar  # noqa: PLC0415  # heavy; not for --help
 
     sidecar = Sidecar(settings, SystemClock(), SystemRandom())
@@ -90,8 +91,11 @@ async def _run_with_program(
     """Run sidecar and program; return the program's exit code.
 
     The program starts when the sidecar is ready, and is stopped when the sidecar has drained. The
-    end of the program stops the sidecar.
+    end of the program stops the sidecar. Until the shutdown, chaos experiments may pause it,
+    and kill it if this process is then started again.
     """
+    from raftreg_cli.chaos_orders import OrderFollower  # noqa: PLC0415  # heavy; not for --help
+
     environment = {PROXY_VARIABLE: f"http://{sidecar.proxy}"} if sidecar.proxy else {}
     ready, drained, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
@@ -112,7 +116,18 @@ async def _run_with_program(
         await ready.wait()
         async with child.started(command, extra_env=environment, forwards=False) as program:
             tasks.create_task(program.wait()).add_done_callback(on_end)
+            orders = OrderFollower(
+                sidecar.ask_orders,
+                SystemClock(),
+                lambda: sidecar.instance,
+                command,
+                lambda: None if sidecar.stopping else program,
+                restarts=False,
+            )
+            following = tasks.create_task(orders.run())
             await drained.wait()
+            following.cancel()
+            await asyncio.wait([following])  # a paused program could not end
             return await program.stop(GRACE_S)
 
     async with asyncio.TaskGroup() as tasks:

@@ -9,6 +9,7 @@ import structlog
 
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings, is_loopback
+from raftreg.durable import for_this_process
 from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.node import Timing
 from raftreg.raft.replica import open_replica
@@ -29,17 +30,17 @@ async def run_server(settings: ServerSettings) -> None:
     _warn_when_open(settings)
     machine = RegistryMachine()
     replica = open_replica(replica_settings(settings), machine, clock, rng)
-    await run_server_process(
-        ServerParts(
-            settings=settings,
-            replica=replica,
-            machine=machine,
-            clock=clock,
-            rng=rng,
-            reload=replica.reload,
-            failed=lambda: replica.failed,
-        )
+    parts = ServerParts(
+        settings=settings,
+        replica=replica,
+        machine=machine,
+        clock=clock,
+        rng=rng,
+        reload=replica.reload,
+        failed=lambda: replica.failed,
     )
+    with for_this_process(settings.agent().data_dir):
+        await run_server_process(parts)
 
 
 def replica_settings(settings: ServerSettings) -> ReplicaSettings:
@@ -76,6 +77,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
 
 
 def _warn_when_open(settings: ServerSettings) -> None:
+    """Log a warning if other hosts can reach the Raft port without a key or certificate."""
     if is_loopback(settings.bind) or settings.encrypt_key_file or settings.cert_file:
         return
     _log.warning(

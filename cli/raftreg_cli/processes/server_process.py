@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import errno
+import socket
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -13,16 +15,18 @@ from typing import Any
 import structlog
 
 from raftreg.client.api import RegistryClient
-from raftreg.clock import Clock
+from raftreg.clock import Clock, new_id
 from raftreg.config import ServerSettings, join_host_port
 from raftreg.config.addresses import why_not_bound
 from raftreg.core.catalog import Catalog
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.http.exposure import warn_if_open
 from raftreg.raft.api import ReplicaAPI
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
+from raftreg_agent.access import DnsIdentity
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.fastpath import check_endpoints
 from raftreg_agent.local import LocalAgent
@@ -32,6 +36,7 @@ from raftreg_agent.notify import READY, RELOADING, STOPPING, sd_notify
 from raftreg_cli.processes.adapters import (
     ServerRegistry,
     StateFreshness,
+    dns_view,
     external_checks,
     ingress_lookup,
     mesh_registry,
@@ -81,6 +86,22 @@ class ServerParts:
         return self.machine.state.catalog
 
 
+class _OwnServer:
+    """The server in this process, as the agent inside it reaches it: without a port or TLS.
+
+    Attributes:
+        server: The server; None until it was created.
+    """
+
+    server: RegistryServer | None = None
+
+    async def connect(self) -> socket.socket:
+        """Open a connection."""
+        if self.server is None:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "the server has not started")
+        return await self.server.connect()
+
+
 async def run_server_process(parts: ServerParts) -> None:
     """Run a server until a signal, a request to leave or a failure of the replica ends it.
 
@@ -89,15 +110,18 @@ async def run_server_process(parts: ServerParts) -> None:
         ServerFailed: The replica had to stop by itself.
     """
     settings, clock, rng = parts.settings, parts.clock, parts.rng
+    own, own_token = _OwnServer(), new_id(rng)
     async with (
-        RegistryClient([settings.local_http], clock=clock, rng=rng) as client,
+        RegistryClient(
+            ["http://localhost"], token=own_token, dial=own.connect, clock=clock, rng=rng
+        ) as client,
         asyncio.TaskGroup() as tasks,
         AsyncExitStack() as stack,
     ):
         agent = LocalAgent(settings.agent(), client, clock, rng, catalog=parts.catalog)
         hangup = asyncio.Event()
         with stop_on_signals(hangup.set) as stop:
-            await _start(stack, parts, agent, tasks)
+            await _start(stack, parts, agent, own, own_token, tasks)
             reloading = tasks.create_task(_reload_on(hangup, parts, agent))
             stack.callback(reloading.cancel)
             sd_notify(READY)
@@ -109,6 +133,7 @@ async def run_server_process(parts: ServerParts) -> None:
                 if settings.dns_port > 0
                 else "off",
             )
+            warn_if_open(settings, checks_permissions=settings.acl.enabled)
             parts.ready()
             failure = await _wait_for_end(stop, agent, parts.failed)
             sd_notify(STOPPING)
@@ -122,12 +147,17 @@ async def run_server_process(parts: ServerParts) -> None:
 
 
 async def _start(
-    stack: AsyncExitStack, parts: ServerParts, agent: LocalAgent, tasks: asyncio.TaskGroup
+    stack: AsyncExitStack,
+    parts: ServerParts,
+    agent: LocalAgent,
+    own: _OwnServer,
+    own_token: str,
+    tasks: asyncio.TaskGroup,
 ) -> None:
     """Start the parts in the order of their dependencies; the stack stops them in reverse."""
     settings, replica, machine = parts.settings, parts.replica, parts.machine
     # Created before the replica starts, so that it observes every change of role.
-    server = RegistryServer(
+    server = own.server = RegistryServer(
         settings,
         replica,
         machine,
@@ -140,6 +170,9 @@ async def _start(
             proxy_configs=ProxyConfigService(agent, mesh_registry(replica, machine)),
         ),
         extra_endpoints=(check_endpoints(agent),),
+        own_token=own_token,
+        default_token=lambda: agent.tokens.default,
+        recovery=agent.tokens.own_principal,
     )
     server.metrics.register(AgentCollector(agent))
     # `begin` forms or joins a cluster after all ports are open: a failed start changes no data.
@@ -153,8 +186,13 @@ async def _start(
         server.metrics.register(ExternalCollector(checks))
         stack.callback(tasks.create_task(checks.run(tasks)).cancel)
     if settings.dns_port >= 0:
+        tokens, wall = agent.tokens, parts.clock.wall
+        identity = DnsIdentity(server.authorizer, tokens, lambda: int(wall() * 1000))
+        view = dns_view(machine, tokens, identity)
+        stack.callback(tasks.create_task(identity.keep_fresh(view)).cancel)
+        server.queries.dns_token = lambda: tokens.dns
         dns = DnsServer(
-            parts.catalog,
+            view,
             settings.dns,
             host=settings.client,
             port=settings.dns_port,
@@ -163,7 +201,7 @@ async def _start(
             registry=server.metrics,
             backends=Backends(
                 queries=server.queries.answer,
-                ingress=ingress_lookup(machine),
+                ingress=ingress_lookup(machine, view),
                 freshness=StateFreshness(replica, settings.http.read_timeout_s),
             ),
         )
@@ -181,11 +219,13 @@ async def _start_part(
     start: Callable[[], Awaitable[None]],
     stop: Callable[[], Awaitable[None]],
 ) -> None:
+    """Start a part, and let the stack stop it. A part that fails to start is not stopped."""
     await start()
     stack.push_async_callback(stop)
 
 
 async def _start_dns(dns: DnsServer) -> None:
+    """Start DNS. A port that can't be used is a ConfigurationError."""
     try:
         await dns.start()
     except OSError as error:

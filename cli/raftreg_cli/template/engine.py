@@ -117,6 +117,7 @@ class Template:
         return Complete(text, frozenset(queries.used))
 
     def _text(self) -> bytes:
+        """Render the text with the results in `_queries`. One that is too long is a ValueError."""
         parts: list[bytes] = []
         left_bytes = TEXT_BYTES_MAX
         for part in self._template.generate():
@@ -139,6 +140,10 @@ class Template:
     # -- functions for templates ------------------------------------------------------------------
 
     def _functions(self) -> dict[str, Callable[..., Any]]:
+        """Return the functions for templates.
+
+        `raftreg template --help` describes them for users.
+        """
         return {
             "services": self._services,
             "service": self._service,
@@ -169,6 +174,7 @@ class Template:
         return found
 
     def _kv(self, key: str, default: Any = _REQUIRED) -> Any:
+        """Return the text of a key. Without a default a missing key is an error."""
         value: bytes | None = self._queries.result(Key(key))
         if value is not None:
             return _decoded(key, value)
@@ -196,6 +202,10 @@ class _Queries:
         self.missing: set[Query] = set()
 
     def result(self, query: Query) -> Any:
+        """Return the result of a query.
+
+        If it is not known yet, note that and return an empty one.
+        """
         self.used.add(query)
         if len(self.used) > QUERIES_MAX:
             raise ValueError(f"it has more than {QUERIES_MAX} different queries")

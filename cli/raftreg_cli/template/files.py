@@ -17,6 +17,7 @@ import tempfile
 from pathlib import Path
 
 from raftreg.durable import sync_directory
+from raftreg_cli.replacement import replaceable
 
 
 def current(target: Path) -> bytes | None:
@@ -45,7 +46,7 @@ def stage(target: Path, text: bytes, mode: int) -> Path:
     Raises:
         OSError: The file can't be written, or its owner can't be set.
     """
-    real = target.resolve()
+    real = replaceable(target)
     handle, name = tempfile.mkstemp(prefix=f".{real.name}.", suffix=".new", dir=real.parent)
     staged = Path(name)
     try:
@@ -61,6 +62,7 @@ def stage(target: Path, text: bytes, mode: int) -> Path:
 
 
 def _copy_mode_and_owner(handle: int, real: Path, mode: int) -> None:
+    """Give the new file the owner and mode of the present one; `mode` if there is none."""
     try:
         before = real.stat()
     except FileNotFoundError:
@@ -90,6 +92,7 @@ def discard(staged: Path) -> None:
 
 
 def _mark_of(target: Path) -> Path:
+    """Return the path of the mark, beside the file that a symbolic link leads to."""
     real = target.resolve()
     return real.with_name(f".{real.name}.pending")
 

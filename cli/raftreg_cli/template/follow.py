@@ -58,6 +58,10 @@ class Follower:
             self._watches[query] = self._group.create_task(self._follow(query))
 
     async def _follow(self, query: Query) -> None:
+        """Watch a query until cancelled.
+
+        After a failure it is repeated, or the error raised: see the class.
+        """
         failures = 0
         while True:
             try:
@@ -70,6 +74,10 @@ class Follower:
             failures += 1
 
     async def _watch(self, query: Query) -> None:
+        """Store each new result and call `changed`.
+
+        Results that are equal to the last are ignored.
+        """
         read = blocking_read(query)
         patience_s = _SILENCE_S if self._patience_s is None else self._patience_s
         async with aclosing(read.watch(self._client, patience_s)) as changes:

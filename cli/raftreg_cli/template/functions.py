@@ -129,6 +129,7 @@ def blocking_read(query: Query) -> BlockingRead:
 
 
 def _service_request(query: Service) -> BlockingRead:
+    """Return the read for the instances of a service."""
     params = _READ.params(passing=flag(query.passing), tag=query.tags, near=query.near or None)
     # Without `near` the order is random: sorting gives the same file for the same instances.
     decode = _instances if query.near else _sorted_instances
@@ -200,11 +201,14 @@ def _node(node: Node) -> NodeView:
 
 
 def _value(response: Response) -> bytes | None:
+    """Return the value of a key; None if the key does not exist."""
     entries = records.kv_entries(response)
     return entries[0].value if entries else None
 
 
 def _tree(prefix: str) -> Callable[[Response], dict[str, bytes]]:
+    """Return the decoder for keys under a prefix, which it removes from their names."""
+
     def decode(response: Response) -> dict[str, bytes]:
         return {
             entry.key.removeprefix(prefix): entry.value for entry in records.kv_entries(response)

@@ -172,6 +172,7 @@ class Loop:
         return code
 
     def _load(self) -> list[Job]:
+        """Read the plan and all templates. An invalid one is a ConfigurationError."""
         plan, now = self._plan(), self._clock.monotonic()
         return [
             Job(spec, plan.wait, Template(spec.source, self._variables), now) for spec in plan.specs
@@ -184,10 +185,12 @@ class Loop:
                 self._schedule(job.spec)
 
     def _schedule(self, spec: Spec) -> None:
+        """Let a template's command run in this round. Equal commands run once."""
         attempts = Attempts(self._clock.monotonic())
         self._commands[spec.command] = (spec.command_timeout_s, attempts)
 
     def _changed(self, query: Query) -> None:
+        """Schedule the templates that use a query whose result has changed."""
         now = self._clock.monotonic()
         for job in self._jobs:
             if query not in job.used:
@@ -199,6 +202,7 @@ class Loop:
         self._wake.set()
 
     async def _rounds(self, follower: Follower) -> int:
+        """Do all steps that are due, then wait for the next; return the exit code."""
         while not self._stopping:
             self._wake.clear()
             if self._reloading:
@@ -214,9 +218,11 @@ class Loop:
         return 0
 
     def _done(self) -> bool:
+        """Return whether each file was written, and all commands have succeeded."""
         return not self._commands and all(job.settled for job in self._jobs)
 
     def _reload(self) -> None:
+        """Replace plan and templates. If one is invalid, log it and keep the old ones."""
         self._reloading = False
         try:
             self._jobs = self._load()
@@ -239,6 +245,10 @@ class Loop:
     # -- steps of a job --------------------------------------------------------------------------
 
     def _render(self, job: Job, follower: Follower) -> None:
+        """Render a template. Its text is written later; without all results there is none yet.
+
+        An error is logged. With `once` it is raised as a ConfigurationError.
+        """
         found = job.template.render(follower.results)
         job.used = found.used
         match found:
@@ -274,6 +284,10 @@ class Loop:
         return succeeded
 
     async def _write(self, job: Job, text: bytes) -> None:
+        """Replace a file if its text differs, and schedule its command.
+
+        The check runs first: if it fails, the file stays, and the error is raised.
+        """
         spec = job.spec
         if self._dry:
             _show(job, text)
@@ -295,6 +309,10 @@ class Loop:
             self._schedule(spec)
 
     async def _check(self, spec: Spec, staged: str) -> None:
+        """Run the check of a file with the new text.
+
+        A failure is a ConfigurationError with its output.
+        """
         arguments = [part.replace(CANDIDATE, staged) for part in spec.check]
         ended = await invoke(arguments, timeout_s=spec.command_timeout_s, capture=True)
         if ended.timed_out or ended.code:
@@ -323,6 +341,7 @@ class Loop:
 
 
 def _show(job: Job, text: bytes) -> None:
+    """Print the text of a dry run, unless it was printed last."""
     if text != job.shown:
         job.shown = text
         sys.stderr.write(f"# {job.spec.destination}\n")

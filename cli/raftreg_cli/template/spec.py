@@ -68,6 +68,8 @@ _Text = Annotated[str, msgspec.Meta(min_length=1)]
 
 
 class _Table(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A `[[template]]` of the TOML file. The fields are those of `Spec`."""
+
     source: _Text
     destination: _Text
     command: tuple[_Text, ...] = ()
@@ -77,6 +79,8 @@ class _Table(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class _File(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Content of the TOML file."""
+
     wait: str = ""
     template: Annotated[tuple[_Table, ...], msgspec.Meta(min_length=1, max_length=TEMPLATES_MAX)]
 
@@ -91,6 +95,7 @@ def from_options(templates: Sequence[str], check: str) -> tuple[Spec, ...]:
 
 
 def _from_option(text: str, check: str) -> Spec:
+    """Parse one `IN:OUT[:COMMAND]`."""
     source, _, rest = text.partition(":")
     destination, _, command = rest.partition(":")
     if not source or not destination:

@@ -1,0 +1,210 @@
+"""Tokens, policies and roles on the command line: how they are found, linked and shown."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
+from difflib import get_close_matches
+from pathlib import Path
+from types import MappingProxyType
+from typing import Any, Final
+
+import click
+
+from raftreg.core.access.rules import RULES_BYTES_MAX, parse_rules
+from raftreg.errors import InvalidRequest, NotFound
+from raftreg_cli.output import printable
+
+Row = dict[str, Any]
+PREFIX_CHARS_MIN: Final = 4
+_ID: Final = re.compile(r"[0-9a-f-]{4,36}\Z")
+#: Fields of links and identities in Consul's JSON, with their names for people.
+GRANTS: Final = MappingProxyType(
+    {
+        "Policies": "Policies",
+        "Roles": "Roles",
+        "ServiceIdentities": "Service identities",
+        "NodeIdentities": "Node identities",
+        "TemplatedPolicies": "Templated policies",
+    }
+)
+#: Time of rows that nobody has created.
+_NEVER: Final = "1970-"
+
+
+def find(rows: Sequence[Row], given: str, kind: str) -> Row:
+    """Return the row with this name, id or start of an id.
+
+    Args:
+        rows: All rows.
+        given: The name or id.
+        kind: "token", "policy" or "role".
+
+    Raises:
+        NotFound: There is none; the text suggests a similar name.
+        InvalidRequest: Several ids begin so.
+    """
+    names = {str(row["Name"]).lower(): row for row in rows if "Name" in row}
+    ids = {_id_of(row): row for row in rows}
+    exact = names.get(given.lower()) or ids.get(given.lower())
+    if exact is not None:
+        return exact
+    found = [row for row_id, row in ids.items() if row_id.startswith(given.lower())]
+    if _ID.match(given.lower()) and len(found) == 1:
+        return found[0]
+    if _ID.match(given.lower()) and found:
+        raise InvalidRequest(
+            f"the ids of {len(found)} {kind}s begin with {given}: write more of it"
+        )
+    near = get_close_matches(given.lower(), names, n=1)
+    hint = f"; did you mean {names[near[0]]['Name']!r}?" if near else ""
+    raise NotFound(f"{kind} {given!r} not found{hint}")
+
+
+def _id_of(row: Row) -> str:
+    return str(row.get("AccessorID") or row["ID"])
+
+
+def links(given: Iterable[str]) -> list[Row]:
+    """Return links to policies or roles that are named by id or name."""
+    return [
+        {"ID": each} if len(each) == 36 and _ID.match(each) else {"Name": each} for each in given
+    ]
+
+
+def service_identities(given: Iterable[str]) -> list[Row]:
+    """Return identities from NAME or NAME:DATACENTER,DATACENTER."""
+    found = []
+    for each in given:
+        name, _, datacenters = each.partition(":")
+        more = {"Datacenters": datacenters.split(",")} if datacenters else {}
+        found.append({"ServiceName": name, **more})
+    return found
+
+
+def node_identities(given: Iterable[str], datacenter: str) -> list[Row]:
+    """Return identities from NAME or NAME:DATACENTER; `datacenter` is the default."""
+    pairs = (each.partition(":") for each in given)
+    return [{"NodeName": name, "Datacenter": other or datacenter} for name, _, other in pairs]
+
+
+def templated_policies(given: Iterable[str]) -> list[Row]:
+    """Return templated policies from TEMPLATE or TEMPLATE:NAME, without or with `builtin/`."""
+    found = []
+    for each in given:
+        template, _, name = each.partition(":")
+        template = template if "/" in template else f"builtin/{template}"
+        more = {"TemplateVariables": {"Name": name}} if name else {}
+        found.append({"TemplateName": template, **more})
+    return found
+
+
+def rules_of(given: str) -> str:
+    """Return rules that are given as text, as `@FILE`, or as `-` for stdin.
+
+    Rules that are valid but grant nothing are reported on stderr.
+
+    Raises:
+        click.FileError: The file can't be read.
+        InvalidRequest: It is too large, or the rules are invalid.
+    """
+    text = _text(given)
+    for warning in parse_rules(text).warnings:
+        click.echo(f"Warning: {printable(warning)}", err=True)
+    return text
+
+
+def _text(given: str) -> str:
+    """Return the text that `rules_of` reads."""
+    if given != "-" and not given.startswith("@"):
+        return given
+    try:
+        if given == "-":
+            text = sys.stdin.read(RULES_BYTES_MAX + 1)
+        else:
+            with Path(given[1:]).open("rb") as file:
+                text = file.read(RULES_BYTES_MAX + 1).decode()
+    except OSError as problem:
+        raise click.FileError(given[1:], problem.strerror) from None
+    except UnicodeDecodeError:
+        raise InvalidRequest(f"{given}: rules must be text in UTF-8") from None
+    if len(text) > RULES_BYTES_MAX:
+        raise InvalidRequest(f"{given}: rules are longer than {RULES_BYTES_MAX} bytes")
+    return text
+
+
+# -- text ------------------------------------------------------------------------------------------
+
+
+def token_text(row: Row) -> str:
+    """Return a token as lines for people, in the order of Consul's command."""
+    fields = [("AccessorID", [row["AccessorID"]])]
+    if "SecretID" in row:
+        fields.append(("SecretID", [row["SecretID"]]))
+    fields.append(("Description", [row["Description"]]))
+    fields += [("Local", ["true"])] if row.get("Local") else []
+    if not str(row["CreateTime"]).startswith(_NEVER):
+        fields.append(("Created", [_time(row["CreateTime"])]))
+    fields += [("Expires", [_time(row["ExpirationTime"])])] if "ExpirationTime" in row else []
+    return _lines([*fields, *_grants(row)])
+
+
+def policy_text(row: Row) -> str:
+    """Return a policy as lines for people; its rules come last, as they were written."""
+    datacenters = row.get("Datacenters") or []
+    fields = [("ID", [row["ID"]]), ("Name", [row["Name"]]), ("Description", [row["Description"]])]
+    fields += [("Datacenters", [", ".join(datacenters)])] if datacenters else []
+    rules = "\n".join(printable(line.expandtabs(2)) for line in row["Rules"].splitlines())
+    return f"{_lines(fields)}\nRules:\n{rules}".rstrip()
+
+
+def role_text(row: Row) -> str:
+    """Return a role as lines for people."""
+    fields = [("ID", [row["ID"]]), ("Name", [row["Name"]]), ("Description", [row["Description"]])]
+    return _lines([*fields, *_grants(row)])
+
+
+def summary(row: Row) -> str:
+    """Return the names of all links and identities on one line."""
+    return ", ".join(
+        f"{label.partition(' ')[0].lower()} {value}" if label.endswith("identities") else value
+        for label, values in _grants(row, short=True)
+        for value in values
+    )
+
+
+def _grants(row: Row, *, short: bool = False) -> Iterator[tuple[str, list[str]]]:
+    """Iterate over the kinds of links and identities that a row has, with a text for each one."""
+    for field, label in GRANTS.items():
+        values = [_grant_text(each, short=short) for each in row.get(field) or ()]
+        if values:
+            yield label, values
+
+
+def _grant_text(each: Mapping[str, Any], *, short: bool) -> str:
+    if "ID" in each:
+        return str(each["Name"]) if short else f"{each['ID']} - {each['Name']}"
+    if "NodeName" in each:
+        return f"{each['NodeName']} ({each['Datacenter']})"
+    if "TemplateName" in each:
+        name = (each.get("TemplateVariables") or {}).get("Name", "")
+        return f"{each['TemplateName']}{':' if name else ''}{name}"
+    datacenters = ", ".join(each.get("Datacenters") or [])
+    return f"{each['ServiceName']} ({datacenters})" if datacenters else str(each["ServiceName"])
+
+
+def _lines(fields: Sequence[tuple[str, Sequence[str]]]) -> str:
+    """Align the values of fields. Further values of a field are on lines of their own."""
+    width = max(len(name) for name, _ in fields) + 4
+    return "\n".join(
+        f"{f'{name}:' if at == 0 else '':{width}}{printable(str(value))}".rstrip()
+        for name, values in fields
+        for at, value in enumerate(values)
+    )
+
+
+def _time(text: str) -> str:
+    moment = datetime.fromisoformat(text).astimezone()
+    return f"{moment:%Y-%m-%d %H:%M:%S %z}"

@@ -1,0 +1,1 @@
+"""`raftreg bridge import`: copies access control, configuration entries and prepared queries."""

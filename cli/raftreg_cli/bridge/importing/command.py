@@ -1,0 +1,64 @@
+"""The command `raftreg bridge import`."""
+
+from __future__ import annotations
+
+import click
+import msgspec
+
+from raftreg.errors import ConfigurationError
+from raftreg_cli.bridge.command import Sides, with_both
+from raftreg_cli.bridge.importing.objects import Kind
+from raftreg_cli.bridge.importing.plan import plan
+from raftreg_cli.bridge.importing.registry import check_token, read, with_secrets
+from raftreg_cli.bridge.importing.report import report, text
+from raftreg_cli.bridge.importing.writes import Memory, write
+from raftreg_cli.bridge.plan import Side
+
+
+@click.command("import")
+@click.option("--write", "writes", is_flag=True, help="Write; without it, only show what differs.")
+@click.option(
+    "--replace",
+    "replaced",
+    multiple=True,
+    metavar="NAME",
+    help="Also write this object, which was changed or deleted in raftreg. May be repeated.",
+)
+@click.option("--delete", "deletes", is_flag=True, help="Delete what was deleted in Consul.")
+@with_both
+async def import_(sides: Sides, /, writes: bool, replaced: tuple[str, ...], deletes: bool) -> int:
+    """Copy tokens, policies, roles, configuration entries, intentions and prepared queries.
+
+    Tokens keep their secrets, so programs go on with those that they have. Run it again at any
+    time: what was changed in raftreg since is listed, and stays.
+    """
+    await sides.checked("read")
+    for side in Side:
+        await check_token(sides.client(side), side)
+    client = sides.client(Side.RAFTREG)
+    consul = await read(sides.client(Side.CONSUL), Side.CONSUL)
+    # Objects would look deleted if the token had been revoked while they were read.
+    await check_token(sides.client(Side.CONSUL), Side.CONSUL)
+    raftreg = await read(client, Side.RAFTREG)
+    if consul.has_access_control and raftreg.has_access_control:
+        raftreg = await with_secrets(client, raftreg, consul)
+        kinds = list(Kind)
+    else:
+        kinds = [Kind.ENTRY, Kind.QUERY]
+    memory = Memory(client, sides.name)
+    found = plan(
+        {kind: consul.objects[kind] for kind in kinds},
+        {kind: raftreg.objects[kind] for kind in kinds},
+        await memory.read(),
+        now_ms=int(client.clock.wall() * 1000),
+        replaced=replaced,
+    )
+    known = {item.name for item in found.kept} | {each.item.name for each in found.writes}
+    if unknown := [name for name in replaced if name not in known]:
+        raise ConfigurationError(f"--replace {unknown[0]}: nothing with this name differs")
+    shown = report(found, consul, raftreg)
+    if writes:
+        done = await write(client, found, memory, deletes=deletes)
+        shown = msgspec.structs.replace(shown, written=done)
+    sides.call.show(shown, text(shown, found))
+    return int(shown.written is not None and bool(shown.written.refused))

@@ -1,0 +1,153 @@
+"""Checks of listeners and access control: which programs can use this host's API. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from raftreg.config import ServerSettings, is_loopback
+from raftreg.http.exposure import is_open_to_everyone
+from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
+from raftreg_cli.doctor.facts import Facts, Listener, SettingsFile, Skip, known
+from raftreg_cli.output import counted
+
+_NAMES_SHOWN_MAX: Final = 20
+
+
+def _open_listeners(facts: Facts) -> list[Listener]:
+    return [each for each in known(facts.process).http if each.is_open]
+
+
+def _open_api(facts: Facts) -> Iterator[Finding]:
+    """Look for a listener that other hosts can use without a token."""
+    listeners = _open_listeners(facts)
+    settings = facts.settings.settings if isinstance(facts.settings, SettingsFile) else None
+    if settings is not None and settings.acl.open:
+        raise Skip("`open = true` in the table [acl] accepts it")
+    if settings is not None and not is_open_to_everyone(settings, checks_permissions=False):
+        return  # clients need a certificate
+    mode = known(facts.access).mode if listeners else ""
+    if mode == "audit":
+        raise Skip("access control is in audit mode")
+    if mode == "off":
+        yield Finding(
+            what=f"{_list(listeners)} accepts requests from other hosts, and access control is "
+            "off.",
+            why="Every host that can connect may read and change everything, and gets the private "
+            "key of any service.",
+            fix="Turn on access control: `enabled = true` in the table [acl] of the servers. Or "
+            'let the API listen on this host only: client = "127.0.0.1".',
+        )
+
+
+def _plain_http(facts: Facts) -> Iterator[Finding]:
+    """Look for a listener that other hosts use without TLS."""
+    plain = [each for each in _open_listeners(facts) if each.scheme == "http"]
+    if plain:
+        yield Finding(
+            what=f"{_list(plain)} accepts requests from other hosts without TLS.",
+            why="Hosts on the way can read tokens and private keys, and change requests.",
+            fix="Set https_port, and cert_file and key_file in the table [tls]; then turn off "
+            "plain HTTP with http_port = -1.",
+            severity=Severity.WARNING,
+        )
+
+
+def _audit_mode(facts: Facts) -> Iterator[Finding]:
+    """Look for access control that refuses nothing yet."""
+    access = known(facts.access)
+    if access.mode == "off":
+        raise Skip("access control is off")
+    if access.mode != "audit":
+        return
+    denials = access.denials
+    if denials:
+        yield Finding(
+            what=f"Access control is in audit mode, and {counted(denials, 'request')} would have "
+            "been refused.",
+            why="Until it is enforced, every request is answered, with or without a token.",
+            fix="`raftreg acl denials` lists these requests, and with --rules the rules that would "
+            "allow them. When the list stays empty, run `raftreg acl enforce`.",
+        )
+    else:
+        yield Finding(
+            what="Access control is in audit mode.",
+            why="Until it is enforced, every request is answered, with or without a token.",
+            fix="Run `raftreg acl denials` on each host. If the list stays empty, run `raftreg acl "
+            "enforce`.",
+        )
+
+
+def _default_policy(facts: Facts) -> Iterator[Finding]:
+    """Look for a default policy that allows everything."""
+    access = known(facts.access)
+    if access.mode == "off":
+        raise Skip("access control is off")
+    if access.allows_by_default:
+        yield Finding(
+            what="The default policy is `allow`.",
+            why="Requests without a token may do everything that no rule forbids.",
+            fix="Give each program a token with the rules that it needs, then change the default "
+            "policy to `deny`.",
+        )
+
+
+def _anonymous(facts: Facts) -> Iterator[Finding]:
+    """Look for changes that need no token."""
+    access = known(facts.access)
+    if access.mode == "off":
+        raise Skip("access control is off")
+    writable = known(access.anonymous_writes)
+    if writable and not access.allows_by_default:
+        yield Finding(
+            what=f"Requests without a token may change data ({', '.join(writable)}).",
+            why="Any program that reaches the API can do so.",
+            fix="Remove `write` from the policies of the anonymous token: `raftreg acl token read "
+            "00000000-0000-0000-0000-000000000002` lists them.",
+        )
+
+
+def _old_agents(facts: Facts) -> Iterator[Finding]:
+    """Look for agents that would answer callers without permission."""
+    access = known(facts.access)
+    names = known(access.old_agents)
+    if names:
+        yield Finding(
+            what=f"Agents of an older version are in use: {', '.join(names[:_NAMES_SHOWN_MAX])}"
+            f"{', …' if len(names) > _NAMES_SHOWN_MAX else '.'}",
+            why="They check no permissions: they answer everybody who can reach them.",
+            fix="Upgrade them.",
+            severity=Severity.WARNING if access.mode == "off" else Severity.PROBLEM,
+        )
+
+
+def _raft_port(facts: Facts) -> Iterator[Finding]:
+    """Look for a Raft port that authenticates no peer."""
+    if not known(facts.process).is_server:
+        raise Skip
+    settings = known(facts.settings).settings
+    if not isinstance(settings, ServerSettings):
+        raise Skip("the settings can't be used")
+    if is_loopback(settings.bind) or settings.encrypt_key_file or settings.cert_file:
+        return
+    yield Finding(
+        what=f"The Raft port {settings.raft_port} on {settings.bind} accepts any peer.",
+        why="Every host that can connect may become a member of the cluster, and then read and "
+        "change everything.",
+        fix="Set encrypt_key_file, or ca_file, cert_file and key_file, on all servers.",
+    )
+
+
+def _list(listeners: list[Listener]) -> str:
+    return " and ".join(map(str, listeners))
+
+
+CHECKS: Final = (
+    Check("api-access", "Other hosts can't use the API without a token.", _open_api),
+    Check("api-tls", "Requests of other hosts are encrypted.", _plain_http),
+    Check("acl-enforced", "Access control is enforced.", _audit_mode),
+    Check("acl-default", "The default policy is `deny`.", _default_policy),
+    Check("acl-anonymous", "Requests without a token change nothing.", _anonymous),
+    Check("agents-version", "All agents check permissions.", _old_agents),
+    Check("raft-access", "Only servers with the cluster's key can join.", _raft_port),
+)

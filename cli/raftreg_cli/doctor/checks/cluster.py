@@ -1,0 +1,206 @@
+"""Checks of the cluster: its servers, where they run, their clocks and versions. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from statistics import median_low
+from typing import Final
+
+from raftreg.config import is_loopback, split_host_port
+from raftreg.core import levels
+from raftreg.version import build
+from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
+from raftreg_cli.doctor.facts import Facts, Process, Skip, known
+from raftreg_cli.durations import duration_text
+from raftreg_cli.status_report import CLOCK_OFF_S, Member, state
+
+#: Uptime after which servers should have been asked for a backup.
+BACKUP_AFTER_S: Final = 2 * 86_400.0
+
+
+def _voters(facts: Facts) -> list[Member]:
+    return [server for server in known(facts.servers) if server.voter]
+
+
+def _number(facts: Facts) -> Iterator[Finding]:
+    """Look for a number of servers that tolerates no failure, or not more than one less would."""
+    count = len(_voters(facts))
+    if count == 1:
+        yield Finding(
+            what="The cluster has one server.",
+            why="If it fails, changes are refused, and if its disk is lost, so are all data.",
+            fix="Add two servers, started with --join and without --bootstrap-expect.",
+            severity=Severity.WARNING,
+        )
+    elif count and count % 2 == 0:
+        tolerated = (count - 1) // 2
+        yield Finding(
+            what=f"The cluster has {count} servers, an even number.",
+            why=f"It tolerates the loss of {tolerated}, as {count - 1} servers do, and every "
+            "change needs one more acknowledgement.",
+            fix="Add a server, or remove one with `raftreg operator raft remove`.",
+            severity=Severity.WARNING,
+        )
+
+
+def _missing(facts: Facts) -> Iterator[Finding]:
+    """Look for servers that do not answer the leader, and for a missing leader."""
+    servers = known(facts.servers)
+    if not any(server.leader for server in servers):
+        yield Finding(
+            what="There is no leader.",
+            why="All changes are refused.",
+            fix="Start the missing servers: `raftreg status` names them.",
+        )
+    for server in servers:
+        if not server.alive:
+            yield Finding(
+                what=f"Server {server.name} is {state(server)}.",
+                why="The cluster tolerates fewer failures than it could.",
+                fix=f"Start it again. If it will not return, remove it with `raftreg operator raft "
+                f"remove {server.name}`, and add another one.",
+            )
+
+
+def _same_host(facts: Facts) -> Iterator[Finding]:
+    """Look for a host with several servers."""
+    by_host: dict[str, list[str]] = {}
+    for server in _voters(facts):
+        host = split_host_port(server.address, 1)[0] if server.address else ""
+        by_host.setdefault("loopback" if is_loopback(host) else host, []).append(server.name)
+    for host, names in by_host.items():
+        if host and len(names) > 1:
+            where = "this host" if host == "loopback" else f"the host {host}"
+            yield Finding(
+                what=f"The servers {_and(names)} run on {where}.",
+                why="They fail together when this host fails.",
+                fix="Run each server on a host of its own.",
+            )
+
+
+def _same_zone(facts: Facts) -> Iterator[Finding]:
+    """Look for a zone whose failure stops the cluster."""
+    voters = {server.name for server in _voters(facts)}
+    if len(voters) < 3:
+        raise Skip
+    processes = _processes(facts)
+    zones = Counter(each.zone for each in processes if each.node in voters and each.zone)
+    for zone, count in zones.items():
+        if count > len(voters) // 2:
+            yield Finding(
+                what=f"{count} of {len(voters)} servers run in zone {zone}.",
+                why="If this zone fails, the others have no majority, and changes are refused.",
+                fix="Spread the servers over three zones.",
+                severity=Severity.WARNING,
+            )
+            return
+    _require_all(facts)
+    if not zones:
+        raise Skip("no server has a `zone` in its node_meta")
+
+
+def _clocks(facts: Facts) -> Iterator[Finding]:
+    """Look for a clock that differs from most of the others."""
+    clocks = known(facts.clocks)
+    if len(clocks) < 2:
+        _require_all(facts)
+        raise Skip("there is no other server to compare with")
+    usual_s = median_low([clock.ahead_s for clock in clocks])
+    for clock in clocks:
+        off_s = clock.ahead_s - usual_s
+        if abs(off_s) > CLOCK_OFF_S:
+            side = "ahead of" if off_s > 0 else "behind"
+            yield Finding(
+                what=f"The clock of {clock.host} is {duration_text(abs(off_s))} {side} the clocks "
+                "of the other hosts.",
+                why="Certificates count as expired or not yet valid, so that calls in the mesh "
+                "fail, and tokens expire at the wrong time.",
+                fix=f"Set the clock of {clock.host}, and check that NTP runs there: `chronyc "
+                "tracking` or `timedatectl`.",
+            )
+
+
+def _level(facts: Facts) -> Iterator[Finding]:
+    """Look for a cluster that can't use the features of its newest version."""
+    process = known(facts.process)
+    if process.feature_level is None:
+        raise Skip
+    if process.version != build():
+        raise Skip(f"the server runs version {process.version}, this command {build()}")
+    if process.feature_level < levels.NEWEST:
+        yield Finding(
+            what=f"The cluster has feature level {process.feature_level}, and this version knows "
+            f"level {levels.NEWEST}.",
+            why="New features are off until every server runs a version that knows them.",
+            fix="Upgrade the other servers, and start those that are missing.",
+            severity=Severity.WARNING,
+        )
+
+
+def _versions(facts: Facts) -> Iterator[Finding]:
+    """Look for servers of different versions."""
+    found: dict[str, list[str]] = {}
+    for process in _processes(facts):
+        found.setdefault(process.version, []).append(process.node)
+    if len(found) > 1:
+        texts = (f"{_and(names)}: {version}" for version, names in sorted(found.items()))
+        yield Finding(
+            what=f"Several versions of raftreg are in use ({'; '.join(texts)}).",
+            why="New features are off until every server knows them, and fixes are missing on the "
+            "older ones.",
+            fix="Finish the upgrade: one server at a time, then the agents.",
+            severity=Severity.WARNING,
+        )
+    else:
+        _require_all(facts)
+
+
+def _backups(facts: Facts) -> Iterator[Finding]:
+    """Look for a cluster without a backup."""
+    processes = _processes(facts)
+    if any(process.backups for process in processes):
+        return
+    _require_all(facts)
+    servers = [each for each in processes if each.is_server and each.started_s is not None]
+    if not servers:
+        raise Skip("no server says how long it has been running")
+    # A server counts the snapshots since its start, so the one that started last decides.
+    up_s = facts.now_s - max(each.started_s or facts.now_s for each in servers)
+    if up_s < BACKUP_AFTER_S:
+        raise Skip(f"a server started only {duration_text(max(up_s, 0.0))} ago")
+    yield Finding(
+        what=f"No snapshot was saved in the last {duration_text(up_s)}.",
+        why="After the loss of most disks, or a mistaken deletion, only a backup helps.",
+        fix="Run `raftreg snapshot save FILE` every day, and keep the file on another host. It "
+        "holds private keys.",
+        severity=Severity.WARNING,
+    )
+
+
+def _processes(facts: Facts) -> list[Process]:
+    """Return the process in question and the other servers that answered."""
+    return [known(facts.process), *(each for each in facts.others if isinstance(each, Process))]
+
+
+def _require_all(facts: Facts) -> None:
+    """Raise `Skip` if another server did not answer: a check of the others tells nothing then."""
+    for each in facts.others:
+        known(each)
+
+
+def _and(names: list[str]) -> str:
+    *others, last = names
+    return f"{', '.join(others)} and {last}" if others else last
+
+
+CHECKS: Final = (
+    Check("servers-alive", "All servers are alive.", _missing),
+    Check("servers-number", "The number of servers is odd, and more than one.", _number),
+    Check("servers-hosts", "Each server has a host of its own.", _same_host),
+    Check("servers-zones", "No zone holds most of the servers.", _same_zone),
+    Check("clocks", "The clocks agree.", _clocks),
+    Check("feature-level", "All features of this version are on.", _level),
+    Check("versions", "All servers have the same version.", _versions),
+    Check("backups", "Snapshots are taken.", _backups),
+)

@@ -1,0 +1,266 @@
+"""Checks of the host: settings, files, disk, certificates, limits and name resolution. Pure."""
+
+from __future__ import annotations
+
+import stat
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from raftreg.config import AgentSettings
+from raftreg.config.acl import AclTokens
+from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
+from raftreg_cli.doctor.facts import (
+    Answer,
+    Certificate,
+    Facts,
+    File,
+    SettingsFile,
+    Skip,
+    Unknown,
+    known,
+)
+from raftreg_cli.durations import duration_text
+from raftreg_cli.status_report import DISK_FREE_MIN
+
+#: File systems whose content is lost at a restart.
+_VOLATILE: Final = frozenset({"tmpfs", "ramfs", "devtmpfs"})
+#: File systems of other hosts, which several hosts can write to.
+_NETWORK: Final = frozenset(
+    {
+        "9p",
+        "afs",
+        "beegfs",
+        "ceph",
+        "cifs",
+        "fuse.ceph",
+        "fuse.glusterfs",
+        "fuse.s3fs",
+        "fuse.sshfs",
+        "glusterfs",
+        "gpfs",
+        "lustre",
+        "ncpfs",
+        "nfs",
+        "nfs4",
+        "smb3",
+        "smbfs",
+    }
+)
+_CONTAINER: Final = "overlay"
+CERTIFICATE_LEFT_S: Final = 30 * 86_400.0
+#: Half of them are for clients (`http.connections_max`).
+FILES_MIN: Final = 4_096
+_FILES_USED_MAX: Final = 0.8
+#: Exposed files that are reported; more of them have the same cause.
+_FILES_SHOWN_MAX: Final = 10
+
+
+def _settings(facts: Facts) -> Iterator[Finding]:
+    """Look for settings with which the process would not start, and for those without effect."""
+    found = known(facts.settings)
+    if found.error:
+        yield Finding(
+            what=f"The settings can't be used: {found.error}",
+            why="The process will not start again with them.",
+            fix=f"Correct {found.path or 'the environment variables'}; docs/configuration.md lists "
+            "all settings.",
+        )
+    for warning in found.warnings:
+        yield Finding(
+            what=f"{warning}.",
+            why="These settings do nothing here.",
+            fix="Remove them, or use the replacement that is named.",
+            severity=Severity.WARNING,
+        )
+
+
+def _registration(facts: Facts) -> Iterator[Finding]:
+    """Look for a host that the registry does not know, or knows with old services."""
+    if isinstance(facts.process, Unknown) and _lacks_token(facts):
+        yield Finding(
+            what="This agent has no token, and access control is on.",
+            why="It can't register this host, and refuses the requests of all programs.",
+            fix="Create one with `raftreg acl token create --node-identity NODE`, and name the "
+            "file that holds it: agent_token_file in the table [acl].",
+        )
+        return
+    process = known(facts.process)
+    if process.is_registered is None:
+        raise Skip("the process does not run")
+    if not process.is_registered:
+        yield Finding(
+            what=f"{process.node} has no lease, or changes that the registry does not have.",
+            why="Other hosts don't find its services, or find them as they were.",
+            fix="Check in the log of this process that it reaches a server. With access control it "
+            "needs a token with node:write on its host: agent_token_file in the table [acl].",
+        )
+
+
+def _lacks_token(facts: Facts) -> bool:
+    """Return whether the settings are those of an agent without the token that it needs."""
+    settings = facts.settings.settings if isinstance(facts.settings, SettingsFile) else None
+    if not isinstance(settings, AgentSettings) or isinstance(facts.access, Unknown):
+        return False
+    acl = settings.acl
+    has_token = acl.agent_token_file or acl.default_token_file or acl.tokens != AclTokens()
+    return facts.access.mode != "off" and not has_token
+
+
+def _disk_space(facts: Facts) -> Iterator[Finding]:
+    """Look for a disk that is nearly full."""
+    disk = known(facts.disk)
+    if disk.free < DISK_FREE_MIN:
+        yield Finding(
+            what=f"The disk of {disk.path} is nearly full: {disk.free:.0%} free.",
+            why="A server that can't write to its disk stops, and an agent loses registrations.",
+            fix="Make room, or move data_dir to a larger disk.",
+        )
+
+
+def _disk_kind(facts: Facts) -> Iterator[Finding]:
+    """Look for a file system that loses data, or that other hosts can write to."""
+    disk = known(facts.disk)
+    if not disk.kind:
+        raise Skip("the type of the file system is unknown")
+    if disk.kind in _VOLATILE:
+        yield Finding(
+            what=f"The data directory {disk.path} is in memory ({disk.kind}).",
+            why="A restart of the host loses it: a server forgets acknowledged changes and its "
+            "votes.",
+            fix="Set data_dir to a directory on a disk.",
+        )
+    elif disk.kind in _NETWORK:
+        yield Finding(
+            what=f"The data directory {disk.path} is on a network file system ({disk.kind}).",
+            why="Syncs are slow or not durable, and two hosts could use the same directory.",
+            fix="Set data_dir to a directory on a local disk. Each server has a copy of all data.",
+        )
+    elif disk.kind == _CONTAINER:
+        yield Finding(
+            what=f"The data directory {disk.path} is in the writable layer of a container.",
+            why="It is deleted with the container.",
+            fix="Mount a volume there.",
+        )
+
+
+def _secrets(facts: Facts) -> Iterator[Finding]:
+    """Look for keys, tokens and settings that any user of this host can read."""
+    return _exposed(known(facts.named_files))
+
+
+def _data(facts: Facts) -> Iterator[Finding]:
+    """Look for files in the data directory that any user of this host can read."""
+    return _exposed(known(facts.data_files))
+
+
+def _exposed(files: Iterable[File]) -> Iterator[Finding]:
+    """Report the files that other users can change, and secret ones that they can read."""
+    exposed = [(file, right) for file in files if (right := _right_of_others(file))]
+    for file, right in exposed[:_FILES_SHOWN_MAX]:
+        yield Finding(
+            what=f"Every user of this host can {right} {file.path}, which holds {file.content}.",
+            why="So can every program that runs here.",
+            fix=f"chmod o-{'rw' if file.is_secret else 'w'} {file.path}",
+        )
+
+
+def _right_of_others(file: File) -> str:
+    """Return "change" or "read" if any user can do that to a file and must not; else ""."""
+    if not file.is_reachable:
+        return ""
+    if file.mode & stat.S_IWOTH:
+        return "change"
+    return "read" if file.is_secret and file.mode & stat.S_IROTH else ""
+
+
+def _certificates(facts: Facts) -> Iterator[Finding]:
+    """Look for certificates that end soon, or that clients will refuse because of their names."""
+    found = known(facts.certificates)
+    if not found:
+        raise Skip
+    for certificate in found:
+        yield from _about(certificate, facts.now_s)
+
+
+def _about(certificate: Certificate, now_s: float) -> Iterator[Finding]:
+    left_s = certificate.ends_s - now_s
+    if left_s < CERTIFICATE_LEFT_S:
+        is_over = left_s <= 0
+        when = f"{duration_text(abs(left_s))} ago" if is_over else f"in {duration_text(left_s)}"
+        yield Finding(
+            what=f"The {certificate.use} certificate {certificate.path} "
+            f"{'expired' if is_over else 'expires'} {when}.",
+            why="Then all connections with it are refused.",
+            fix="Put a new certificate in its place, and send SIGHUP to the process.",
+            severity=Severity.PROBLEM if is_over else Severity.WARNING,
+        )
+    if not any(_covers(name, each) for name in certificate.names for each in certificate.needs):
+        has = ", ".join(sorted(certificate.names)) or "no name"
+        yield Finding(
+            what=f"The {certificate.use} certificate {certificate.path} is for {has}.",
+            why="Clients refuse it, because they expect one of these names: "
+            f"{', '.join(sorted(certificate.needs))}.",
+            fix="Have a certificate signed that contains one of these names.",
+        )
+
+
+def _covers(name: str, wanted: str) -> bool:
+    """Return whether a name in a certificate, such as `*.corp.example`, covers another name."""
+    return name == wanted or (name[:2] == "*." and name[2:] == wanted.partition(".")[2])
+
+
+def _open_files(facts: Facts) -> Iterator[Finding]:
+    """Look for a limit of open files that is too low."""
+    process = known(facts.process)
+    limit, used = process.files_max, process.files_open
+    if limit is None:
+        raise Skip("the process does not say how many files it may open")
+    is_nearly_reached = used is not None and used > _FILES_USED_MAX * limit
+    if limit < FILES_MIN or is_nearly_reached:
+        yield Finding(
+            what=f"{process.node} may open {limit} files, and has {used or 'few'} open.",
+            why=f"Only half of them are for clients: connection {limit // 2 + 1} is refused.",
+            fix="Raise the limit: LimitNOFILE=65536 in the systemd unit, or `ulimit -n`.",
+            severity=Severity.PROBLEM if is_nearly_reached else Severity.WARNING,
+        )
+
+
+def _names(facts: Facts) -> Iterator[Finding]:
+    """Look for programs that can't resolve the names of services."""
+    lookup = known(facts.names)
+    if lookup.by_port is Answer.SILENT:
+        yield Finding(
+            what=f"DNS port {lookup.port} of this host does not answer.",
+            why="Programs that find services by DNS get no address.",
+            fix="Check dns_port, and that no firewall blocks it.",
+        )
+    elif lookup.by_port is Answer.MISSING:
+        yield Finding(
+            what=f"The DNS of this host does not know {lookup.name}.",
+            why="Programs that find services by DNS get no address. With access control, DNS shows "
+            "only what its token may read.",
+            fix="Give DNS a token with service:read and node:read: dns_token_file in the table "
+            "[acl]. If access control is off, check that the agent reaches a server.",
+            severity=Severity.WARNING,
+        )
+    elif lookup.by_resolver is not Answer.FOUND:
+        yield Finding(
+            what=f"The resolver of this host does not know {lookup.name}.",
+            why="Programs find services by DNS only if they ask the DNS port themselves.",
+            fix=f"Let the resolver forward the domain to port {lookup.port}: deploy/examples has "
+            "files for dnsmasq and unbound.",
+            severity=Severity.WARNING,
+        )
+
+
+CHECKS: Final = (
+    Check("settings", "The settings are valid.", _settings),
+    Check("registration", "The registry has this host and its services.", _registration),
+    Check("disk-space", "The disk has room.", _disk_space),
+    Check("disk-kind", "The data directory is on a local disk.", _disk_kind),
+    Check("secret-files", "Other users of this host can't read keys and settings.", _secrets),
+    Check("data-files", "Other users of this host can't read the data directory.", _data),
+    Check("certificates", "The certificates are valid and have the right names.", _certificates),
+    Check("open-files", "The process may open enough files.", _open_files),
+    Check("names", "Programs of this host can resolve the names of services.", _names),
+)

@@ -1,0 +1,198 @@
+"""Collects all facts: from the running process, from the other servers, and from this host."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+import psutil
+
+from raftreg.client.retry import base_url
+from raftreg.config import (
+    AgentSettings,
+    ServerSettings,
+    is_loopback,
+    reachable,
+)
+from raftreg.errors import RaftregError, Unreachable
+from raftreg_agent.coordinates import HTTP_META, SERVER_SERVICE
+from raftreg_cli.call import CONNECT_S_MAX, Call
+from raftreg_cli.doctor import host, remote
+from raftreg_cli.doctor.acl import access_of
+from raftreg_cli.doctor.facts import (
+    Access,
+    Clock,
+    Disk,
+    Facts,
+    File,
+    Listener,
+    NameLookup,
+    Process,
+    SettingsFile,
+    Unknown,
+)
+from raftreg_cli.doctor.remote import Dns, Report
+from raftreg_cli.listener import check_listener
+from raftreg_cli.status import servers
+from raftreg_cli.status_report import Member
+
+_NO_SETTINGS: Final = Unknown("name the settings file with --config")
+_LOOPBACK: Final = "127.0.0.1"
+
+
+async def collect(call: Call, settings: SettingsFile | None) -> Facts:
+    """Collect all facts about the host that the command was pointed at.
+
+    Args:
+        call: Context of the command.
+        settings: The settings of this host; None if no file was named.
+
+    Raises:
+        Unreachable: No process answers, and there are no settings to check.
+    """
+    try:
+        await check_listener(call.addresses, CONNECT_S_MAX)
+    except Unreachable as error:
+        if settings is None:
+            raise
+        return _offline(settings, Unknown(error.message), call.client.clock.wall())
+    report = await remote.ask(call.client)
+    members = await servers(call)
+    url = call.client.last_good or base_url(call.addresses[0])
+    others = await _ask_others(call, report, members)
+    away = None if _is_here(url) else Unknown(f"run the command on {urlsplit(url).hostname}")
+    directory = _data_dir(settings, away or report.process)
+    return Facts(
+        now_s=call.client.clock.wall(),
+        process=report.process,
+        settings=settings or _NO_SETTINGS,
+        access=await access_of(call.client),
+        servers=members or Unknown("no server answers, or the token lacks operator:read"),
+        others=tuple(each.process for each in others),
+        clocks=_clocks([report, *others]),
+        disk=_disk(directory, report),
+        named_files=host.named_files(settings) if settings else _NO_SETTINGS,
+        data_files=_data_files(directory),
+        certificates=host.certificates(settings) if settings else _NO_SETTINGS,
+        names=away or await _names(report.dns),
+    )
+
+
+def _offline(settings: SettingsFile, missing: Unknown, now_s: float) -> Facts:
+    """Return the facts about a host whose process does not run."""
+    found = settings.settings
+    directory = _data_dir(settings, Unknown("the settings can't be used"))
+    return Facts(
+        now_s=now_s,
+        process=missing if found is None else _process_of(found),
+        settings=settings,
+        access=_access_of(found) or missing,
+        servers=missing,
+        others=(missing,),
+        clocks=missing,
+        disk=directory if isinstance(directory, Unknown) else host.disk_of(directory),
+        named_files=host.named_files(settings),
+        data_files=_data_files(directory),
+        certificates=host.certificates(settings),
+        names=missing,
+    )
+
+
+def _access_of(settings: ServerSettings | AgentSettings | None) -> Access | None:
+    """Return the state of access control that a server's settings ask for; None if they don't."""
+    if not isinstance(settings, ServerSettings) or settings.acl.enabled:
+        return None
+    return Access(mode="off")
+
+
+def _process_of(settings: ServerSettings | AgentSettings) -> Process:
+    """Describe the process that would start with these settings."""
+    return Process(
+        node=settings.node,
+        is_server=isinstance(settings, ServerSettings),
+        http=tuple(
+            Listener(scheme, settings.client, port)
+            for scheme, port in (("http", settings.http_port), ("https", settings.https_port))
+            if port != -1
+        ),
+        data_dir=settings.data_dir,
+        zone=settings.node_meta.get("zone", ""),
+    )
+
+
+async def _ask_others(call: Call, report: Report, members: Sequence[Member]) -> list[Report]:
+    """Ask the other servers about themselves.
+
+    Args:
+        call: Context of the command.
+        report: Report of the process that the command was pointed at.
+        members: All servers. Those that do not answer the leader are left out.
+    """
+    own = report.process.node if isinstance(report.process, Process) else ""
+    names = [member.name for member in members if member.alive and member.name != own]
+    if not names:
+        return []
+    try:
+        rows = await call.get(f"/v1/catalog/service/{SERVER_SERVICE}", stale="")
+    except RaftregError as error:
+        return [remote.nothing(error.message) for _ in names]
+    addresses = {row["Node"]: (row["ServiceMeta"] or {}).get(HTTP_META, "") for row in rows}
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(_ask(call, name, addresses.get(name, ""))) for name in names]
+    return [task.result() for task in tasks]
+
+
+async def _ask(call: Call, name: str, address: str) -> Report:
+    """Ask a server at its registered address, which may be valid on its own host only."""
+    if not address:
+        return remote.nothing(f"the HTTP address of {name} is unknown")
+    async with call.connect([address]) as client:
+        report = await remote.ask(client)
+    if isinstance(report.process, Process) and report.process.node != name:
+        return remote.nothing(f"the API of {name} can't be reached from here")
+    return report
+
+
+def _clocks(reports: Iterable[Report]) -> tuple[Clock, ...]:
+    return tuple(
+        Clock(each.process.node, each.clock_ahead_s)
+        for each in reports
+        if isinstance(each.process, Process) and each.clock_ahead_s is not None
+    )
+
+
+def _data_dir(settings: SettingsFile | None, process: Process | Unknown) -> Path | Unknown:
+    """Return the data directory in the settings, or else that of a process of this host."""
+    if settings is not None and settings.settings is not None:
+        return Path(settings.settings.data_dir)
+    return process if isinstance(process, Unknown) else Path(process.data_dir)
+
+
+def _disk(directory: Path | Unknown, report: Report) -> Disk | Unknown:
+    """Return the disk of a directory of this host; without the directory, what the process says."""
+    if isinstance(directory, Unknown) or not directory.exists():
+        return report.disk
+    return host.disk_of(directory)
+
+
+def _data_files(directory: Path | Unknown) -> tuple[File, ...] | Unknown:
+    return directory if isinstance(directory, Unknown) else host.data_files(directory)
+
+
+async def _names(listener: Dns | Unknown) -> NameLookup | Unknown:
+    """Look up a name of the registry; nothing is reported if DNS is off."""
+    if isinstance(listener, Unknown):
+        return listener
+    if listener.port <= 0:
+        return Unknown("")
+    return await host.look_up(reachable(listener.host), listener.port, listener.domain)
+
+
+def _is_here(url: str) -> bool:
+    """Return whether a URL names this host."""
+    name = urlsplit(url).hostname or _LOOPBACK  # a Unix socket has none
+    own = {each.address for entries in psutil.net_if_addrs().values() for each in entries}
+    return is_loopback(name) or name in own

@@ -1,0 +1,75 @@
+"""`raftreg doctor`: checks this host and its cluster, and says how to fix what is wrong."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+import click
+
+from raftreg.config import env_name
+from raftreg_cli.call import Call, with_patient_client
+from raftreg_cli.doctor import report, services
+from raftreg_cli.doctor.checks import ALL
+from raftreg_cli.doctor.collect import collect
+from raftreg_cli.doctor.diagnosis import Result, diagnose
+from raftreg_cli.doctor.facts import Process, Unknown
+from raftreg_cli.doctor.host import settings_of
+from raftreg_cli.output import coloured, printable
+
+
+@click.command()
+@click.option(
+    "--config",
+    "config_file",
+    type=click.Path(path_type=Path),
+    envvar="RAFTREG_CONFIG",
+    show_envvar=True,
+    metavar="FILE",
+    help="Settings file of the server or agent of this host, to check it and the files it names.",
+)
+@click.option(
+    "--services",
+    "service",
+    is_flag=False,
+    flag_value=services.ALL_SERVICES,
+    metavar="[SERVICE]",
+    help="Check the services instead of this host: all of them, or SERVICE.",
+)
+@with_patient_client
+async def doctor(call: Call, config_file: Path | None, service: str | None) -> int:
+    """Check this host for insecure settings and common mistakes, and say how to fix them.
+
+    \b
+    raftreg doctor                                         # a running server or agent
+    sudo raftreg doctor --config /etc/raftreg/server.toml  # its files, too
+    raftreg doctor --services                              # what would not survive a failure
+
+    With --config the process need not run. Without a token that may read everything, the output
+    says which checks were not made. Exit code 1 if there is a problem or nothing could be checked;
+    warnings leave it at 0.
+    """  # noqa: D301  # click reads the \b
+    if service is not None:
+        return await _check_services(call, service)
+    has_settings = config_file is not None or env_name("data_dir") in os.environ
+    settings = settings_of(config_file, os.environ) if has_settings else None
+    facts = await collect(call, settings)
+    return _show(call, facts.process, diagnose(facts, ALL))
+
+
+async def _check_services(call: Call, service: str) -> int:
+    """Show the findings about all services, or about one."""
+    every = service == services.ALL_SERVICES
+    found = await call.get("/v1/mesh/findings", **({} if every else {"service": service}))
+    return _show(call, Unknown(""), services.results(found, of_all=every))
+
+
+def _show(call: Call, process: Process | Unknown, results: Sequence[Result]) -> int:
+    """Print the results; return the exit code."""
+    code = report.exit_code(results)
+    verdict, *rest = (printable(line) for line in report.lines(process, results))
+    if coloured():
+        verdict = click.style(verdict, fg="red" if code else "green", bold=True)
+    call.show(report.shape(process, results), "\n".join((verdict, *rest)))
+    return code

@@ -1,0 +1,227 @@
+"""Facts about a host and its cluster, which the checks of `raftreg doctor` judge."""
+
+from __future__ import annotations
+
+import enum
+from typing import TypeVar
+
+import msgspec
+
+from raftreg.config import AgentSettings, ServerSettings, is_loopback
+from raftreg_cli.status_report import Member
+
+
+class Unknown(msgspec.Struct, frozen=True):
+    """Stands for a fact that could not be collected. `reason` says why."""
+
+    reason: str
+
+
+class Listener(msgspec.Struct, frozen=True):
+    """A listener of the HTTP API. `host` is an IP address."""
+
+    scheme: str
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{self.scheme}://{host}:{self.port}"
+
+    @property
+    def is_open(self) -> bool:
+        """Return whether other hosts can connect."""
+        return not is_loopback(self.host)
+
+
+class Process(msgspec.Struct, frozen=True, kw_only=True):
+    """A running server or agent.
+
+    Attributes:
+        node: Its name in the registry.
+        version: Version of raftreg.
+        http: Listeners of the HTTP API.
+        data_dir: Its data directory; "" if unknown.
+        feature_level: Feature level of the cluster; None on agents.
+        is_registered: Its host has a lease, and the registry has all its services; None if unknown.
+        zone: Zone of the host in its metadata; "" for none.
+        files_max: Number of files that the process may have open; None if unknown.
+        files_open: Number of files that it has open; None if unknown.
+        started_s: Start of the process, in seconds since the Unix epoch; None if unknown.
+        backups: Snapshots that were fetched from this process since its start.
+    """
+
+    node: str
+    is_server: bool
+    version: str = ""
+    http: tuple[Listener, ...] = ()
+    data_dir: str = ""
+    feature_level: int | None = None
+    is_registered: bool | None = None
+    zone: str = ""
+    files_max: int | None = None
+    files_open: int | None = None
+    started_s: float | None = None
+    backups: int = 0
+
+
+class Clock(msgspec.Struct, frozen=True):
+    """Clock of a host. `ahead_s` compares it with the clock of the host that runs the doctor."""
+
+    host: str
+    ahead_s: float
+
+
+class Access(msgspec.Struct, frozen=True, kw_only=True):
+    """State of access control.
+
+    Attributes:
+        mode: "off", "audit" or "enforce".
+        allows_by_default: A token may do everything that its rules do not mention.
+        denials: Requests that were denied, or would be in enforce mode; None if unknown.
+        anonymous_writes: Kinds of objects that can be changed without a token.
+        old_agents: Agents of a version that checks no permissions.
+    """
+
+    mode: str
+    allows_by_default: bool = False
+    denials: int | None = None
+    anonymous_writes: tuple[str, ...] | Unknown = ()
+    old_agents: tuple[str, ...] | Unknown = ()
+
+
+class File(msgspec.Struct, frozen=True, kw_only=True):
+    """A file that other users must not change.
+
+    Attributes:
+        content: Description of the content, such as "the key of the cluster".
+        is_secret: Other users must not read it either.
+        mode: Permissions, as in stat(2).
+        is_reachable: All directories above it let any user pass.
+    """
+
+    path: str
+    content: str
+    mode: int
+    is_secret: bool = True
+    is_reachable: bool = True
+
+
+class Disk(msgspec.Struct, frozen=True, kw_only=True):
+    """Disk of the data directory.
+
+    Attributes:
+        kind: Type of the file system, such as "ext4"; "" if unknown.
+        free: Free share, 0 to 1.
+    """
+
+    path: str
+    kind: str
+    free: float
+
+
+class Certificate(msgspec.Struct, frozen=True, kw_only=True):
+    """A certificate of this host.
+
+    Attributes:
+        use: The listener that presents it: "HTTPS" or "Raft".
+        ends_s: End of its validity, in seconds since the Unix epoch.
+        names: DNS names and IP addresses in it.
+        needs: Names of which one must be in the certificate.
+    """
+
+    path: str
+    use: str
+    ends_s: float
+    names: frozenset[str]
+    needs: frozenset[str]
+
+
+class Answer(enum.Enum):
+    """Answer of a DNS server to the question for an address."""
+
+    FOUND = "found"
+    MISSING = "missing"  #: there is no such name, or it has no address
+    SILENT = "silent"  #: no answer, or a failure
+
+
+class NameLookup(msgspec.Struct, frozen=True, kw_only=True):
+    """Result of looking up `name`, which every cluster has.
+
+    Attributes:
+        by_port: Answer of the DNS port of this host.
+        by_resolver: Answer of the resolver that the programs of this host use.
+    """
+
+    name: str
+    port: int
+    by_port: Answer
+    by_resolver: Answer
+
+
+class SettingsFile(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of this host.
+
+    Attributes:
+        path: Path of the file; "" if they come from the environment only.
+        settings: The settings; None if the process could not start with them.
+        error: The reason in that case.
+        warnings: Settings without effect.
+    """
+
+    path: str
+    settings: ServerSettings | AgentSettings | None
+    error: str = ""
+    warnings: tuple[str, ...] = ()
+
+
+class Facts(msgspec.Struct, frozen=True, kw_only=True):
+    """All facts. Each one may be `Unknown`.
+
+    Attributes:
+        now_s: Seconds since the Unix epoch.
+        servers: The members of the cluster.
+        others: The other servers that are alive.
+        clocks: Clocks of the servers and of the host in question.
+        named_files: The settings file, and files with secrets that it names.
+        data_files: Files in the data directory.
+    """
+
+    now_s: float
+    process: Process | Unknown
+    settings: SettingsFile | Unknown
+    access: Access | Unknown
+    servers: tuple[Member, ...] | Unknown
+    others: tuple[Process | Unknown, ...]
+    clocks: tuple[Clock, ...] | Unknown
+    disk: Disk | Unknown
+    named_files: tuple[File, ...] | Unknown
+    data_files: tuple[File, ...] | Unknown
+    certificates: tuple[Certificate, ...] | Unknown
+    names: NameLookup | Unknown
+
+
+class Skip(Exception):
+    """Raised by a check that can't be made.
+
+    Args:
+        reason: The missing fact; "" if the check does not apply to this host.
+    """
+
+    def __init__(self, reason: str = "") -> None:
+        super().__init__(reason)
+        self.reason = reason
+
+
+T = TypeVar("T")
+
+
+def known(fact: T | Unknown) -> T:
+    """Return a fact.
+
+    Raises:
+        Skip: It is unknown.
+    """
+    if isinstance(fact, Unknown):
+        raise Skip(fact.reason)
+    return fact

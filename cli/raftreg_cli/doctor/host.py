@@ -1,0 +1,241 @@
+"""Collects the facts of this host that need no running process: settings, files, disk, names."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import stat
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+import dns.asyncresolver
+import dns.exception
+import dns.resolver
+import msgspec
+import psutil
+from cryptography import x509
+
+from raftreg import config
+from raftreg.config import AgentSettings, ServerSettings
+from raftreg.config.acl import AclTokens
+from raftreg.errors import ConfigurationError
+from raftreg_agent.coordinates import SERVER_SERVICE
+from raftreg_cli.doctor.facts import (
+    Answer,
+    Certificate,
+    Disk,
+    File,
+    NameLookup,
+    SettingsFile,
+    Unknown,
+)
+
+#: Files of a data directory that are looked at.
+DATA_FILES_MAX: Final = 10_000
+_LOOKUP_S: Final = 2.0
+_CERTIFICATE_BYTES_MAX: Final = 1 << 20
+
+
+def settings_of(path: Path | None, env: Mapping[str, str]) -> SettingsFile:
+    """Load the settings of a server or agent as the process would.
+
+    Args:
+        path: Settings file; None if there are only environment variables.
+        env: The environment.
+    """
+    warnings: list[str] = []
+    settings, error = None, ""
+    try:
+        settings = _loaded(path, env, warnings)
+    except ConfigurationError as problem:
+        error = problem.message
+    return SettingsFile(
+        path=str(path or ""), settings=settings, error=error, warnings=tuple(warnings)
+    )
+
+
+def _loaded(
+    path: Path | None, env: Mapping[str, str], warnings: list[str]
+) -> ServerSettings | AgentSettings:
+    """Load settings. They are a server's if they have a setting that only servers have."""
+    settings = config.load(ServerSettings, flags={}, env=env, file=path, warn=warnings.append)
+    only_servers = set(ServerSettings.__struct_fields__) - set(AgentSettings.__struct_fields__)
+    defaults = {field.name: field.default for field in msgspec.structs.fields(ServerSettings)}
+    if any(getattr(settings, name) != defaults[name] for name in only_servers):
+        return settings
+    if (Path(settings.data_dir) / "raft").exists():
+        return settings
+    return config.load(AgentSettings, flags={}, env=env, file=path)
+
+
+def disk_of(directory: Path) -> Disk | Unknown:
+    """Return the disk of a data directory, or of the closest directory above it that exists."""
+    existing = directory.absolute()
+    while not existing.exists() and existing != existing.parent:
+        existing = existing.parent
+    try:
+        usage = psutil.disk_usage(str(existing))
+    except OSError as error:
+        return Unknown(f"can't read the disk of {directory}: {error.strerror}")
+    return Disk(path=str(directory), kind=_file_system(existing), free=1 - usage.percent / 100)
+
+
+def _file_system(path: Path) -> str:
+    """Return the type of the file system of a path; "" if it is unknown."""
+    real = path.resolve()
+    mounts = {
+        Path(mount.mountpoint): mount.fstype for mount in psutil.disk_partitions(all=True)
+    }  # of several mounts on one directory the last one counts
+    return next((mounts[each] for each in (real, *real.parents) if each in mounts), "")
+
+
+def named_files(found: SettingsFile) -> tuple[File, ...] | Unknown:
+    """Return the settings file and the files with secrets that it names."""
+    named = {found.path: "the settings"}
+    has_token = False
+    if found.settings is not None:
+        acl = found.settings.acl
+        has_token = acl.tokens != AclTokens()
+        named[found.settings.tls.key_file] = "a private key"
+        named |= {
+            getattr(acl, f"{kind}_token_file"): "a token" for kind in AclTokens.__struct_fields__
+        }
+    if isinstance(found.settings, ServerSettings):
+        named |= {
+            found.settings.encrypt_key_file: "the key of the cluster",
+            found.settings.key_file: "a private key",
+        }
+    try:
+        return tuple(
+            _file(Path(name), content, is_secret=has_token or name != found.path)
+            for name, content in named.items()
+            if name
+        )
+    except OSError as error:
+        return _unreadable(error)
+
+
+def data_files(directory: Path) -> tuple[File, ...] | Unknown:
+    """Return the files of a data directory, at most `DATA_FILES_MAX`."""
+    try:
+        return tuple(itertools.islice(_files_below(directory), DATA_FILES_MAX))
+    except OSError as error:
+        return _unreadable(error)
+
+
+def _files_below(directory: Path) -> Iterator[File]:
+    """Iterate over the files in a directory and below it.
+
+    Raises:
+        OSError: This user may not read a directory.
+    """
+
+    def refuse(error: OSError) -> None:
+        raise error
+
+    for above, _, names in os.walk(directory, onerror=refuse):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):  # a log segment that was just removed
+                yield _file(Path(above) / name, "data of the registry")
+
+
+def _unreadable(error: OSError) -> Unknown:
+    advice = "; run the command as root" if isinstance(error, PermissionError) else ""
+    return Unknown(f"can't read {error.filename}: {error.strerror}{advice}")
+
+
+def _file(path: Path, content: str, *, is_secret: bool = True) -> File:
+    """Describe a file.
+
+    Raises:
+        OSError: It does not exist, or this user may not look at it.
+    """
+    real = path.resolve()
+    above = (directory.stat().st_mode for directory in real.parents)
+    return File(
+        path=str(path),
+        content=content,
+        mode=path.stat().st_mode,
+        is_secret=is_secret,
+        is_reachable=all(mode & stat.S_IXOTH for mode in above),
+    )
+
+
+def certificates(found: SettingsFile) -> tuple[Certificate, ...] | Unknown:
+    """Return the certificates that the settings name."""
+    settings = found.settings
+    if settings is None:
+        return ()
+    files = {}
+    if settings.https_port != -1 and settings.tls.cert_file:
+        role = f"server.{settings.datacenter}.{settings.dns.domain}"
+        names = {settings.address, settings.node, role, *settings.http.allowed_hosts}
+        files["HTTPS"] = settings.tls.cert_file, names
+    if isinstance(settings, ServerSettings) and settings.cert_file:
+        names = {f"server.{settings.datacenter}.raftreg", settings.node}
+        files["Raft"] = settings.cert_file, names
+    try:
+        return tuple(_certificate(Path(path), use, needs) for use, (path, needs) in files.items())
+    except OSError as error:
+        return _unreadable(error)
+    except ValueError as error:
+        return Unknown(str(error))
+
+
+def _certificate(path: Path, use: str, needs: Iterable[str]) -> Certificate:
+    """Read the first certificate of a PEM file.
+
+    Raises:
+        OSError: The file can't be read.
+        ValueError: It holds no certificate.
+    """
+    with path.open("rb") as file:
+        data = file.read(_CERTIFICATE_BYTES_MAX)
+    try:
+        found = x509.load_pem_x509_certificate(data)
+    except ValueError as error:
+        raise ValueError(f"{path} holds no certificate: {error}") from error
+    names: set[str] = set()
+    with contextlib.suppress(x509.ExtensionNotFound):
+        others = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        names.update(name.lower() for name in others.get_values_for_type(x509.DNSName))
+        names.update(str(address) for address in others.get_values_for_type(x509.IPAddress))
+    return Certificate(
+        path=str(path),
+        use=use,
+        ends_s=found.not_valid_after_utc.timestamp(),
+        names=frozenset(names),
+        needs=frozenset(name.lower() for name in needs),
+    )
+
+
+async def look_up(address: str, port: int, domain: str) -> NameLookup:
+    """Look up the servers by the DNS port of this host, and by the resolver that programs use.
+
+    Args:
+        address: IP address of the DNS port.
+        port: The DNS port.
+        domain: Domain of the registry, without the final dot.
+    """
+    name = f"{SERVER_SERVICE}.service.{domain}"
+    own = dns.asyncresolver.Resolver(configure=False)
+    own.nameservers, own.port = [address], port
+    by_resolver = Answer.SILENT
+    with contextlib.suppress(dns.resolver.NoResolverConfiguration):
+        by_resolver = await _answer(dns.asyncresolver.Resolver(), name)
+    return NameLookup(
+        name=name, port=port, by_port=await _answer(own, name), by_resolver=by_resolver
+    )
+
+
+async def _answer(resolver: dns.asyncresolver.Resolver, name: str) -> Answer:
+    """Ask a resolver for the IPv4 address of a name."""
+    try:
+        await resolver.resolve(f"{name}.", "A", lifetime=_LOOKUP_S)
+    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+        return Answer.MISSING
+    except (dns.exception.DNSException, OSError):
+        return Answer.SILENT
+    return Answer.FOUND

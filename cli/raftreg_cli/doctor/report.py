@@ -1,0 +1,81 @@
+"""Output of `raftreg doctor`: findings first, then what was not checked, then what passed. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from raftreg_cli.doctor.diagnosis import Finding, Result, Severity
+from raftreg_cli.doctor.facts import Process, Unknown
+from raftreg_cli.output import counted
+
+
+def exit_code(results: Sequence[Result]) -> int:
+    """Return 1 if there is a problem or nothing could be checked, else 0. Warnings do not count."""
+    has_problem = any(each.severity is Severity.PROBLEM for _, each in _findings(results))
+    return int(has_problem or all(each.skipped for each in results))
+
+
+def lines(process: Process | Unknown, results: Sequence[Result]) -> Iterator[str]:
+    """Yield the lines of the output."""
+    found = sorted(_findings(results), key=lambda each: each[1].severity is Severity.WARNING)
+    yield f"{_subject(process)}{_verdict(results)}"
+    for name, finding in found:
+        yield ""
+        yield f"{finding.severity.value.upper()}  {finding.what}  [{name}]"
+        yield f"  Why:  {finding.why}"
+        yield f"  Fix:  {finding.fix}"
+    skipped: dict[str, list[str]] = {}
+    for each in results:
+        if each.skipped:
+            skipped.setdefault(each.skipped, []).append(each.check.name)
+    if skipped:
+        yield ""
+        yield "Not checked:"
+        yield from (f"  {', '.join(names)}: {reason}" for reason, names in skipped.items())
+    passed = [each for each in results if not each.findings and not each.skipped]
+    if passed:
+        yield ""
+        yield "Passed:"
+        width = max(len(each.check.name) for each in passed)
+        yield from (f"  {each.check.name:<{width}}  {each.check.passed}" for each in passed)
+
+
+def shape(process: Process | Unknown, results: Sequence[Result]) -> dict[str, Any]:
+    """Return the diagnosis for JSON output."""
+    return {
+        "ok": exit_code(results) == 0,
+        "node": "" if isinstance(process, Unknown) else process.node,
+        "findings": [
+            {
+                "check": name,
+                "severity": finding.severity.value,
+                "what": finding.what,
+                "why": finding.why,
+                "fix": finding.fix,
+            }
+            for name, finding in _findings(results)
+        ],
+        "skipped": {each.check.name: each.skipped for each in results if each.skipped},
+        "passed": [each.check.name for each in results if not each.findings and not each.skipped],
+    }
+
+
+def _findings(results: Sequence[Result]) -> list[tuple[str, Finding]]:
+    return [(each.check.name, finding) for each in results for finding in each.findings]
+
+
+def _subject(process: Process | Unknown) -> str:
+    if isinstance(process, Unknown):
+        return ""
+    return f"{'Server' if process.is_server else 'Agent'} {process.node}: "
+
+
+def _verdict(results: Sequence[Result]) -> str:
+    """Return the numbers of findings ("1 problem, 2 warnings"), or of the checks that passed."""
+    severities = [finding.severity for _, finding in _findings(results)]
+    counts = [(severities.count(each), each.value) for each in Severity]
+    if severities:
+        return ", ".join(counted(count, noun) for count, noun in counts if count)
+    made = [each for each in results if not each.skipped]
+    return f"{counted(len(made), 'check')} passed." if made else "nothing could be checked."

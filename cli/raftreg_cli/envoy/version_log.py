@@ -1,0 +1,103 @@
+"""Reads Envoy's log of the calls to services in a rollout, and counts them by version.
+
+`raftreg_agent.xds.resources.version_log` describes the log. What was read is removed from the file.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from typing import IO, Final, Literal
+
+import msgspec
+
+from raftreg.mesh.events import VersionCalled
+from raftreg.mesh.rollout.legs import Leg
+from raftreg.mesh.types import Outcome
+
+#: Greatest part of the log that is counted at a time: some 20,000 calls.
+_READ_BYTES_MAX: Final = 4 * 1024 * 1024
+#: Envoy logs a call at its end. After a longer response, another rollout may run already.
+_RESPONSE_MS_MAX: Final = 60_000
+
+
+class _Line(msgspec.Struct, frozen=True):
+    """A call. Numbers are None if Envoy does not know them."""
+
+    service: str
+    route: str
+    version: Literal["old", "new"]
+    status: int | None = None
+    attempts: int | None = None
+    stands_in: bool | str | None = None
+    answered_us: int | None = None
+    duration_ms: int | None = None
+
+    @property
+    def is_late(self) -> bool:
+        """True if the head of the response came too long ago."""
+        if self.answered_us is None or self.duration_ms is None:
+            return False
+        return self.duration_ms - self.answered_us / 1e3 > _RESPONSE_MS_MAX
+
+    def event(self, source: str) -> VersionCalled:
+        """Return the event that a sidecar of raftreg has for such a call.
+
+        Args:
+            source: Service behind this Envoy.
+        """
+        answered_s = (self.answered_us or 0) / 1e6 or (self.duration_ms or 0) / 1e3
+        outcome: Outcome | None = Outcome(status=self.status or 0, duration_s=answered_s)
+        if self.stands_in is True or (self.attempts or 0) > 1:
+            outcome = None  # the version has not taken the first attempt, or has failed
+        return VersionCalled(self.service, self.route, source, Leg(self.version), outcome)
+
+
+_decode: Final = msgspec.json.Decoder(_Line, strict=False).decode
+
+
+class VersionLog:
+    """The file of the log.
+
+    Args:
+        source: Service behind this Envoy.
+    """
+
+    def __init__(self, source: str) -> None:
+        self._source = source
+        self._file: IO[bytes] | None = None
+
+    def open(self) -> str:
+        """Create the file, which only this user can read; return its path."""
+        self._file = tempfile.NamedTemporaryFile(prefix="raftreg-envoy-calls-")  # noqa: SIM115
+        return self._file.name
+
+    def close(self) -> None:
+        """Delete the file."""
+        if self._file is not None:
+            self._file.close()
+
+    def read(self) -> list[VersionCalled]:
+        """Return the calls since the last time.
+
+        Calls that Envoy logs at the same moment can be lost, whatever their version.
+        """
+        if self._file is None:
+            return []
+        data = os.pread(self._file.fileno(), _READ_BYTES_MAX, 0)
+        if data:
+            os.ftruncate(self._file.fileno(), 0)
+        return events(data, self._source)
+
+
+def events(data: bytes, source: str) -> list[VersionCalled]:
+    """Decode lines of the log. Lines that were cut and late calls are ignored."""
+    found = []
+    for line in data.splitlines():
+        try:
+            call = _decode(line)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            continue
+        if not call.is_late:
+            found.append(call.event(source))
+    return found

@@ -1,0 +1,53 @@
+"""Explanations for results that access control may have hidden."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any, Final
+
+import click
+
+from raftreg.client.api import RegistryClient
+from raftreg.errors import NotFound, RaftregError
+
+#: Key in the context of a command that has printed an empty table.
+EMPTY: Final = "raftreg.empty"
+
+
+@asynccontextmanager
+async def explained(
+    client: RegistryClient, meta: dict[str, Any], *, has_token: bool
+) -> AsyncIterator[None]:
+    """Add an explanation if the command in this block may not have seen everything.
+
+    Args:
+        client: The client of the command.
+        meta: The context of the command.
+        has_token: The client sends a token. Servers tell nobody else that they hide something.
+
+    Raises:
+        NotFound: The command raised it. The text says that the object may be hidden.
+    """
+    try:
+        yield
+    except NotFound as error:
+        if client.was_filtered:
+            raise NotFound(f"{error.message} (or the token may not read it)") from error
+        if not has_token and await _checks_tokens(client):
+            raise NotFound(f"{error.message} (or reading it needs a token)") from error
+        raise
+    if client.was_filtered:
+        click.echo("Some results are left out: the token may not read them.", err=True)
+    elif EMPTY in meta and not has_token and await _checks_tokens(client):
+        text = "Access control is on and no token was sent: there may be results that need one."
+        click.echo(text, err=True)
+
+
+async def _checks_tokens(client: RegistryClient) -> bool:
+    """Return whether access control is on; False if the registry does not tell."""
+    try:
+        await client.acl.own_token()
+    except RaftregError:
+        return False
+    return True

@@ -1,0 +1,174 @@
+"""Make a CA, and certificates for the HTTP API."""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Sequence
+from enum import Enum
+from ipaddress import ip_address
+from typing import Final, NamedTuple
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    load_pem_private_key,
+)
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from raftreg.errors import ConfigurationError
+
+_COMMON_NAME_CHARS_MAX: Final = 64  #: RFC 5280, A.1: ub-common-name
+#: Certificates begin a little earlier, for hosts whose clock is behind.
+_BACKDATED: Final = datetime.timedelta(hours=1)
+_SigningKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+
+
+class Role(Enum):
+    """Role of a certificate's owner; its value is part of the name, as in `server.dc1.consul`."""
+
+    SERVER = "server"
+    CLIENT = "client"  #: an agent
+    CLI = "cli"  #: a person or program that sends requests only
+
+
+class Pair(NamedTuple):
+    """A certificate and its private key, in PEM format."""
+
+    certificate: bytes
+    key: bytes
+
+
+class Validity(NamedTuple):
+    """Time in which a certificate is valid."""
+
+    now: datetime.datetime
+    days: int
+
+
+def make_authority(domain: str, validity: Validity, permitted: Sequence[str] = ()) -> Pair:
+    """Make a CA.
+
+    Args:
+        domain: Domain of the registry; part of the CA's name.
+        validity: When the CA is valid.
+        permitted: DNS domains to which its certificates are limited; () for no limit.
+    """
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = _name(f"{domain[:32]} agent CA {x509.random_serial_number() % 10**16}")
+    builder = (
+        _builder(subject, key, validity, authority=True)
+        .issuer_name(subject)
+        .not_valid_after(validity.now + datetime.timedelta(days=validity.days))
+    )
+    if permitted:
+        limits = x509.NameConstraints([x509.DNSName(each) for each in permitted], None)
+        builder = builder.add_extension(limits, critical=True)
+    return _pair(builder.sign(key, hashes.SHA256()), key)
+
+
+def make_certificate(authority: Pair, role: Role, names: Sequence[str], validity: Validity) -> Pair:
+    """Make a certificate.
+
+    Args:
+        authority: The CA that signs it.
+        role: Decides about the permitted use.
+        names: DNS names and IP addresses. The first one is the common name.
+        validity: When the certificate is valid. It does not outlive the CA.
+
+    Raises:
+        ConfigurationError: The CA's files can't be used, or the CA has expired.
+    """
+    issuer, signer = _loaded(authority)
+    if validity.now >= issuer.not_valid_after_utc:
+        raise ConfigurationError(f"the CA expired on {issuer.not_valid_after_utc:%Y-%m-%d}")
+    key = ec.generate_private_key(ec.SECP256R1())
+    ends = validity.now + datetime.timedelta(days=validity.days)
+    # An agent also serves HTTPS on its own host.
+    purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]
+    if role is not Role.CLI:
+        purposes.append(ExtendedKeyUsageOID.SERVER_AUTH)
+    builder = (
+        _builder(_name(names[0]), key, validity, authority=False)
+        .issuer_name(issuer.subject)
+        .not_valid_after(min(ends, issuer.not_valid_after_utc))
+        .add_extension(x509.SubjectAlternativeName(_general_names(names)), critical=False)
+        .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
+        .add_extension(
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False
+        )
+    )
+    return _pair(builder.sign(signer, hashes.SHA256()), key)
+
+
+def _builder(
+    subject: x509.Name, key: ec.EllipticCurvePrivateKey, validity: Validity, *, authority: bool
+) -> x509.CertificateBuilder:
+    usage = x509.KeyUsage(
+        digital_signature=True,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=authority,
+        crl_sign=authority,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(validity.now - _BACKDATED)
+        .add_extension(x509.BasicConstraints(ca=authority, path_length=None), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _name(common_name: str) -> x509.Name:
+    text = common_name[:_COMMON_NAME_CHARS_MAX]
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
+
+
+def _general_names(names: Sequence[str]) -> list[x509.GeneralName]:
+    """Convert DNS names and IP addresses for a certificate.
+
+    Raises:
+        ConfigurationError: A name has characters that DNS does not have.
+    """
+    found: list[x509.GeneralName] = []
+    for name in names:
+        try:
+            found.append(x509.IPAddress(ip_address(name)))
+        except ValueError:
+            try:
+                found.append(x509.DNSName(name))
+            except ValueError:
+                raise ConfigurationError(f"{name!r} is no DNS name") from None
+    return found
+
+
+def _loaded(authority: Pair) -> tuple[x509.Certificate, _SigningKey]:
+    try:
+        certificate = x509.load_pem_x509_certificate(authority.certificate)
+        key = load_pem_private_key(authority.key, None)
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        # The error may contain parts of the key.
+        text = "the CA's certificate and key must be in PEM format, the key without a passphrase"
+        raise ConfigurationError(text) from None
+    if not isinstance(key, _SigningKey):
+        raise ConfigurationError("the CA's key must be an EC or RSA key")
+    if key.public_key() != certificate.public_key():
+        raise ConfigurationError("the key does not belong to the CA's certificate")
+    return certificate, key
+
+
+def _pair(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> Pair:
+    secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    return Pair(certificate.public_bytes(Encoding.PEM), secret)
