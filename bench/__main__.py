@@ -161,6 +161,7 @@ def _consul(binary: Path | None, notes: Console) -> Consul | None:
 
 
 def _print(report: Report, document: Path | None, *, as_markdown: bool) -> None:
+    """Print the results. With `document`, also replace the tables in it."""
     if document is not None:
         try:
             text = put_into(document.read_text(encoding="utf-8"), markdown(report))

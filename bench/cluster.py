@@ -289,6 +289,7 @@ async def cluster(
 
 
 def _free_layout(directory: Path, agents: int) -> Plan:
+    """Return the first layout of three servers and some agents whose addresses are free."""
     problem = ""
     for block in range(1, 255):
         layout = Plan(

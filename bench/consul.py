@@ -72,6 +72,7 @@ class Consul:
         return self._agent(layout, host)
 
     def _agent(self, layout: Plan, host: Host) -> list[str]:
+        """Return the command line of a Consul agent. Its file decides whether it is a server."""
         return [
             *(str(self._binary), "agent"),
             f"-node={host.name}",
@@ -113,6 +114,7 @@ def find(wanted: Path | None) -> Consul:
 
 
 def _version(binary: Path) -> str:
+    """Return the version in the program's own words. Any other program is a BenchFailure."""
     try:
         told = subprocess.run(
             [binary, "version"], capture_output=True, timeout=VERSION_S_MAX, check=True, text=True

@@ -26,6 +26,7 @@ def describe() -> dict[str, str]:
 
 
 def _processor() -> str:
+    """Return the name of the processor, as far as it is known."""
     try:
         lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
     except OSError:

@@ -86,6 +86,7 @@ async def side_by_side(
     *,
     agents: int = 0,
     prepare: Callable[[Cluster], Awaitable[None]] | None = None,
+    system: System | None = None,
 ) -> list[Row]:
     """Measure raftreg and the other systems in alternation, within the same minutes.
 
@@ -96,6 +97,7 @@ async def side_by_side(
         measurements: The measurements, in their order.
         agents: Number of agents of each cluster.
         prepare: Fills a cluster before the measurements.
+        system: Another form of raftreg to measure.
 
     Raises:
         BenchFailure: It failed on raftreg. A failure of another system is only noted in the row.
@@ -103,18 +105,18 @@ async def side_by_side(
     rows: list[Row] = []
     async with contextlib.AsyncExitStack() as stack:
         clusters: list[Cluster] = []
-        for system in (Raftreg(), *settings.beside):
-            settings.say(f"starting {system.name}")
+        for each in (system or Raftreg(), *settings.beside):
+            settings.say(f"starting {each.name}")
             try:
                 made = await stack.enter_async_context(
-                    cluster(settings.directory, agents, system=system)
+                    cluster(settings.directory, agents, system=each)
                 )
                 if prepare is not None:
                     await prepare(made)
             except BenchFailure as error:
                 if not clusters:
                     raise
-                settings.say(f"{system.name} failed: {error.message}")
+                settings.say(f"{each.name} failed: {error.message}")
             else:
                 clusters.append(made)
         for measurement in measurements:
@@ -149,6 +151,7 @@ async def _one(figures: Awaitable[Figures]) -> Sequence[Figures]:
 async def _measure(
     settings: RunSettings, clusters: list[Cluster], measurement: Measurement
 ) -> list[Row]:
+    """Measure all systems in turns, so that a change of the machine's load affects them alike."""
     turns = measurement.repeats or settings.repeats
     watch = OtherLoad(lambda: sum(one.all_cpu_s() for one in clusters))
     taken = _Taken(tuple(one.system for one in clusters))
@@ -193,6 +196,7 @@ class _Taken:
         ]
 
     def _row(self, line: Line, ours: Figures, beside: list[Figures]) -> Row:
+        """Return the row of a line: our figures beside those of Consul, if it was measured."""
         theirs = beside[0] if beside else Figures([])
         return Row(
             name=line.name,

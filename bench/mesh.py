@@ -106,6 +106,7 @@ class Mesh:
     async def _sidecar(
         self, service: str, *options: str, command: str = "proxy"
     ) -> AsyncIterator[Process]:
+        """Run the sidecar of a service while a block runs."""
         arguments = [
             *(sys.executable, "-m", "raftreg_cli.main", command, "--service", service),
             *("--http-addr", self._agent, "--client", HOST, *options),

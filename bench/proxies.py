@@ -166,6 +166,7 @@ def _envoy_binary() -> str | None:
 
 
 def _nginx(inside: str) -> Proxy:
+    """Return nginx, with the settings `inside` for its upstream."""
     return Proxy(
         name="nginx",
         find=_on_path("nginx"),
@@ -177,6 +178,7 @@ def _nginx(inside: str) -> Proxy:
 
 
 def _envoy(*arguments: str, variant: str = "") -> Proxy:
+    """Return Envoy with these additional arguments. `variant` tells the results apart."""
     return Proxy(
         name="Envoy",
         find=_envoy_binary,

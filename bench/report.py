@@ -214,6 +214,7 @@ _COLUMNS = (
 
 
 def _cells(row: Row) -> tuple[str, ...]:
+    """Return the cells of a row, in the order of the table's headers."""
     return (
         row.name,
         number(row.median),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Protocol
+from uuid import NAMESPACE_OID, uuid5
 
 from raftreg_cli.demo import cluster as demo_cluster
 from raftreg_cli.demo import plan as plans
@@ -46,3 +47,30 @@ class Raftreg:
     def agent_command(self, layout: Plan, host: Host) -> list[str]:
         """Return the command line `raftreg agent …`."""
         return plans.agent_command(layout, host)
+
+
+class RaftregWithAccess(Raftreg):
+    """raftreg with access control. Requests without a token may do everything."""
+
+    name = "raftreg with access control"
+
+    def write_files(self, layout: Plan) -> None:
+        """Write the settings of access control, too."""
+        super().write_files(layout)
+        secret = uuid5(NAMESPACE_OID, str(layout.directory))
+        (layout.directory / "acl.toml").write_text(
+            "[acl]\nenabled = true\nenforce = true\n[acl.tokens]\n"
+            f'initial_management = "{secret}"\nagent = "{secret}"\ndefault = "{secret}"\n'
+        )
+
+    def server_command(self, layout: Plan, host: Host) -> list[str]:
+        """Return the command line `raftreg server …`."""
+        return [*super().server_command(layout, host), *_settings(layout)]
+
+    def agent_command(self, layout: Plan, host: Host) -> list[str]:
+        """Return the command line `raftreg agent …`."""
+        return [*super().agent_command(layout, host), *_settings(layout)]
+
+
+def _settings(layout: Plan) -> tuple[str, str]:
+    return "--config", str(layout.directory / "acl.toml")

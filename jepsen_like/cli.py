@@ -111,6 +111,12 @@ def cli() -> None:
     envvar="JEPSEN_LIKE_NO_ROOT",
     help="Use loopback addresses and process faults only, even as root.",
 )
+@click.option(
+    "--access-control/--no-access-control",
+    default=True,
+    show_default=True,
+    help="Refuse requests without permission, and give each client a token.",
+)
 def run(
     seed: int | None,
     out: Path | None,
@@ -133,6 +139,7 @@ def run(
 
 
 def _run(order: Order, console: Console) -> int:
+    """Execute a run, in the sandbox if the machine allows one. Return the exit code."""
     lacks = _lacks(order.root)
     try:
         job = execute.prepare(order, lacks)

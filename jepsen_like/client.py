@@ -15,6 +15,9 @@ import msgspec
 
 from jepsen_like.history import Type
 
+#: Header with the token of a request.
+TOKEN_HEADER: Final = "X-Consul-Token"
+
 
 class Response(msgspec.Struct, frozen=True):
     """An HTTP response.
@@ -124,11 +127,14 @@ DEFINITE_ERRORS: Final = frozenset(
         "invalid_entry",
         "invalid_session",
         "invalid_ttl",
+        "keys_exist",
+        "locks_of_consul",
         "missing_check",
         "missing_node",
         "missing_service",
         "missing_session",
         "no_authority",
+        "not_movable",
         "query_exists",
         "refused",
         "restore_refused",

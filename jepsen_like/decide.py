@@ -131,6 +131,7 @@ def _harness(events: Sequence[Event]) -> Iterator[Verdict]:
 
 
 def _judge(workload: str, checker: Checker, events: Sequence[Event]) -> Verdict:
+    """Call the checker. If it fails, the verdict is unknown."""
     try:
         verdict = checker(events)
         return _excused(verdict, checker, events) if verdict.valid is Valid.FALSE else verdict
@@ -163,6 +164,7 @@ def _excused(verdict: Verdict, checker: Checker, events: Sequence[Event]) -> Ver
 
 
 def _unexpected(log: Path) -> Iterator[Anomaly]:
+    """Yield an anomaly for each line of a server's log that shows a crash or a bug."""
     if not log.exists():
         return
     with log.open("rb") as file:
@@ -188,6 +190,7 @@ def _results(
     ops: Sequence[Operation],
     injections: Sequence[Injection],
 ) -> Results:
+    """Combine the verdicts, and count operations and faults."""
     valid = _worst(verdicts)
     ends = Counter(op.type for op in ops)
     return Results(
@@ -217,6 +220,7 @@ def _worst(verdicts: Iterable[Verdict]) -> Valid:
 
 
 def _why(valid: Valid, verdicts: Sequence[Verdict], acknowledged: int) -> str:
+    """Return the reason for the result in one line."""
     decisive = [verdict for verdict in verdicts if verdict.valid is valid]
     match valid:
         case Valid.TRUE:
@@ -231,6 +235,7 @@ def _why(valid: Valid, verdicts: Sequence[Verdict], acknowledged: int) -> str:
 
 
 def _by_f(ops: Iterable[Operation]) -> dict[str, dict[str, int]]:
+    """Count the operations by function and outcome."""
     names = {Type.OK: "acknowledged", Type.FAIL: "failed", Type.INFO: "unknown"}
     found: dict[str, dict[str, int]] = {}
     for op in ops:

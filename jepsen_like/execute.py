@@ -20,6 +20,7 @@ from rich.console import Console
 from jepsen_like import report
 from jepsen_like.checkers.verdict import Valid
 from jepsen_like.decide import decide
+from jepsen_like.environment.access import COMMON_RULES
 from jepsen_like.environment.api import Need
 from jepsen_like.environment.build import LocalEnvironment, NotReady, Settings, build
 from jepsen_like.environment.network import NetworkLost
@@ -71,6 +72,7 @@ class Order(msgspec.Struct, frozen=True, kw_only=True):
         keep_data: Copy the servers' data into the folder at the end.
         quiet: Print the verdict only.
         root: Use network namespaces and faulty disks and clocks if this machine permits them.
+        access_control: Refuse requests without permission, and give each client a token.
     """
 
     workload: str
@@ -87,6 +89,7 @@ class Order(msgspec.Struct, frozen=True, kw_only=True):
     keep_data: bool = False
     quiet: bool = False
     root: bool = True
+    access_control: bool = True
 
     def arguments(self) -> list[str]:
         """Return the command line that repeats the run, after `python -m jepsen_like`."""
@@ -94,7 +97,12 @@ class Order(msgspec.Struct, frozen=True, kw_only=True):
             ("--agents", None if self.agents is None else str(self.agents)),
             ("--plant", self.plant),
         ]
-        flags = {"--keep-data": self.keep_data, "--quiet": self.quiet, "--no-root": not self.root}
+        flags = {
+            "--keep-data": self.keep_data,
+            "--quiet": self.quiet,
+            "--no-root": not self.root,
+            "--no-access-control": not self.access_control,
+        }
         return [
             *("run", "--workload", self.workload, "--nemesis", self.nemesis),
             *("--time-limit", f"{self.time_limit_s:g}", "--rate", f"{self.rate:g}"),
@@ -155,6 +163,8 @@ def prepare(order: Order, lacks: Mapping[Need, str]) -> Job:
         Unable: The machine, or a cluster of this size, can't do it.
     """
     workload = workload_of(order.workload, order.options)
+    if workload.access_control and not order.access_control:
+        raise Unable(f"{order.workload} needs access control")
     _check_plant(order.plant)
     kinds = fault_selector(
         order.nemesis,
@@ -243,6 +253,7 @@ async def _run_in_environment(
 
 @contextlib.asynccontextmanager
 async def _environment(job: Job, folder: Folder) -> AsyncIterator[LocalEnvironment]:
+    """Build the environment of a run, and give it while a block runs."""
     order = job.order
     more: dict[str, Any] = {}
     if order.plant is not None:
@@ -254,6 +265,7 @@ async def _environment(job: Job, folder: Folder) -> AsyncIterator[LocalEnvironme
         spares=job.spares,
         agents=job.agents,
         mesh=job.workload.mesh,
+        client_rules=COMMON_RULES + job.workload.rules if order.access_control else None,
         loopback=not order.root,
         seed=order.seed,
         **more,
@@ -269,6 +281,7 @@ async def _run(
     progress: Progress,
     interrupt: Interrupt,
 ) -> None:
+    """Run the workload under its faults. The history is written to the folder."""
     order = job.order
     plan = Plan(
         workload=job.workload,
@@ -278,7 +291,10 @@ async def _run(
         rate=order.rate,
         concurrency=order.concurrency,
     )
-    endpoints = {name: Endpoint(address) for name, address in environment.addresses.items()}
+    token = environment.client_token
+    endpoints = {
+        name: Endpoint(address, token=token) for name, address in environment.addresses.items()
+    }
     if job.workload.mesh:
         client_endpoints = layout.client_endpoints(
             environment.addresses, [host.name for host in environment.agents]
@@ -353,6 +369,10 @@ def print_results(results: Results, folder: Folder, console: Console) -> None:
 def _record(
     job: Job, lacks: Mapping[Need, str], environment: LocalEnvironment | None = None
 ) -> Run:
+    """Return the description of the run for its folder.
+
+    The description is written first without an environment.
+    """
     order = job.order
     return Run(
         workload=order.workload,

@@ -220,6 +220,10 @@ class Folder:
 
 
 def _injections(path: Path) -> Iterator[Injection]:
+    """Yield the lines of the file.
+
+    An incomplete last line ends it: the harness was stopped there.
+    """
     with path.open("rb") as file:
         for number, line in enumerate(file, 1):
             if not line.endswith(b"\n"):
@@ -243,6 +247,7 @@ def replace_file(path: Path, data: bytes) -> None:
 
 
 def _read(path: Path, kind: type[T]) -> T:
+    """Read a JSON file of limited size. Any fault is a NoRun that names the file."""
     try:
         with path.open("rb") as file:
             data = file.read(_JSON_BYTES_MAX + 1)

@@ -27,7 +27,7 @@ import dns.rdatatype
 import msgspec
 from yarl import URL
 
-from jepsen_like.client import NoResponse, NotSent, Response
+from jepsen_like.client import TOKEN_HEADER, NoResponse, NotSent, Response
 from raftreg.client.http import SendOnce
 
 RESPONSE_BYTES_MAX = 64 << 20
@@ -44,11 +44,13 @@ class Endpoint(msgspec.Struct, frozen=True):
     Attributes:
         address: IP address.
         http_port, dns_port: Its ports.
+        token: Token for requests that have none; "" for no token.
     """
 
     address: str
     http_port: int = 8500
     dns_port: int = 8600
+    token: str = ""
 
 
 class HttpClient:
@@ -100,7 +102,7 @@ class HttpClient:
         body: bytes = b"",
         timeout_s: float = 5.0,
     ) -> Response:
-        """See `Client.request`."""
+        """Send one request, and never repeat it; see `Client.request`."""
         trace = SimpleNamespace(connected=False)
         try:
             async with asyncio.timeout(timeout_s):
@@ -118,7 +120,7 @@ class HttpClient:
     async def stream(
         self, node: str, path: str, *, params: Mapping[str, str] | None = None
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """See `Client.stream`; a status other than 200 raises `NotSent`."""
+        """Open an endless response. A status other than 200 raises `NotSent`."""
         trace = SimpleNamespace(connected=False)
         target = _target(path, params)
         try:
@@ -134,15 +136,17 @@ class HttpClient:
             response.close()
 
     async def resolve(self, node: str, name: str, kind: str, timeout_s: float = 2.0) -> list[str]:
-        """See `Client.resolve`: UDP, then TCP if the response was truncated. An unknown name has no
+        """Query DNS by UDP, then TCP if the response was truncated. An unknown name has no
         records; any other error code raises `NoResponse`.
         """
         endpoint = self._endpoints[node]
         question = dns.message.make_query(name, kind, use_edns=0, payload=_UDP_PAYLOAD_BYTES)
         try:
-            response, _ = await dns.asyncquery.udp_with_fallback(
-                question, endpoint.address, timeout=timeout_s, port=endpoint.dns_port
-            )
+            # dnspython's own timeout can lose a cancellation on Python 3.11.
+            async with asyncio.timeout(timeout_s):
+                response, _ = await dns.asyncquery.udp_with_fallback(
+                    question, endpoint.address, port=endpoint.dns_port
+                )
         except (dns.exception.DNSException, OSError, EOFError) as error:
             raise NoResponse(f"{node}: DNS: {_reason(error)}") from error
         if response.rcode() not in _ANSWERED:
@@ -161,8 +165,11 @@ class HttpClient:
         body: bytes,
         trace: SimpleNamespace,
     ) -> aiohttp.ClientResponse:
+        """Send a request once, without redirects and retries. `target` is used as it is."""
         endpoint = self._endpoints[node]
         address = f"[{endpoint.address}]" if ":" in endpoint.address else endpoint.address
+        if endpoint.token:
+            headers = {TOKEN_HEADER: endpoint.token, **(headers or {})}
         return await self._session().request(
             method,
             URL(f"http://{address}:{endpoint.http_port}{target}", encoded=True),
@@ -174,6 +181,7 @@ class HttpClient:
         )
 
     async def _read(self, node: str, response: aiohttp.ClientResponse) -> Response:
+        """Read the response. A body over the limit is a NoResponse."""
         body = bytearray()
         async for chunk in response.content.iter_chunked(_CHUNK_BYTES):
             body += chunk
@@ -183,6 +191,10 @@ class HttpClient:
         return Response(response.status, headers, bytes(body))
 
     def _session(self) -> aiohttp.ClientSession:
+        """Return the session.
+
+        It uses a new connection for each request, so that outcomes are clear.
+        """
         if self._opened is None:
             trace = aiohttp.TraceConfig()
             trace.on_connection_create_end.append(_connected)

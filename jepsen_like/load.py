@@ -86,6 +86,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
         return good
 
     async def _insist(self, context: Context, invocation: Invocation, end_s: float) -> bool:
+        """Repeat a final operation until it is OK. Return False if `end_s` comes first."""
         loop = asyncio.get_running_loop()
         while True:
             completion = await self._operate(context, invocation, stride=1)
@@ -96,6 +97,10 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
             await asyncio.sleep(_FINAL_PAUSE_S)
 
     async def _work(self, number: int, stop: asyncio.Event) -> None:
+        """Run one worker until `stop`.
+
+        It invokes operations at random times, but never two at once.
+        """
         loop = asyncio.get_running_loop()
         context = self._context(number)
         rng = child(self.seed, f"beats/{number}")
@@ -131,6 +136,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
         return completion
 
     async def _invoke(self, context: Context, invocation: Invocation) -> Completion:
+        """Invoke an operation. A timeout or a bug of the workload makes its outcome unknown."""
         limit_s = self.workload.timeout_s
         try:
             async with asyncio.timeout(limit_s):
@@ -147,6 +153,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
         self.recorder.note("broken", {"what": f"workload: {what}", "error": text})
 
     def _context(self, number: int) -> Context:
+        """Return the context of a worker, with random numbers of its own."""
         return Context(
             client=self.client,
             servers=self.servers,

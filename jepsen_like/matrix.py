@@ -102,6 +102,7 @@ def choose(lacks: Mapping[Need, str], only: Sequence[str], *, full: bool) -> lis
 
 
 def _cells_of(name: str, everything: Sequence[Cell]) -> set[Cell]:
+    """Return the cells that a name selects: a workload, a nemesis, or both together."""
     found = {
         cell
         for cell in everything
@@ -206,6 +207,7 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
         return None
 
     def _run(self, cell: Cell, interrupt: _Interruptible) -> Outcome:
+        """Execute one run in a process of its own, with its output in a log."""
         order = self.order(cell)
         log = self.out / f"{cell.name}.log"
         with log.open("wb") as output:
@@ -224,6 +226,10 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
         report.matrix_index(self.out)
 
     def _conclude(self, outcomes: Sequence[Outcome], number: int, console: Console) -> int:
+        """Print a summary.
+
+        Return the exit code; `number` is that of the signal that ended the matrix, or 0.
+        """
         bad = [one for one in outcomes if one.valid is not Valid.TRUE]
         for one in bad:
             why = one.why if one.results is None else one.results.why
@@ -307,6 +313,7 @@ def _table(console: Console, total: int) -> Iterator[_Show]:
 
 
 def _rows(outcomes: Sequence[Outcome], now: Cell | None, total: int) -> Table:
+    """Return the table of the outcomes. `now` is the cell that is running."""
     table = Table("workload", "nemesis", "verdict", "operations", "faults", title_justify="left")
     table.title = f"{len(outcomes)} of {total}"
     for outcome in outcomes:

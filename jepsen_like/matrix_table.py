@@ -72,6 +72,7 @@ def _crossed(outcomes: Sequence[Outcome], workloads: Sequence[str]) -> list[str]
 
 
 def _detailed(outcomes: Sequence[Outcome]) -> list[str]:
+    """Return a table of the outcomes with all their figures."""
     names = list(dict.fromkeys(name for one in outcomes for name in one.figures))
     rows = [
         [

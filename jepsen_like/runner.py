@@ -167,6 +167,7 @@ class Runner:
         return True
 
     async def _answers(self, name: str) -> str | None:
+        """Return the name of a host if it answers a linearizable read, else None."""
         try:
             response = await self._client.request(
                 name, "GET", _READY_PATH, params={"consistent": ""}, timeout_s=2.0

@@ -55,6 +55,7 @@ class Connection:
         return self._take_head(buffer, count)
 
     def _take_head(self, data: bytes | bytearray, count: int) -> bool:
+        """Read the beginning of a response. Return True if it is complete already."""
         head_end = http_response.end_of_head(data, count)
         if head_end < 0:
             self._tail = bytes(data[:count])
@@ -73,6 +74,7 @@ class Connection:
         return whole
 
     def _take_more(self, buffer: bytearray, count: int) -> bool:
+        """Read a further part of a body. Return True if the response is complete."""
         if self._left == http_response.CHUNKED:
             self._tail = (self._tail + buffer[max(0, count - 8) : count])[-8:]
             if not http_response.chunks_end(self._tail):
@@ -130,6 +132,10 @@ class _Loop:
         self._poll.close()
 
     def _read(self, connection: Connection) -> None:
+        """Read from a connection.
+
+        When its response is complete, count it and send the next request.
+        """
         try:
             count = connection.sock.recv_into(self._buffer)
         except OSError:
@@ -153,6 +159,7 @@ class _Loop:
         self.failed_last_s = now_s
 
     def _send_next(self, connection: Connection, now_s: float) -> None:
+        """Send the next request of a connection, or close it when there are no more."""
         message = next(connection.messages, None)
         if message is None:
             self._end(connection)

@@ -57,6 +57,7 @@ class _Loop:
             socket_.ask(now_s)
 
     def run_until(self, end_s: float) -> None:
+        """Query until `end_s`. Queries whose response is lost are sent again."""
         look_s = time.perf_counter() + LOST_AFTER_S
         while (now_s := time.perf_counter()) < end_s:
             for handle, _ in self._poll.poll(_POLL_S):
@@ -71,6 +72,10 @@ class _Loop:
         self._poll.close()
 
     def _read(self, socket_: _Socket) -> None:
+        """Count a response and send the next query.
+
+        A late response to an earlier query is ignored.
+        """
         try:
             answer = socket_.sock.recv(ANSWER_BYTES_MAX)
         except OSError:  # an ICMP error for an earlier query

@@ -23,6 +23,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, tag="http"):
         value_bytes: Length of written values.
         path: Target of the requests of kinds "path" and "traced".
         instances: Number of instances that "fill-service" and "fill-catalog" register.
+        per_service: Number of instances of a service that "fill-catalog" registers.
+        tokens: Secrets that the requests have in turn; none: requests without a token.
     """
 
     kind: str
@@ -35,6 +37,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, tag="http"):
     value_bytes: int = 200
     path: str = ""
     instances: int = 0
+    per_service: int = 100
+    tokens: tuple[str, ...] = ()
 
 
 class PacedJob(msgspec.Struct, frozen=True, kw_only=True, tag="paced"):

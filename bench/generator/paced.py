@@ -62,6 +62,7 @@ class _OpenLoop:
         self._busy[connection.sock.fileno()] = connection
 
     def _read(self, wait_s: float) -> None:
+        """Read responses for at most `wait_s`, and count the complete ones."""
         # select instead of epoll, whose timeouts are whole milliseconds.
         readable, _, _ = select.select(list(self._busy), [], [], wait_s)
         if not readable and wait_s == ANSWER_S_MAX:
@@ -75,6 +76,7 @@ class _OpenLoop:
                 self._count(self._busy.pop(handle))
 
     def _count(self, connection: Connection) -> None:
+        """Count a response. Its connection can send the next request."""
         if connection.status == b"200":
             self.latencies_s.append(time.perf_counter() - connection.sent_at_s)
         else:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import cycle
 from typing import Any, TypeVar
 
@@ -16,9 +16,8 @@ _T = TypeVar("_T")
 REQUESTS_PER_CONNECTION = 200
 #: Number of instances that each connection registers at an agent: with 64 connections, 512.
 INSTANCES_PER_CONNECTION = 8
-#: Distribution of the 100,000 instances of `catalog_fill`.
+#: Number of instances of `catalog_fill` on a node.
 INSTANCES_PER_NODE = 100
-INSTANCES_PER_SERVICE = 100
 #: Limit of a transaction, in Consul and in raftreg.
 OPERATIONS_MAX = 64
 #: So long that no check expires during a benchmark.
@@ -70,6 +69,7 @@ def catalog_registrations(host: str, connection: int, salt: str) -> list[bytes]:
 
 
 def _catalog_body(connection: int, number: int, salt: str) -> dict[str, Any]:
+    """Return a registration. A new `salt` changes its tags, so that a repeated one is a change."""
     name = f"external-{connection}-{number}"
     return {
         "Node": name,
@@ -176,24 +176,25 @@ def instance(name: str, number: int, tag: str = "v1") -> dict[str, Any]:
     }
 
 
-def catalog_fill(host: str, instances: int) -> list[bytes]:
+def catalog_fill(host: str, instances: int, per_service: int) -> list[bytes]:
     """Return transactions that fill a catalog with instances, each with a check, on a hundredth as
-    many nodes.
+    many nodes. Each service has `per_service` of them.
 
     A transaction creates the nodes that the next ones need, so they must be sent one by one.
     """
     operations: list[dict[str, Any]] = []
     for number in range(instances):
-        operations += _instance_operations(number)
+        operations += _instance_operations(number, per_service)
     return [
         put(host, "/v1/txn", orjson.dumps(operations[start : start + OPERATIONS_MAX]))
         for start in range(0, len(operations), OPERATIONS_MAX)
     ]
 
 
-def _instance_operations(number: int) -> list[dict[str, Any]]:
+def _instance_operations(number: int, per_service: int) -> list[dict[str, Any]]:
+    """Return the operations that write an instance, with its node if it is the first there."""
     node = f"node-{number // INSTANCES_PER_NODE:06}"
-    body = instance(f"svc-{number // INSTANCES_PER_SERVICE:04}", number)
+    body = instance(f"svc-{number // per_service:04}", number)
     made: list[dict[str, Any]] = []
     if number % INSTANCES_PER_NODE == 0:
         made.append({"Node": {"Verb": "set", "Node": {"Node": node, "Address": body["Address"]}}})
@@ -245,7 +246,7 @@ _KINDS: dict[str, Callable[[Job, int], list[bytes]]] = {
 _FILLS: dict[str, Callable[[Job], list[bytes]]] = {
     "fill": lambda job: kv_fill(job.address, job.keys, job.value_bytes),
     "fill-service": lambda job: service_fill(job.address, job.salt, job.instances),
-    "fill-catalog": lambda job: catalog_fill(job.address, job.instances),
+    "fill-catalog": lambda job: catalog_fill(job.address, job.instances, job.per_service),
     "fill-ttl": lambda job: ttl_registrations(job.address, job.instances),
 }
 
@@ -256,7 +257,18 @@ def messages_of(job: Job, connection: int) -> Iterator[bytes]:
     Raises:
         ValueError: The kind is unknown.
     """
-    return cycle(_known(_KINDS, job)(job, connection))
+    messages = _known(_KINDS, job)(job, connection)
+    return cycle(_with_tokens(messages, job.tokens, connection) if job.tokens else messages)
+
+
+def _with_tokens(messages: list[bytes], tokens: Sequence[str], connection: int) -> list[bytes]:
+    """Return `REQUESTS_PER_CONNECTION` requests with tokens; each connection begins at others."""
+    made = []
+    for number in range(REQUESTS_PER_CONNECTION):
+        head, end, body = messages[number % len(messages)].partition(b"\r\n\r\n")
+        token = tokens[(connection * REQUESTS_PER_CONNECTION + number) % len(tokens)]
+        made.append(b"%b\r\nX-Consul-Token: %b%b%b" % (head, token.encode(), end, body))
+    return made
 
 
 def filling(job: Job) -> list[bytes]:

@@ -110,6 +110,10 @@ class _Watchers:
                     self._told(watcher, wanted, waiting)
 
     def _told(self, watcher: _Watcher, wanted: bytes, waiting: set[int]) -> None:
+        """Handle a response.
+
+        One without the wanted change came too early, and the watcher asks again.
+        """
         if watcher.data[9:12] != b"200":
             raise ValueError(f"a watcher was answered: {watcher.data[:200]!r}")
         if wanted in watcher.data:

@@ -15,6 +15,7 @@ from bench.scenarios import (
     mesh_proxy,
     rates,
     starts,
+    ui,
 )
 
 SCENARIOS: dict[str, Scenario] = {
@@ -29,11 +30,13 @@ SCENARIOS: dict[str, Scenario] = {
     "registrations": rates.registrations,
     "heartbeats": rates.heartbeats,
     "cpu": costs.processor,
+    "tokens": costs.tokens,
     "memory": costs.memory,
     "alarms": failures.false_alarms,
     "host": failures.host_killed,
     "leader": failures.leader_lost,
     "starts": starts.run,
+    "ui": ui.run,
     "mesh-proxy": mesh_proxy.run,
     "mesh-change": mesh_change.run,
     "mesh-cost": mesh_cost.run,

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from uuid import NAMESPACE_OID, uuid5
+
+import msgspec
 
 from bench.cluster import Cluster
+from bench.failure import BenchFailure
 from bench.generator.jobs import DnsJob, Job
 from bench.measurement import Figures, Line, Measurement, RunSettings, side_by_side, timed
 from bench.report import Row
 from bench.scenarios.discovery import fill
 from bench.scenarios.rates import KEYS, at_agent, at_leader, fill_keys, register_ttl
+from bench.systems import RaftregWithAccess
 from raftreg.config import join_host_port
 from raftreg_cli.demo.plan import Host
 
@@ -17,6 +22,12 @@ CONNECTIONS = 16
 INSTANCES = (10_000, 100_000)
 SERVICE = "web-100"
 SERVICE_INSTANCES = 100
+TOKENS = 1000
+READERS = """
+key_prefix "" { policy = "read" }
+service_prefix "" { policy = "read" }
+node_prefix "" { policy = "read" }
+"""
 
 
 async def processor(settings: RunSettings) -> list[Row]:
@@ -67,6 +78,8 @@ def _cost(
     where: Callable[[Cluster], Awaitable[str]],
     job_for: Callable[[Host], Job | DnsJob],
 ) -> Measurement:
+    """Measure the processor time per response of the server or agent that `where` chooses."""
+
     async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
         del number  # all turns are equal
         name = await where(servers)
@@ -75,6 +88,67 @@ def _cost(
 
     line = Line(name=f"processor time a million answers: {what}", unit="s", more_is_better=False)
     return Measurement(lines=(line,), turn=turn)
+
+
+async def tokens(settings: RunSettings) -> list[Row]:
+    """Measure the same for reads with one token and with many, while access control is on."""
+    equal, different = _secrets("equal"), _secrets("different")
+
+    async def prepare(servers: Cluster) -> None:
+        await fill_keys(servers)
+        await fill(servers, SERVICE, SERVICE_INSTANCES)
+        leader = servers.servers[await servers.leader()]
+        await _put(servers, leader, "/v1/acl/policy", {"Name": "readers", "Rules": READERS})
+        for number, secret in enumerate((*equal, *different)):
+            body: dict[str, object] = {"SecretID": secret, "Policies": [{"Name": "readers"}]}
+            if secret in different:
+                body["ServiceIdentities"] = [{"ServiceName": f"own-{number}"}]
+            await _put(servers, leader, "/v1/acl/token", body)
+
+    def http(kind: str, secrets: tuple[str, ...], path: str = "") -> Callable[[Host], Job]:
+        return lambda host: Job(
+            kind=kind,
+            address=host.http,
+            connections=CONNECTIONS,
+            seconds=settings.seconds,
+            keys=KEYS,
+            path=path,
+            tokens=secrets,
+        )
+
+    path = f"/v1/health/service/{SERVICE}?passing"
+    measurements = [
+        _cost(f"{what}, {whose}", where, http(kind, secrets, target))
+        for what, where, kind, target in (
+            ("KV gets, default, leader", at_leader, "get", ""),
+            ("health of 100 instances, leader", at_leader, "path", path),
+            ("health of 100 instances, agent, cached", at_agent, "path", f"{path}&cached"),
+        )
+        for whose, secrets in (
+            ("no token", ()),
+            ("one token", equal[:1]),
+            ("1,000 tokens with equal rights", equal),
+            ("1,000 tokens with different rights", different),
+        )
+    ]
+    alone = msgspec.structs.replace(settings, beside=())
+    return await side_by_side(
+        alone, measurements, agents=1, prepare=prepare, system=RaftregWithAccess()
+    )
+
+
+def _secrets(kind: str) -> tuple[str, ...]:
+    return tuple(str(uuid5(NAMESPACE_OID, f"{kind} {number}")) for number in range(TOKENS))
+
+
+async def _put(servers: Cluster, host: Host, path: str, body: dict[str, object]) -> None:
+    """Send a PUT that must succeed.
+
+    Raises:
+        BenchFailure: It did not.
+    """
+    if not await servers.put(host, path, msgspec.json.encode(body), 10.0):
+        raise BenchFailure(f"{host.name} refused PUT {path}")
 
 
 async def memory(settings: RunSettings) -> list[Row]:
@@ -86,6 +160,8 @@ async def memory(settings: RunSettings) -> list[Row]:
 
 
 async def _memory(settings: RunSettings, instances: int) -> list[Row]:
+    """Fill the catalog once, and measure the memory of leader, follower and agent."""
+
     async def prepare(servers: Cluster) -> None:
         leader = servers.servers[await servers.leader()]
         await servers.load(

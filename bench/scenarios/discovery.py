@@ -86,6 +86,7 @@ async def names(settings: RunSettings) -> list[Row]:
 def _questions(
     settings: RunSettings, rdtype: str, instances: int, *, agent: bool, consul: float
 ) -> Measurement:
+    """Measure DNS queries per second. `consul` is the published rate of Consul."""
     where, what = (at_agent, "agent") if agent else (at_leader, "server")
 
     async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
@@ -129,6 +130,8 @@ async def watchers(settings: RunSettings) -> list[Row]:
 def _watch(
     settings: RunSettings, count: int, what: str, *, agent: bool, query: str, consul: float
 ) -> Measurement:
+    """Measure how soon many watchers hear of a change. `consul` is the published time of Consul."""
+
     async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
         del number  # all turns are equal
         leader = servers.servers[await servers.leader()].http

@@ -22,6 +22,7 @@ async def run(settings: RunSettings) -> list[Row]:
 
 
 def _sync_often(settings: RunSettings, times: int) -> list[float]:
+    """Return the sorted times of synced writes of one record."""
     with tempfile.NamedTemporaryFile(prefix="raftreg-bench-", dir=settings.directory) as file:
         handle, record = file.fileno(), b"r" * RECORD_BYTES
         taken_s = []

@@ -63,6 +63,7 @@ async def leader_lost(settings: RunSettings) -> list[Row]:
 
 
 async def _kill_leader(servers: Cluster, number: int) -> Sequence[Figures]:
+    """Measure the time from the death of the leader to the next write."""
     del number  # all turns are equal
     leader = await servers.leader()
     at = await servers.kill([leader])
@@ -73,6 +74,7 @@ async def _kill_leader(servers: Cluster, number: int) -> Sequence[Figures]:
 
 
 async def _silence_leader(servers: Cluster, number: int) -> Sequence[Figures]:
+    """Measure the same when the leader is paused and keeps its connections."""
     del number
     leader = await servers.leader()
     at = servers.pause(leader)
@@ -102,6 +104,7 @@ async def host_killed(settings: RunSettings) -> list[Row]:
 
 
 async def _kill_host(servers: Cluster, number: int) -> Sequence[Figures]:
+    """Measure the time from the death of a host to the removal of its service from lookups."""
     del number
     host, watched = servers.layout.agents[0], servers.layout.servers[0]
     await _register(servers, host)
@@ -114,6 +117,7 @@ async def _kill_host(servers: Cluster, number: int) -> Sequence[Figures]:
 
 
 async def _register(servers: Cluster, host: Host) -> None:
+    """Register the service at an agent, which may still be starting."""
     body = orjson.dumps({"Name": SERVICE, "Port": 80})
     deadline = time.perf_counter() + GONE_S_MAX
     while not await servers.put(host, "/v1/agent/service/register", body, 6.0):

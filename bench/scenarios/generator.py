@@ -31,6 +31,7 @@ async def run(settings: RunSettings) -> list[Row]:
 
 
 async def _ceiling(settings: RunSettings, what: str, job: Job | DnsJob) -> Row:
+    """Measure the generator with a server that does nothing else."""
     settings.say(f"{what} at a bare responder")
     figures: list[Figures] = [rate(await generate(job, Tally)) for _ in range(settings.repeats)]
     return Row(

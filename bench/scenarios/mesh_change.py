@@ -211,6 +211,10 @@ class _Service:
 
 @contextlib.asynccontextmanager
 async def _service(settings: RunSettings, sidecar: str = "proxy") -> AsyncIterator[_Service]:
+    """Run a service in two versions, and a sidecar that calls it.
+
+    All calls go to the first version.
+    """
     async with contextlib.AsyncExitStack() as stack:
         servers = await stack.enter_async_context(cluster(settings.directory, agents=1))
         agent = servers.layout.agents[0].http

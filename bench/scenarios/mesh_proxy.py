@@ -34,7 +34,7 @@ async def run(settings: RunSettings) -> list[Row]:
 
 @contextlib.asynccontextmanager
 async def _fronts(settings: RunSettings) -> AsyncIterator[list[Target]]:
-    """The backend, and all proxies that are installed; they run all the time."""
+    """Run the backend and all installed proxies while a block runs."""
     async with contextlib.AsyncExitStack() as stack:
         behind = await stack.enter_async_context(backend(settings.directory))
         settings.say("starting raftreg")

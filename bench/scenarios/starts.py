@@ -25,6 +25,7 @@ async def run(settings: RunSettings) -> list[Row]:
 
 
 def _empty_line() -> Line:
+    """Return the description of the first measured value."""
     return Line(
         name="start of three to the first write, empty",
         unit="s",
@@ -36,6 +37,7 @@ def _empty_line() -> Line:
 
 
 def _full_lines(keys: int) -> tuple[Line, ...]:
+    """Return the descriptions of the values that need a full store."""
     return (
         Line(
             name=f"the same with {keys:,} keys, after kill -9",
@@ -83,6 +85,7 @@ class _Full:
         return [Figures([taken_s]), written, Figures(_memory(servers))]
 
     async def _fill(self, servers: Cluster) -> Figures:
+        """Write the keys. Return the memory of the servers afterwards."""
         leader = await servers.leader()
         before_mib = servers.rss_bytes(leader) / 2**20
         address = servers.servers[leader].http

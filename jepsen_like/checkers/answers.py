@@ -246,6 +246,7 @@ def _check_end(
 
 
 def _check_arrived(found: Findings, look: _Look, instance: _Instance) -> None:
+    """Compare a late answer with an instance that is registered, or deregistered, for good."""
     assert look.shown is not None
     passing = look.shown.get(instance.name, False)
     if instance.there is not None and instance.going == NEVER and not passing:

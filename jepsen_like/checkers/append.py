@@ -130,6 +130,7 @@ def check_append(events: Sequence[Event]) -> Verdict:
 
 
 def _txn(number: int, operation: Operation) -> _Txn:
+    """Decode a transaction. It has the results of its reads if it was acknowledged."""
     told = completed(operation) if operation.type is Type.OK else operation.invoke
     steps: tuple[_Step, ...] = value_of(told, tuple[_Step, ...])
     for verb, key, value in steps:
@@ -141,6 +142,10 @@ def _txn(number: int, operation: Operation) -> _Txn:
 
 
 def _keys(txns: Sequence[_Txn]) -> dict[str, _Key]:
+    """Collect the writers and reads of each list.
+
+    An element that is appended twice is malformed.
+    """
     keys: dict[str, _Key] = defaultdict(_Key)
     for txn in txns:
         last: dict[str, int] = {}
@@ -201,6 +206,7 @@ def _check_elements(found: Findings, name: str, key: _Key) -> None:
 
 
 def _check_reads(found: Findings, txns: Sequence[_Txn], keys: dict[str, _Key]) -> None:
+    """Report reads that fit no common order of a list, or show half a transaction (G1b)."""
     for txn in txns:
         for name, shown in txn.reads():
             key = keys[name]
@@ -243,6 +249,7 @@ def _unseen(key: _Key) -> list[int]:
 
 
 def _graph(txns: Sequence[_Txn], keys: dict[str, _Key], events: Sequence[Event]) -> Graph:
+    """Build the graph of all dependencies between transactions: by data, and by real time."""
     graph = Graph(len(txns))
     tails: dict[str, _Tail] = {}
     for name, key in keys.items():
@@ -296,6 +303,7 @@ def _add_tail(graph: Graph, key: _Key) -> _Tail | None:
 
 
 def _add_read(graph: Graph, txn: _Txn, key: _Key, shown: list[int], tail: _Tail | None) -> None:
+    """Add the edges of a read: from the writer of its last element, and to that of the next one."""
     if key.order[: len(shown)] != shown:
         return  # reported already; its dependencies are unknown
     before, after = key.writer(len(shown) - 1), key.writer(len(shown))
@@ -350,6 +358,7 @@ def _seen_writers(key: _Key) -> Iterator[_Txn]:
 def _report(
     found: Findings, kind: str, cycle: Cycle, txns: Sequence[_Txn], keys: dict[str, _Key]
 ) -> None:
+    """Report a cycle. One that the search could not complete in its budget has no steps."""
     steps = list(_without_via(cycle))
     if not steps:
         found.add(kind, "transactions depend on each other in a circle too long to be shown")
@@ -368,6 +377,7 @@ def _without_via(cycle: Cycle) -> Iterator[Step]:
 
 
 def _tell(step: Step, txns: Sequence[_Txn], keys: dict[str, _Key]) -> str:
+    """Describe one dependency between two transactions, named by the events that invoked them."""
     source, target = txns[step.source], txns[step.target]
     names = f"T{source.event.index}", f"T{target.event.index}"
     match step.kind:

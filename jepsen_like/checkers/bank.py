@@ -124,6 +124,7 @@ class _Bank:
             self.open(completed(operation))
 
     def _read(self, operation: Operation) -> None:
+        """Check the balances that a read shows."""
         shown_by = completed(operation)
         balances: _Balances = value_of(shown_by, dict[str, int])
         before = self._before.pop(operation.invoke.index)
@@ -135,6 +136,7 @@ class _Bank:
             self._check_balance(account, balance, before.get(account, (0, 0)), operation)
 
     def _check_sum(self, balances: _Balances, shown_by: Event) -> None:
+        """Compare accounts and sum with those of the first read."""
         total = sum(balances.values())
         self._total = self._total or (total, shown_by)
         self._accounts = self._accounts or (frozenset(balances), shown_by)
@@ -149,6 +151,14 @@ class _Bank:
     def _check_balance(
         self, account: str, balance: int, before: tuple[int, int], operation: Operation
     ) -> None:
+        """Check that some opening balance, the same for all reads, explains this one.
+
+        Args:
+            account: The account.
+            balance: The balance that the read shows.
+            before: Sums paid in and out by transfers that were acknowledged before the read began.
+            operation: The read.
+        """
         flow = self._flows[account]
         done_in, done_out = before
         # Upper bound: all transfers that began have paid in, only acknowledged ones have paid out.
@@ -205,6 +215,7 @@ def _steps(everything: Sequence[Operation]) -> Iterable[tuple[Operation, bool]]:
 def _say_unknown(
     found: Findings, everything: Sequence[Operation], transfers: Sequence[Operation]
 ) -> None:
+    """Make the verdict unknown if the history can't show a lost transfer."""
     reads = [op for op in everything if op.invoke.f == "read" and op.type is Type.OK]
     found.figures["reads"] = len(reads)
     ends = [completed(op).index for op in transfers if op.type is Type.OK]

@@ -171,6 +171,7 @@ def _check_phantoms(found: Findings, look: _Look, instances: dict[str, _Instance
 
 
 def _check_new(found: Findings, look: _Look, instances: dict[str, _Instance]) -> None:
+    """Report instances in a state that they can't have had during the read."""
     start, end = look.operation.invoke.index, completed(look.operation).index
     for name, instance in instances.items():
         if not _may_show(look, instance.now, name, start, end):
@@ -223,6 +224,7 @@ def _check_settled(
 def _check_agreement(
     found: Findings, answered: Sequence[_Look], instances: dict[str, _Instance]
 ) -> None:
+    """Compare all final reads with the first one by HTTP. DNS shows passing instances only."""
     by_http = [look for look in answered if look.value.via != "dns"]
     if not by_http:
         return

@@ -164,6 +164,10 @@ class Faults:
         self._ends = self._longest_ends()
 
     def _note(self, event: Event, open_faults: dict[str, Fault]) -> None:
+        """Add an event of the nemesis.
+
+        The second "start" of a fault has the result of its injection.
+        """
         act, _, name = event.f.partition("-")
         if act in {"start", "stop"}:  # other events are notes of the runner
             self.last_ns = event.time_ns

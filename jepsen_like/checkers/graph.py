@@ -177,6 +177,10 @@ def _length(cycle: Sequence[Step]) -> int:
 
 
 def _trace(came: dict[int, Step], start: int, goal: int) -> Cycle:
+    """Return the steps from `start` to `goal`.
+
+    `came` has the step by which each node was reached.
+    """
     steps: list[Step] = []
     node = goal
     while node != start:
@@ -241,6 +245,7 @@ def _next_child(
 
 
 def _leave(node: int, stack: list[int], on_stack: set[int]) -> list[int]:
+    """Remove a finished component from the stack (Tarjan's algorithm), and return it."""
     component: list[int] = []
     while True:
         member = stack.pop()
@@ -287,6 +292,7 @@ def anomalies(graph: Graph) -> list[tuple[str, Cycle]]:
 def _worst(
     graph: Graph, component: list[int], levels: Sequence[tuple[str, Kind, frozenset[Kind]]]
 ) -> list[tuple[str, Cycle]]:
+    """Return the name and cycle of the first level that has one in a component."""
     for name, pivot, rest in levels:
         for tangle in graph.components(frozenset(component), rest | {pivot}):
             cycle = graph.cycle(tangle, pivot, rest)

@@ -108,5 +108,5 @@ class _Turns:
         return found
 
     def farthest(self, key: Any) -> int:
-        """See `Search.farthest`."""
+        """Return how far the search of an object came; see `Search.farthest`."""
         return self._searches[key].farthest

@@ -166,6 +166,10 @@ class Search:
         ]
 
     def _advance(self) -> None:
+        """Do one step: try the next choice of the last frame.
+
+        A frame without choices is given up.
+        """
         if not self._stack:
             self.linearizable = False
             return

@@ -47,6 +47,9 @@ class Op(msgspec.Struct, frozen=True):
 class Table:
     """Numbers for states and actions, and the steps between states.
 
+    The search works on these numbers, which are faster to compare than values. All steps are
+    computed once.
+
     Args:
         ops: All operations.
         initial: First state; it gets the number 0.

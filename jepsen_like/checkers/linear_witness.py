@@ -158,7 +158,7 @@ class _Gaps:
         """
         while self._ended and self._ended[0][0] < op.call:
             self._first = max(self._first, heappop(self._ended)[1])
-        # It comes after all that returned before its call, and before all called after its return.
+        # The place is after all operations that returned before the call of `op`.
         self._first = first = max(self._first, bisect_left(self._rets, op.call))
         last = bisect_right(self._calls, op.ret or 0) - 1
         found = self._fitting(op, first, last)
@@ -166,6 +166,11 @@ class _Gaps:
         return found
 
     def _fitting(self, op: Op, first: int, last: int) -> list[tuple[int, int, Op]]:
+        """Place an operation of unknown position in one of the gaps from `first` to `last`.
+
+        Gaps where it changes nothing come first, then those where a hidden write explains it. If
+        none fits, the result is the first gap, and the verification fails later.
+        """
         for gap in range(first, last + 1):
             if op.action.step(self._states[gap]) == self._states[gap]:
                 return [(gap, 0, op)]
@@ -196,6 +201,7 @@ class _Gaps:
 
 
 def _merged(order: Sequence[Op], placed: Sequence[tuple[int, int, Op]]) -> list[Op]:
+    """Insert operations into an order, each at its gap."""
     merged: list[Op] = []
     done = 0
     for gap, _, op in placed:

@@ -153,6 +153,7 @@ def check_lock(events: Sequence[Event]) -> Verdict:
 
 
 def _acts(everything: Sequence[Operation]) -> dict[str, list[_Act]]:
+    """Decode all operations, by their function."""
     acts: dict[str, list[_Act]] = defaultdict(list)
     for operation in everything:
         told = completed(operation) if operation.type is Type.OK else operation.invoke
@@ -191,6 +192,7 @@ def _earlier_maximum(
 
 
 def _check_tokens(found: Findings, lock: str, held: list[_Act]) -> None:
+    """Check that each holder of a lock has a token of its own, greater than those before."""
     first: dict[int, _Act] = {}
     for act in held:
         other = first.setdefault(act.value.token, act)
@@ -209,6 +211,10 @@ def _check_tokens(found: Findings, lock: str, held: list[_Act]) -> None:
 
 
 def _check_fence(found: Findings, lock: str, writes: list[_Act]) -> None:
+    """Report writes with an outdated token that took effect.
+
+    They are found by real time, and by their indexes in the log.
+    """
     reported = set()
     for act, before in _earlier_maximum(writes, lambda act: act.value.token):
         if before is not None and act.value.token < before.value.token:
@@ -282,6 +288,7 @@ def _last_proof(
 def _check_delays(
     found: Findings, destroys: list[_Act], tenures: dict[str, list[_Act]], sessions: _Sessions
 ) -> None:
+    """Check the lock delay after each session that was destroyed while it held a lock."""
     held_by: dict[str, list[_Act]] = defaultdict(list)
     for held in tenures.values():
         for act in held:
@@ -297,6 +304,7 @@ def _check_delays(
 def _check_delay(
     found: Findings, destroy: _Act, act: _Act, held: list[_Act], sessions: _Sessions
 ) -> None:
+    """Report the first acquisition that certainly happened within the lock delay."""
     alive = sessions.alive[act.value.session]
     last = alive[bisect_left(alive, destroy.start, key=lambda event: event.index) - 1]
     free_ns = last.time_ns + int(destroy.value.delay_s * _NS)
@@ -314,6 +322,7 @@ def _check_delay(
 
 
 def _check_stuck(found: Findings, acquires: list[_Act], tenures: dict[str, list[_Act]]) -> None:
+    """Report locks that could not be acquired at the end, when all faults were healed."""
     last: dict[str, _Act] = {}
     for act in acquires:
         if value_of(act.operation.invoke, _Value).final:

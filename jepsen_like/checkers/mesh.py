@@ -256,6 +256,7 @@ def _check_effect(found: Findings, call: _Call) -> None:
 
 
 def _check_answer(found: Findings, run: _Run, call: _Call) -> None:
+    """Check that a response belongs to its call, and that its instance has executed the call."""
     answer, asked = call.answer, call.asked
     if answer is None or answer.denied:
         return

@@ -101,6 +101,7 @@ def check_once(events: Sequence[Event]) -> Verdict:
 
 
 def _add(of_key: _Key, operation: Operation, end: int) -> None:
+    """Add an operation to the effects or reads of its key. Reads without a result are left out."""
     invoke, completion = operation.invoke, operation.completion
     if invoke.f in _EFFECTS:
         if not isinstance(invoke.value, (int, str)):
@@ -114,6 +115,7 @@ def _add(of_key: _Key, operation: Operation, end: int) -> None:
 
 
 def _seen(invoke: Event, completion: Event) -> _Seen:
+    """Decode a read: a list of ids, or only their number."""
     value = [] if completion.value is None else completion.value
     where = (invoke.key, invoke.index, completion.index, completion.node)
     if isinstance(value, int):
@@ -130,6 +132,7 @@ def _unread(of_key: _Key) -> int:
 
 
 def _anomalies(of_key: _Key) -> Iterator[Anomaly]:
+    """Yield the anomalies of a key, each once, however many reads show it."""
     effects: dict[int | str, _Effect] = {}
     for effect in of_key.effects:
         if effects.setdefault(effect.ident, effect) is not effect:
@@ -145,6 +148,10 @@ def _anomalies(of_key: _Key) -> Iterator[Anomaly]:
 
 
 def _of_number(of_key: _Key, read: _Seen) -> Iterator[tuple[object, Anomaly]]:
+    """Check a read that shows only a number.
+
+    It must be at least the number of certain effects, and at most that of possible ones.
+    """
     least = sum(e.type is Type.OK and e.ret < read.call for e in of_key.effects)
     most = sum(e.type is not Type.FAIL and e.call < read.ret for e in of_key.effects)
     shown = (read.call, read.ret)
@@ -157,6 +164,7 @@ def _of_number(of_key: _Key, read: _Seen) -> Iterator[tuple[object, Anomaly]]:
 
 
 def _of_list(effects: dict[int | str, _Effect], read: _Seen) -> Iterator[tuple[object, Anomaly]]:
+    """Check a read that lists ids: none is unknown, repeated or missing."""
     shown = (read.call, read.ret)
     counts = Counter(read.ids)
     for ident, count in counts.items():

@@ -84,6 +84,7 @@ def check_register(events: Sequence[Event], *, steps_max: int | None = None) -> 
 
 
 def _valid(gathered: Gathered, outcome: Outcome, anomalies: Sequence[Anomaly]) -> tuple[Valid, str]:
+    """Return the verdict, with the reason if it is unknown."""
     if anomalies:
         return Valid.FALSE, ""
     if outcome.linearizable is None:
@@ -94,6 +95,7 @@ def _valid(gathered: Gathered, outcome: Outcome, anomalies: Sequence[Anomaly]) -
 
 
 def _figures(gathered: Gathered, outcome: Outcome) -> dict[str, Any]:
+    """Return the numbers for the report."""
     return {
         "operations": gathered.operations,
         "acknowledged": gathered.acknowledged,
@@ -132,6 +134,11 @@ def gather(events: Iterable[Event]) -> Gathered:
 
 
 def _add(gathered: Gathered, invoke: Event, completion: Event | None) -> None:
+    """Add an operation to the history of its key, or to the stale reads.
+
+    Operations that had no effect and show nothing are left out. A failed compare-and-set counts as
+    a read of another value.
+    """
     kind = Type.INFO if completion is None else completion.type
     gathered.acknowledged += kind is Type.OK
     ops = gathered.parts.setdefault(invoke.key, [])
@@ -163,6 +170,7 @@ def _stale(invoke: Event, completion: Event) -> StaleRead:
 
 
 def _action(invoke: Event, completion: Event | None) -> Action:
+    """Return the model's action. Without a completion, a read has no result."""
     match invoke.f:
         case "read":
             shown = completion or invoke
@@ -189,6 +197,10 @@ def _scalar(event: Event, value: object) -> Scalar:
 
 
 def _violation(gathered: Gathered, outcome: Outcome, events: Sequence[Event]) -> Anomaly:
+    """Explain a key without a linearization by the smallest part that has none either.
+
+    If that part is not found in time, the last operations before the contradiction are shown.
+    """
     ops = gathered.parts[outcome.key]
     describe = _describer(events)
     part = smallest_part(ops, CAS_REGISTER.initial, farthest=outcome.farthest)
@@ -208,6 +220,8 @@ def _violation(gathered: Gathered, outcome: Outcome, events: Sequence[Event]) ->
 
 
 def _describer(events: Sequence[Event]) -> Callable[[Op], str]:
+    """Return a function that describes an operation by its events."""
+
     def describe(op: Op) -> str:
         invoke = events[op.call]
         node = None if op.ret is None else events[op.ret].node
@@ -259,6 +273,7 @@ def stale_anomalies(gathered: Gathered) -> Iterator[Anomaly]:
 
 
 def _writes(ops: Sequence[Op]) -> dict[Scalar, _Writes]:
+    """Return for each value when its first write began, and when its last one had ended."""
     found: dict[Scalar, _Writes] = {}
     for op in ops:
         if not isinstance(op.action, (Write, Cas)):

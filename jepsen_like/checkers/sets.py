@@ -58,6 +58,7 @@ def check_set(events: Sequence[Event]) -> Verdict:
 
 
 def _adds(everything: Sequence[Operation]) -> dict[int, Operation]:
+    """Return the adds by their elements. An element that is added twice is malformed."""
     adds: dict[int, Operation] = {}
     for operation in everything:
         if operation.invoke.f != "add":
@@ -91,6 +92,7 @@ def _check_shown(
 
 
 def _report_phantom(found: Findings, add: Operation | None, element: int, read: _Read) -> None:
+    """Report an element that a read can't have: never added, failed, or added later."""
     if add is None:
         found.add("phantom", f"a read shows {element}, which was never added", read.completion)
     elif add.type is Type.FAIL:

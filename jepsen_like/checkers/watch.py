@@ -156,6 +156,7 @@ class _Writes:
                 self._add(operation)
 
     def _add(self, operation: Operation) -> None:
+        """Add a write. Values are unique for each key; a repeated one is malformed."""
         written = (key_of(operation.invoke), int(value_of(operation.invoke, int)))
         if written in self.by_value:
             raise MalformedHistory(
@@ -224,6 +225,7 @@ def _answers(everything: Sequence[Operation]) -> dict[str, list[_Answer]]:
 def _targets(
     everything: Sequence[Operation], writes: _Writes
 ) -> dict[tuple[str, str | None], _Target]:
+    """Return the watched keys and prefixes, with the writes that belong to each."""
     targets: dict[tuple[str, str | None], _Target] = {}
     known = writes.known()
     for operation in everything:

@@ -17,13 +17,16 @@ import signal
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import aiohttp
 import msgspec
 
+from jepsen_like.client import TOKEN_HEADER
 from jepsen_like.environment import disk, loopback, network, sandbox
+from jepsen_like.environment.access import AccessControl
 from jepsen_like.environment.api import DiskControl, Host, Need, Network
 from jepsen_like.environment.clock import Clock
 from jepsen_like.environment.hosts import HTTP_PORT, RAFT_PORT, Busy, ProcessHost
@@ -57,6 +60,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         disk: Mount a simulated disk under the data of every server and spare.
         clock: Give every server and spare a clock of its own.
         mesh: Run the programs of `jepsen_like.mesh.layout` on the agents' hosts.
+        client_rules: Turn access control on, and give the clients these rights; None: leave it off.
         loopback: Use no namespaces, even inside a sandbox.
         seed: Random seed of the network.
         command_prefix: Command that runs raftreg; "server" or "agent" and flags follow.
@@ -72,6 +76,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     disk: bool = False
     clock: bool = False
     mesh: bool = False
+    client_rules: str | None = None
     loopback: bool = False
     seed: int = 0
     command_prefix: tuple[str, ...] = (sys.executable, "-m", "raftreg_cli.main")
@@ -104,6 +109,7 @@ class LocalEnvironment:
         programs: Programs on the agents' hosts.
         network: The network; None on loopback.
         session: Sends the nemesis's own requests.
+        access: Access control of the cluster; None if it is off.
     """
 
     def __init__(
@@ -114,6 +120,7 @@ class LocalEnvironment:
         programs: list[Host],
         network: Network | None,
         session: aiohttp.ClientSession,
+        access: AccessControl | None = None,
     ) -> None:
         self.servers = servers
         self.spares = spares
@@ -121,6 +128,7 @@ class LocalEnvironment:
         self.programs = programs
         self.network = network
         self._session = session
+        self._access = access
 
     @property
     def hosts(self) -> list[Host]:
@@ -131,6 +139,11 @@ class LocalEnvironment:
     def addresses(self) -> dict[str, str]:
         """IP addresses by name."""
         return {host.name: host.address for host in self.hosts}
+
+    @property
+    def client_token(self) -> str:
+        """Token of the clients; "" without access control."""
+        return "" if self._access is None else self._access.clients
 
     def host(self, name: str) -> Host:
         """Return a host by name.
@@ -197,11 +210,26 @@ class LocalEnvironment:
             NotReady: A host did not respond in time, or ended.
         """
         await self._start(self.servers, timeout_s)
+        if self._access is not None:
+            await self._create_tokens(self._access, timeout_s)
         await self._start(self.agents, timeout_s)
         for program in self.programs:
             await program.start()
 
+    async def _create_tokens(self, access: AccessControl, timeout_s: float) -> None:
+        """Create the tokens of all processes and clients; see `start` for the error."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await access.create(partial(self.ask, self.servers[0]))
+        except TimeoutError:
+            raise NotReady(f"the tokens were not created within {timeout_s:g} s") from None
+
     async def _start(self, hosts: list[Host], timeout_s: float) -> None:
+        """Start hosts, and wait until all of them answer a linearizable read.
+
+        Raises:
+            NotReady: A host has ended, or does not answer in time.
+        """
         for host in hosts:
             await host.start()
         missing = list(hosts)
@@ -216,6 +244,7 @@ class LocalEnvironment:
         raise NotReady(f"no answer within {timeout_s:g} s from {names}")
 
     async def _not_ready(self, hosts: list[Host]) -> list[Host]:
+        """Return the hosts that do not answer a linearizable read; see `_start` for the error."""
         ended = [host for host in hosts if host.pid is None]
         if ended:
             said = _last_line(ended[0].log)
@@ -260,6 +289,7 @@ async def build(settings: Settings) -> AsyncIterator[LocalEnvironment]:
 
 
 async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> LocalEnvironment:
+    """Build network, hosts and programs, not started yet. The stack ends and removes them."""
     data = _data_folder(settings, stack)
     addresses = _Addresses(settings)
     switch: Network | None = None
@@ -272,7 +302,9 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
     else:
         net = stack.enter_context(loopback.claimed())
         named = addresses.named(lambda number: f"{net}.{number}")
-    builder = _HostBuilder(settings, named, data, stack, namespaces=switch is not None)
+    rules = settings.client_rules
+    access = None if rules is None else AccessControl(rules, named)
+    builder = _HostBuilder(settings, named, data, stack, access, namespaces=switch is not None)
     hosts = {name: await builder.host(name) for name in named}
     beside = layout.programs(addresses.agents) if settings.mesh else []
     programs = [builder.program(each) for each in beside]
@@ -280,6 +312,7 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
     session = aiohttp.ClientSession(
         timeout=aiohttp.ClientTimeout(total=_ASK_S),
         connector=aiohttp.TCPConnector(force_close=True),
+        headers={} if access is None else {TOKEN_HEADER: access.operator},
     )
     await stack.enter_async_context(session)
 
@@ -293,6 +326,7 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
         programs,
         switch,
         session,
+        access,
     )
 
 
@@ -331,10 +365,12 @@ class _HostBuilder:
         addresses: Mapping[str, str],
         data: Path,
         stack: contextlib.AsyncExitStack,
+        access: AccessControl | None,
         *,
         namespaces: bool,
     ) -> None:
         self._settings = settings
+        self._access = access
         self._addresses = addresses
         self._data = data
         self._stack = stack
@@ -376,6 +412,7 @@ class _HostBuilder:
             port=program.port,
             data_dir=data,
             log=self._settings.logs / f"{program.name}.log",
+            environment=None if self._access is None else self._access.environment(program.what),
         )
 
     def _placed(self, host: str, command: list[str]) -> list[str]:
@@ -407,7 +444,15 @@ class _HostBuilder:
             *(*self._settings.command_prefix, kind, "--node", name),
             *("--data-dir", str(data_dir), "--bind", address, "--client", address),
             *(part for join in joins for part in ("--join", join)),
+            *self._access_flags(kind, name),
         ]
+
+    def _access_flags(self, kind: str, name: str) -> list[str]:
+        if self._access is None:
+            return []
+        file = self._data / f"{name}.toml"
+        self._access.write_settings(name, file, server=kind == "server")
+        return ["--config", str(file)]
 
 
 async def _end_all(hosts: list[Host]) -> None:

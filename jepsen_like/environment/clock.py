@@ -72,7 +72,7 @@ class Clock:
         self._write(0, 0, 1.0, 0, 0)
 
     async def set(self, *, offset_s: float = 0.0, rate: float = 1.0) -> None:
-        """See `ClockControl.set`.
+        """Move the clock, then change its speed; see `ClockControl.set`.
 
         Raises:
             ValueError: The rate is not positive.

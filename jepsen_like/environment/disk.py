@@ -83,7 +83,7 @@ class MountedDisk:
         write_error: bool = False,
         delay_s: float = 0.0,
     ) -> None:
-        """See `DiskControl.set_faults`."""
+        """Replace the faults of the disk; see `DiskControl.set_faults`."""
         await self._do(
             "set_faults",
             full=full,
@@ -93,7 +93,7 @@ class MountedDisk:
         )
 
     async def counts(self) -> dict[str, int]:
-        """See `DiskControl.counts`.
+        """Return counts of calls and of injected faults; see `DiskControl.counts`.
 
         Injected faults: `full_errors`, `fsync_errors`, `write_errors`, `delayed_calls`,
         `frozen_calls`, `power_losses`, `lost_writes`, `lost_bytes`, `lost_names`, `flips`. Calls:
@@ -103,7 +103,7 @@ class MountedDisk:
         return msgspec.convert(await self._do("counts"), dict[str, int])
 
     async def freeze(self) -> None:
-        """See `DiskControl.freeze`."""
+        """Block all calls, as at the instant of a power loss."""
         await self._do("freeze")
 
     async def thaw(self) -> None:
@@ -111,7 +111,7 @@ class MountedDisk:
         await self._do("thaw")
 
     async def lose_power(self, *, seed: int, torn: bool) -> dict[str, int]:
-        """See `DiskControl.lose_power`.
+        """Discard unsynced data; see `DiskControl.lose_power`.
 
         A process with a blocked call can't end before the call does. So: freeze, send SIGKILL, call
         this, which fails the blocked calls, then wait until the process has ended. Its open files
@@ -141,6 +141,11 @@ class MountedDisk:
         return msgspec.convert(found, dict[str, Any])
 
     async def _do(self, what: str, **arguments: Any) -> Any:
+        """Send a command to the disk's process, and return its result. One command runs at a time.
+
+        Raises:
+            DiskGone: The process has ended, does not answer in time, or reports an error.
+        """
         line = msgspec.json.encode({"do": what, **arguments}) + b"\n"
         async with self._turn:
             try:
@@ -195,6 +200,7 @@ def _prepare(backing: Path, at: Path) -> None:
 async def _start(
     backing: Path, at: Path, log: Path, channel: socket.socket
 ) -> asyncio.subprocess.Process:
+    """Start the process of a disk, which gets the socket for commands."""
     with channel, log.open("ab") as said:
         return await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "jepsen_like.environment.disk_mount"),
@@ -208,6 +214,7 @@ async def _start(
 
 
 async def _ready(host_name: str, reader: asyncio.StreamReader, log: Path) -> None:
+    """Wait until the disk is mounted. Its process then writes a line; otherwise it ends."""
     try:
         async with asyncio.timeout(_START_S_MAX):
             said = await reader.readline()

@@ -106,6 +106,7 @@ class FaultInjector:
         )
 
     def _fail(self, call: Call, *, grows: bool) -> None:
+        """Raise the error that a fault asks for. `grows`: the call needs more space."""
         faults = self._faults
         if faults.write_error and call is Call.WRITE:
             self.counts["write_errors"] += 1

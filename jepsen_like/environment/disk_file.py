@@ -52,26 +52,26 @@ class MemoryContent:
 
     @property
     def size(self) -> int:
-        """See `Content.size`."""
+        """Size in bytes."""
         return len(self._data)
 
     def read(self, offset: int, size: int) -> bytes:
-        """See `Content.read`."""
+        """Return up to `size` bytes from `offset`; fewer only at the end."""
         return bytes(self._data[offset : offset + size])
 
     def write(self, offset: int, data: bytes) -> None:
-        """See `Content.write`."""
+        """Overwrite or extend; fill a gap with zeros."""
         if offset > len(self._data):
             self.resize(offset)
         self._data[offset : offset + len(data)] = data
 
     def resize(self, size: int) -> None:
-        """See `Content.resize`."""
+        """Truncate, or extend with zeros."""
         del self._data[size:]
         self._data.extend(bytes(size - len(self._data)))
 
     def remove(self) -> None:
-        """See `Content.remove`."""
+        """Release the storage of a removed file."""
         self._data.clear()
 
 
@@ -225,6 +225,7 @@ class File(Node):
         return sorted(found)
 
     def _undo_all(self) -> None:
+        """Restore the content of the last sync."""
         for change in reversed(self.changes):
             match change:
                 case _Write():
@@ -246,6 +247,10 @@ class File(Node):
                     self.content.resize(change.size)
 
     def _redo_in_part(self, rng: Random, *, torn: bool) -> None:
+        """Repeat some of the lost changes, as a disk may have written them without a sync.
+
+        That is a part of the last write if `torn`, the first changes in order, or any sectors.
+        """
         last = self.changes[-1]
         if torn and isinstance(last, _Write):
             self._redo(len(self.changes) - 1)
@@ -299,6 +304,7 @@ def _pieces(change: _Write) -> Iterator[tuple[int, bytes]]:
 
 
 def _loss_of(changes: list[_Change], written: dict[int, bytes], content: Content) -> Loss:
+    """Count the writes and bytes that are missing after the power loss."""
     writes = lost = 0
     for at, wanted in written.items():
         change = changes[at]

@@ -57,23 +57,23 @@ class FileContent:
         self.size = 0
 
     def read(self, offset: int, size: int) -> bytes:
-        """See `Content.read`."""
+        """Return up to `size` bytes from `offset`; fewer only at the end."""
         return os.pread(self._fd, size, offset)
 
     def write(self, offset: int, data: bytes) -> None:
-        """See `Content.write`."""
+        """Overwrite or extend; fill a gap with zeros."""
         view = memoryview(data)
         while view:
             view = view[os.pwrite(self._fd, view, offset + len(data) - len(view)) :]
         self.size = max(self.size, offset + len(data))
 
     def resize(self, size: int) -> None:
-        """See `Content.resize`."""
+        """Truncate, or extend with zeros."""
         os.ftruncate(self._fd, size)
         self.size = size
 
     def remove(self) -> None:
-        """See `Content.remove`."""
+        """Release the storage of a removed file."""
         os.close(self._fd)
         self._path.unlink(missing_ok=True)
 
@@ -332,6 +332,7 @@ class Control:
         self._injector.set_faults(msgspec.convert(faults, Faults))
 
     def _lose_power(self, seed: int, torn: bool) -> dict[str, int]:
+        """Lose unsynced data and end all other faults. Return how much was lost."""
         loss = self._model.lose_power(Random(seed), torn=torn)
         self._injector.set_faults(Faults())
         self._injector.thaw(power_lost=True)
@@ -342,6 +343,7 @@ class Control:
         return counts
 
     def _flip(self, pattern: str, seed: int) -> dict[str, Any]:
+        """Flip a bit of a durable byte, in a random file whose name matches. Return where."""
         rng = Random(seed)
         files = [
             found

@@ -170,6 +170,7 @@ class Fabric:
         return rule.delay_s + (self._rng.uniform(0.0, rule.jitter_s) if rule.jitter_s else 0.0)
 
     def _wait(self, link: Link, packet: bytes, now: float, at: float) -> None:
+        """Deliver a packet at the time `at`. Above the limit of waiting packets it is dropped."""
         if len(self._heap) >= WAITING_MAX:
             link.counts["dropped"] += 1
             return
@@ -195,6 +196,7 @@ def _is_cut(rule: Rule, age_s: float) -> bool:
 
 
 def _check(pair: tuple[str, str], rule: Rule) -> None:
+    """Raise BadRule if a value is out of range."""
     shares = (rule.loss, rule.duplicate)
     times = (rule.delay_s, rule.jitter_s, rule.flap_s)
     where = f"{pair[0]} to {pair[1]}"

@@ -95,6 +95,7 @@ class ProcessHost:
             self._process = self._spawn(flags)
 
     def _spawn(self, flags: Sequence[str]) -> subprocess.Popen[bytes]:
+        """Start the process in a session of its own, with its output in the log."""
         with self.log.open("ab") as log:
             return subprocess.Popen(
                 [*self._command, *flags],

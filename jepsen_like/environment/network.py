@@ -67,6 +67,10 @@ class SwitchedNetwork:
         return {(source, target): count for source, target, count in answer.counts}
 
     async def _ask(self, request: Request) -> Reply:
+        """Send a request to the switch and return the response.
+
+        After a timeout no more can be sent.
+        """
         async with self._turn:
             try:
                 self._writer.write(msgspec.json.encode(request) + b"\n")
@@ -125,6 +129,7 @@ async def open_network(
 
 @contextlib.asynccontextmanager
 async def _run_switch(setup: Setup, log: Path) -> AsyncIterator[SwitchedNetwork]:
+    """Run the switch's process while a block runs. The block begins when the switch works."""
     ours, theirs = socket.socketpair()
     with theirs:
         process = _spawn(theirs, log)
@@ -146,6 +151,7 @@ async def _run_switch(setup: Setup, log: Path) -> AsyncIterator[SwitchedNetwork]
 
 
 def _spawn(control: socket.socket, log: Path) -> subprocess.Popen[bytes]:
+    """Start the switch's process, with the socket for requests as its stdin."""
     with log.open("ab") as output:
         return subprocess.Popen(
             [sys.executable, "-m", switch.__name__],

@@ -99,6 +99,8 @@ def _code(control: socket.socket) -> int:
 
 @contextlib.contextmanager
 def _passing_on(control: socket.socket) -> Iterator[None]:
+    """Send signals of this process to the supervisor inside the sandbox, while a block runs."""
+
     def pass_on(number: int, _frame: FrameType | None) -> None:
         with contextlib.suppress(ConnectionError):
             control.send(bytes([_PASSED_ON[signal.Signals(number)]]))
@@ -167,6 +169,7 @@ def main() -> int:
 
 
 def _run(command: list[str], control: socket.socket) -> int:
+    """Run the command inside the sandbox, and return its exit code."""
     signals = _signal_socket()
     _prepare_mounts()
     try:
@@ -190,6 +193,7 @@ def _signal_socket() -> socket.socket:
 
 
 def _prepare_mounts() -> None:
+    """Give the sandbox its own folder of network namespaces, and a loopback device."""
     names = Path("/run/netns")
     names.mkdir(parents=True, exist_ok=True)
     for step in (

@@ -104,6 +104,7 @@ def _enter(namespace: int) -> None:
 
 
 def _open_device(address: str) -> int:
+    """Create the network device of a host, in the present namespace. Return its file descriptor."""
     device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), _IFF_TUN_NO_PI))
@@ -208,6 +209,7 @@ class Switch:
         return bool(data)
 
     def _execute(self, line: bytes) -> Reply:
+        """Execute a request of the harness. An invalid one gives a response with an error."""
         try:
             match _decoder.decode(line):
                 case SetRules(rules=rules):

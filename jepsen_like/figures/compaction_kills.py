@@ -14,7 +14,7 @@ from jepsen_like.figures.workspace import (
     Cluster,
     MeasurementFailed,
     Workspace,
-    cluster,
+    running_cluster,
     settings_file,
     until,
 )
@@ -43,21 +43,23 @@ class CompactionKills(Figure):
     lasts: ClassVar[str] = "25 min"
 
     async def measure(self, workspace: Workspace, numbers: Sequence[int], done: Done) -> list[str]:
-        """See `Figure.measure`."""
+        """Execute rounds; see `Figure.measure`."""
         flags = settings_file(
             workspace,
             "snapshots-often",
             f"raft_snapshot_threshold = {SNAPSHOT_ENTRIES}\n"
             f"raft_trailing_logs = {TRAILING_ENTRIES}\n",
         )
-        async with cluster(workspace, self.name, pause_s=0.01, server_flags=flags) as it:
-            await _fill(it, QUICK_BALLAST if workspace.quick else BALLAST)
+        async with running_cluster(
+            workspace, self.name, pause_s=0.01, server_flags=flags
+        ) as cluster:
+            await _fill(cluster, QUICK_BALLAST if workspace.quick else BALLAST)
             for number in numbers:
-                done(await _round(it, number, KINDS[number % len(KINDS)]))
-            return await it.writers.missing_anywhere()
+                done(await _round(cluster, number, KINDS[number % len(KINDS)]))
+            return await cluster.writers.missing_anywhere()
 
     def rows(self, record: Record) -> list[Row]:
-        """See `Figure.rows`."""
+        """Return the table of the results."""
         kills = len(record.rounds)
         kinds = [f"{len(record.values('tries', kind))} {kind}" for kind in KINDS]
         return [
@@ -69,49 +71,53 @@ class CompactionKills(Figure):
         ]
 
     def line(self, done: Round) -> str:
-        """See `Figure.line`."""
+        """Return a short description of a round for the terminal."""
         return f"{done.facts['server']} killed {done.kind}: {done.facts['left']}"
 
 
-async def _fill(it: Cluster, count: int) -> None:
+async def _fill(cluster: Cluster, count: int) -> None:
     """Write many keys, so that snapshots are large."""
     numbers = iter(range(count))
-    names = [host.name for host in it.environment.servers]
+    names = [host.name for host in cluster.environment.servers]
 
     async def send() -> None:
         for number in numbers:
             body = f"{number}".encode().ljust(BALLAST_BYTES, b"b")
-            await it.writers.put(names[number % len(names)], f"ballast/{number}", body)
+            await cluster.writers.put(names[number % len(names)], f"ballast/{number}", body)
 
     async with asyncio.TaskGroup() as tasks:
         for _ in range(AT_ONCE):
             tasks.create_task(send())
 
 
-async def _round(it: Cluster, number: int, kind: str) -> Round:
+async def _round(cluster: Cluster, number: int, kind: str) -> Round:
+    """Kill a server at the right moment of a compaction, start it again, and check the writes.
+
+    Kills at other moments are repeated, up to `TRIES_MAX`.
+    """
     name = str(number)
-    it.writers.begin(name)
+    cluster.writers.begin(name)
     tries, left = 0, ""
     while not left:
         if tries == TRIES_MAX:
             raise MeasurementFailed(f"round {number}: {TRIES_MAX} kills, none of them {kind}")
         tries += 1
-        await it.whole()
-        host = it.rng.choice(it.environment.servers)
-        left = await _kill_in_time(it, host, kind)
+        await cluster.whole()
+        host = cluster.rng.choice(cluster.environment.servers)
+        left = await _kill_in_time(cluster, host, kind)
         await host.start()
-    await it.whole()
-    losses = await it.check_round(name)
+    await cluster.whole()
+    losses = await cluster.check_round(name)
     return Round(
         number,
         kind,
-        values={"tries": tries, "acknowledged": len(it.writers.acknowledged[name])},
+        values={"tries": tries, "acknowledged": len(cluster.writers.acknowledged[name])},
         facts={"server": host.name, "left": left},
         losses=losses,
     )
 
 
-async def _kill_in_time(it: Cluster, host: Host, kind: str) -> str:
+async def _kill_in_time(cluster: Cluster, host: Host, kind: str) -> str:
     """Kill the server during compaction; return the proof from its files, or "" if the kill came
     too late.
     """
@@ -120,7 +126,7 @@ async def _kill_in_time(it: Cluster, host: Host, kind: str) -> str:
     finished = _finished(folder)
     segments = _segments(folder)
     if kind == KINDS[0]:
-        await asyncio.sleep(it.rng.uniform(0, _WRITING_S))
+        await asyncio.sleep(cluster.rng.uniform(0, _WRITING_S))
         await host.kill()
         left = _unfinished(folder)
         return f"left {left[0]}" if left else ""

@@ -16,7 +16,7 @@ from jepsen_like.figures.workspace import (
     Cluster,
     MeasurementFailed,
     Workspace,
-    cluster,
+    running_cluster,
     settings_file,
     until,
 )
@@ -47,22 +47,22 @@ class Divergent(Figure):
     lasts: ClassVar[str] = "5 min"
 
     async def measure(self, workspace: Workspace, numbers: Sequence[int], done: Done) -> list[str]:
-        """See `Figure.measure`."""
+        """Execute rounds; see `Figure.measure`."""
         settings = f"[http]\nwrite_timeout_s = {WRITE_TIMEOUT_S}\n"
         entries = QUICK_ENTRIES if workspace.quick else ENTRIES
-        async with cluster(
+        async with running_cluster(
             workspace,
             self.name,
             workers=3,
             command_prefix=(sys.executable, "-m", "jepsen_like.figures.stubborn"),
             server_flags=settings_file(workspace, "impatient", settings),
-        ) as it:
+        ) as cluster:
             for number in numbers:
-                done(await _round(it, number, entries))
-            return await it.writers.missing_anywhere()
+                done(await _round(cluster, number, entries))
+            return await cluster.writers.missing_anywhere()
 
     def rows(self, record: Record) -> list[Row]:
-        """See `Figure.rows`."""
+        """Return the table of the results."""
         fewest = int(min(record.values("entries")))
         rejoin = record.values("rejoin_s")
         surviving = int(sum(record.values("surviving")))
@@ -81,36 +81,37 @@ class Divergent(Figure):
         ]
 
     def line(self, done: Round) -> str:
-        """See `Figure.line`."""
+        """Return a short description of a round for the terminal."""
         return (
             f"{done.values['entries']:,.0f} divergent entries, "
             f"rejoined after {done.values['rejoin_s']:.2f} s"
         )
 
 
-async def _round(it: Cluster, number: int, entries: int) -> Round:
-    network = it.environment.network
+async def _round(cluster: Cluster, number: int, entries: int) -> Round:
+    """Isolate a leader, fill its log with own entries, and measure the time until it rejoins."""
+    network = cluster.environment.network
     if network is None:
         raise MeasurementFailed("there is no network that could be cut")
-    await it.whole()
+    await cluster.whole()
     name = str(number)
-    it.writers.begin(name)
-    old = await it.leader()
-    others = [host for host in it.environment.servers if host is not old]
+    cluster.writers.begin(name)
+    old = await cluster.leader()
+    others = [host for host in cluster.environment.servers if host is not old]
     pairs = [(old.name, host.name) for host in others]
     await network.set_rules({p: _CUT for pair in pairs for p in (pair, pair[::-1])})
-    await _another_leads(it, old)
-    taken, divergent = await _diverge(it, old, number, entries)
+    await _another_leads(cluster, old)
+    taken, divergent = await _diverge(cluster, old, number, entries)
     await asyncio.sleep(
         ABANDONED_S
     )  # no client waits for these writes any more, so none is repeated
-    healed_s = it.now_s()
-    target = await _commit_index(it, others)
+    healed_s = cluster.now_s()
+    target = await _commit_index(cluster, others)
     await network.set_rules({})
-    await _caught_up(it, old, target)
-    rejoin_s = it.now_s() - healed_s
-    await it.whole()
-    losses, surviving = await _check(it, name, number)
+    await _caught_up(cluster, old, target)
+    rejoin_s = cluster.now_s() - healed_s
+    await cluster.whole()
+    losses, surviving = await _check(cluster, name, number)
     if taken:
         losses.append(f"round {name}: {taken} writes were acknowledged by a leader that was alone")
     return Round(
@@ -121,14 +122,14 @@ async def _round(it: Cluster, number: int, entries: int) -> Round:
     )
 
 
-async def _another_leads(it: Cluster, old: Host) -> None:
+async def _another_leads(cluster: Cluster, old: Host) -> None:
     async def elected() -> bool:
-        return await it.environment.leader() not in {None, old}
+        return await cluster.environment.leader() not in {None, old}
 
     await until(elected, "the others elect no leader", ELECTED_S_MAX)
 
 
-async def _diverge(it: Cluster, old: Host, number: int, entries: int) -> tuple[int, float]:
+async def _diverge(cluster: Cluster, old: Host, number: int, entries: int) -> tuple[int, float]:
     """Send writes to the isolated leader until it has `entries` uncommitted log entries.
 
     Returns:
@@ -137,15 +138,15 @@ async def _diverge(it: Cluster, old: Host, number: int, entries: int) -> tuple[i
     sent, taken, divergent = 0, 0, 0.0
     for _ in range(FILLS_MAX):
         more = round(entries - divergent)
-        taken += await _fill(it, old, number, range(sent, sent + more))
+        taken += await _fill(cluster, old, number, range(sent, sent + more))
         sent += more
-        divergent = await _uncommitted(it, old)
+        divergent = await _uncommitted(cluster, old)
         if divergent >= entries:
             break
     return taken, divergent
 
 
-async def _fill(it: Cluster, old: Host, number: int, keys: range) -> int:
+async def _fill(cluster: Cluster, old: Host, number: int, keys: range) -> int:
     """Send one write for each key; return the number of acknowledged ones."""
     numbers = iter(keys)
     acknowledged = 0
@@ -155,7 +156,7 @@ async def _fill(it: Cluster, old: Host, number: int, keys: range) -> int:
         for one in numbers:
             key = f"/v1/kv/{_ROOT}/{number}/{one}"
             try:
-                answer = await it.client.request(old.name, "PUT", key, body=b"divergent")
+                answer = await cluster.client.request(old.name, "PUT", key, body=b"divergent")
             except (NotSent, NoResponse):
                 continue
             acknowledged += answer.status == 200
@@ -166,20 +167,20 @@ async def _fill(it: Cluster, old: Host, number: int, keys: range) -> int:
     return acknowledged
 
 
-async def _uncommitted(it: Cluster, host: Host) -> float:
-    metrics = await it.metrics(host)
+async def _uncommitted(cluster: Cluster, host: Host) -> float:
+    metrics = await cluster.metrics(host)
     try:
         return metrics["raftreg_raft_last_log_index"] - metrics["raftreg_raft_commit_index"]
     except KeyError:
         raise MeasurementFailed(f"{host.name} gives no metrics") from None
 
 
-async def _commit_index(it: Cluster, hosts: Sequence[Host]) -> float:
-    found = [(await it.metrics(host)).get("raftreg_raft_commit_index", 0.0) for host in hosts]
+async def _commit_index(cluster: Cluster, hosts: Sequence[Host]) -> float:
+    found = [(await cluster.metrics(host)).get("raftreg_raft_commit_index", 0.0) for host in hosts]
     return max(found)
 
 
-async def _caught_up(it: Cluster, old: Host, target: float) -> None:
+async def _caught_up(cluster: Cluster, old: Host, target: float) -> None:
     """Wait until a server has applied all entries that were committed when the partition healed.
 
     Its own entries have the same indexes but can't be applied, because the others have the
@@ -187,21 +188,21 @@ async def _caught_up(it: Cluster, old: Host, target: float) -> None:
     """
 
     async def applied() -> bool:
-        return (await it.metrics(old)).get("raftreg_raft_applied_index", 0.0) >= target
+        return (await cluster.metrics(old)).get("raftreg_raft_applied_index", 0.0) >= target
 
     await until(applied, f"{old.name} is not back after the healing", REJOIN_S_MAX, _POLL_S)
 
 
-async def _check(it: Cluster, name: str, number: int) -> tuple[list[str], int]:
+async def _check(cluster: Cluster, name: str, number: int) -> tuple[list[str], int]:
     """Check that every server, by its own state, has all acknowledged writes and no
     divergent one.
     """
-    it.writers.begin(f"{name}-after")  # later writes do not belong to the round
+    cluster.writers.begin(f"{name}-after")  # later writes do not belong to the round
     losses: list[str] = []
     surviving = 0
-    for host in it.environment.servers:
-        losses += await _missing_at(it, name, host)
-        found = await it.writers.read(f"{_ROOT}/{number}/", server=host.name)
+    for host in cluster.environment.servers:
+        losses += await _missing_at(cluster, name, host)
+        found = await cluster.writers.read(f"{_ROOT}/{number}/", server=host.name)
         if found is None:
             raise MeasurementFailed(f"{host.name} answers no stale read")
         surviving += len(found)
@@ -210,12 +211,12 @@ async def _check(it: Cluster, name: str, number: int) -> tuple[list[str], int]:
     return losses, surviving
 
 
-async def _missing_at(it: Cluster, name: str, host: Host) -> list[str]:
+async def _missing_at(cluster: Cluster, name: str, host: Host) -> list[str]:
     """Return the acknowledged writes that a server still lacks after `APPLIED_S_MAX`."""
     missing: list[str] = []
 
     async def nothing() -> bool:
-        missing[:] = await it.writers.missing(name, server=host.name)
+        missing[:] = await cluster.writers.missing(name, server=host.name)
         return not missing
 
     with contextlib.suppress(MeasurementFailed):

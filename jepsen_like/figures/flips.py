@@ -32,7 +32,7 @@ from jepsen_like.figures.workspace import (
     Cluster,
     MeasurementFailed,
     Workspace,
-    cluster,
+    running_cluster,
     settings_file,
     until,
 )
@@ -86,7 +86,7 @@ class Flips(Figure):
     lasts: ClassVar[str] = "4 min"
 
     async def measure(self, workspace: Workspace, numbers: Sequence[int], done: Done) -> list[str]:
-        """See `Figure.measure`."""
+        """Execute rounds; see `Figure.measure`."""
         originals = await _originals(workspace)
         rng = Random(workspace.seed)
         with loopback.claimed() as net:
@@ -97,7 +97,7 @@ class Flips(Figure):
         return []
 
     def rows(self, record: Record) -> list[Row]:
-        """See `Figure.rows`."""
+        """Return the table of the results."""
         count = len(record.rounds)
         rows = [Row("bytes flipped", f"{count:,}", "1,000", count >= self.rounds)]
         for kind in KINDS:
@@ -114,7 +114,7 @@ class Flips(Figure):
         ]
 
     def line(self, done: Round) -> str:
-        """See `Figure.line`."""
+        """Return a short description of a round for the terminal."""
         if done.number % _SAID_SHARE:
             return ""
         facts = done.facts
@@ -129,12 +129,14 @@ async def _originals(workspace: Workspace) -> list[Original]:
     flags = settings_file(workspace, "short", f"{often}{TRAILING_ENTRIES}\n")
     longer = settings_file(workspace, "long", f"{often}{LONG_TRAILING_ENTRIES}\n")
     folders: dict[str, Path] = {}
-    async with cluster(workspace, "flips", workers=4, pause_s=0.002, server_flags=flags) as it:
-        n1, n2, n3 = it.environment.servers
+    async with running_cluster(
+        workspace, "flips", workers=4, pause_s=0.002, server_flags=flags
+    ) as cluster:
+        n1, n2, n3 = cluster.environment.servers
         await n2.stop()
         await n2.start(longer)
-        await it.whole()
-        await _written(it, WRITES)
+        await cluster.whole()
+        await _written(cluster, WRITES)
         for how, host in (("killed under load", n1), ("stopped in order", n2)):
             await (host.kill() if host is n1 else host.stop())
             folders[how] = _copy(host.data_dir / "raft", workspace.scratch / host.name)
@@ -143,14 +145,15 @@ async def _originals(workspace: Workspace) -> list[Original]:
     return [await _original(how, folder, workspace) for how, folder in folders.items()]
 
 
-async def _written(it: Cluster, count: int) -> None:
+async def _written(cluster: Cluster, count: int) -> None:
     async def written() -> bool:
-        return it.writers.total >= count
+        return cluster.writers.total >= count
 
     await until(written, f"{count} writes are not acknowledged", WRITTEN_S_MAX)
 
 
 async def _original(how: str, folder: Path, workspace: Workspace) -> Original:
+    """Open an unchanged data directory twice, and return the result for comparisons."""
     whole = await opened(_copy(folder, workspace.scratch / "copy"))
     again = await opened(workspace.scratch / "copy", whole.applied)
     if whole.fault or not whole.same_as(again):
@@ -176,6 +179,10 @@ def _copy(source: Path, target: Path) -> Path:
 async def _round(
     workspace: Workspace, number: int, original: Original, rng: Random, net: str
 ) -> Round:
+    """Change a byte in a copy of a data directory, and open it.
+
+    In some rounds a real server is started with it, too.
+    """
     kind = KINDS[number % len(KINDS)]
     folder = _copy(original.folder, workspace.scratch / "copy")
     flip = _flip(folder, kind, rng)
@@ -260,6 +267,7 @@ async def _real(
 
 
 def _server(address: str, data: Path, log: Path) -> ProcessHost:
+    """Return a server that is not started yet, and ends with this process."""
     command = [
         *(sys.executable, "-m", "raftreg_cli.main", "server", "--node", "figures"),
         *("--data-dir", str(data), "--bind", address, "--client", address),

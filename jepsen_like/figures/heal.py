@@ -10,7 +10,7 @@ from typing import ClassVar, Final
 from jepsen_like.environment.api import Host, Need, Rule
 from jepsen_like.figures.figure import Done, Figure, Row, median, none_lost, within
 from jepsen_like.figures.record import Record, Round
-from jepsen_like.figures.workspace import Cluster, MeasurementFailed, Workspace, cluster
+from jepsen_like.figures.workspace import Cluster, MeasurementFailed, Workspace, running_cluster
 
 HOLD_S: Final = (3.0, 12.0)
 BACK_S_MAX: Final = 60.0
@@ -30,14 +30,14 @@ class Heal(Figure):
     lasts: ClassVar[str] = "7 min"
 
     async def measure(self, workspace: Workspace, numbers: Sequence[int], done: Done) -> list[str]:
-        """See `Figure.measure`."""
-        async with cluster(workspace, self.name, workers=6) as it:
+        """Execute rounds; see `Figure.measure`."""
+        async with running_cluster(workspace, self.name, workers=6) as cluster:
             for number in numbers:
-                done(await _round(it, number, KINDS[number % len(KINDS)]))
-            return await it.writers.missing_anywhere()
+                done(await _round(cluster, number, KINDS[number % len(KINDS)]))
+            return await cluster.writers.missing_anywhere()
 
     def rows(self, record: Record) -> list[Row]:
-        """See `Figure.rows`."""
+        """Return the table of the results."""
         every = record.values("back_s")
         rows = [Row("partitions healed", str(len(every)), "30", len(every) >= self.rounds)]
         for kind in KINDS:
@@ -52,7 +52,7 @@ class Heal(Figure):
         return [*rows, Row("packets dropped", f"{dropped:,}"), none_lost(record)]
 
     def line(self, done: Round) -> str:
-        """See `Figure.line`."""
+        """Return a short description of a round for the terminal."""
         return (
             f"{done.kind} for {done.values['held_s']:.1f} s: "
             f"back after {done.values['back_s']:.2f} s"
@@ -62,25 +62,28 @@ class Heal(Figure):
 KINDS: Final = ("every server alone", "leader alone", "a follower alone")
 
 
-async def _round(it: Cluster, number: int, kind: str) -> Round:
-    network = it.environment.network
+async def _round(cluster: Cluster, number: int, kind: str) -> Round:
+    """Partition the servers, heal them, and measure the time until all accept writes."""
+    network = cluster.environment.network
     if network is None:
         raise MeasurementFailed("there is no network that could be cut")
-    await it.whole()
+    await cluster.whole()
     name = str(number)
-    it.writers.begin(name)
-    rules = _rules(it, kind, await it.leader())
-    before = await _dropped(it, rules)
+    cluster.writers.begin(name)
+    rules = _rules(cluster, kind, await cluster.leader())
+    before = await _dropped(cluster, rules)
     await network.set_rules(rules)
-    held_s = it.rng.uniform(*HOLD_S)
+    held_s = cluster.rng.uniform(*HOLD_S)
     await asyncio.sleep(held_s)
-    dropped = await _dropped(it, rules) - before
-    healed_s = it.now_s()
+    dropped = await _dropped(cluster, rules) - before
+    healed_s = cluster.now_s()
     await network.set_rules({})
-    back = await asyncio.gather(*(_back(it, host, healed_s) for host in it.environment.servers))
+    back = await asyncio.gather(
+        *(_back(cluster, host, healed_s) for host in cluster.environment.servers)
+    )
     if not dropped:
         raise MeasurementFailed(f"round {number}: the partition dropped no packet: it did not act")
-    losses = await it.check_round(name)
+    losses = await cluster.check_round(name)
     return Round(
         number,
         kind,
@@ -88,16 +91,17 @@ async def _round(it: Cluster, number: int, kind: str) -> Round:
         facts={
             "dropped": dropped,
             "back_s": {
-                h.name: round(s, 3) for h, s in zip(it.environment.servers, back, strict=True)
+                h.name: round(s, 3) for h, s in zip(cluster.environment.servers, back, strict=True)
             },
         },
         losses=losses,
     )
 
 
-def _rules(it: Cluster, kind: str, leader: Host) -> Mapping[tuple[str, str], Rule]:
-    names = [host.name for host in it.environment.servers]
-    follower = it.rng.choice([name for name in names if name != leader.name])
+def _rules(cluster: Cluster, kind: str, leader: Host) -> Mapping[tuple[str, str], Rule]:
+    """Return the rules that isolate the servers of this kind of round from all others."""
+    names = [host.name for host in cluster.environment.servers]
+    follower = cluster.rng.choice([name for name in names if name != leader.name])
     alone = {
         "every server alone": set(names),
         "leader alone": {leader.name},
@@ -106,14 +110,14 @@ def _rules(it: Cluster, kind: str, leader: Host) -> Mapping[tuple[str, str], Rul
     return {pair: _CUT for pair in permutations(names, 2) if alone & set(pair)}
 
 
-async def _dropped(it: Cluster, rules: Mapping[tuple[str, str], Rule]) -> int:
-    network = it.environment.network
+async def _dropped(cluster: Cluster, rules: Mapping[tuple[str, str], Rule]) -> int:
+    network = cluster.environment.network
     assert network is not None
     counts = await network.counts()
     return sum(counts[pair].dropped for pair in rules if pair in counts)
 
 
-async def _back(it: Cluster, host: Host, healed_s: float) -> float:
+async def _back(cluster: Cluster, host: Host, healed_s: float) -> float:
     """Return the seconds from the healing to the first acknowledgement of a later write by this
     server.
     """
@@ -123,8 +127,8 @@ async def _back(it: Cluster, host: Host, healed_s: float) -> float:
             while True:
                 attempt += 1
                 key = f"probe/{host.name}/{attempt}"
-                if await it.writers.put(host.name, key, b"probe", PROBE_S_MAX):
-                    return it.now_s() - healed_s
+                if await cluster.writers.put(host.name, key, b"probe", PROBE_S_MAX):
+                    return cluster.now_s() - healed_s
                 await asyncio.sleep(_PAUSE_S)
     except TimeoutError:
         raise MeasurementFailed(

@@ -17,7 +17,7 @@ from jepsen_like.figures.figure import (
     within,
 )
 from jepsen_like.figures.record import Record, Round
-from jepsen_like.figures.workspace import Cluster, MeasurementFailed, Workspace, cluster
+from jepsen_like.figures.workspace import Cluster, MeasurementFailed, Workspace, running_cluster
 
 BACK_S_MAX: Final = 60.0
 SETTLE_S: Final = 0.5  #: time after the first new write in which the longest gap is measured
@@ -33,14 +33,14 @@ class LeaderKills(Figure):
     lasts: ClassVar[str] = "8 min"
 
     async def measure(self, workspace: Workspace, numbers: Sequence[int], done: Done) -> list[str]:
-        """See `Figure.measure`."""
-        async with cluster(workspace, self.name) as it:
+        """Execute rounds; see `Figure.measure`."""
+        async with running_cluster(workspace, self.name) as cluster:
             for number in numbers:
-                done(await _round(it, number))
-            return await it.writers.missing_anywhere()
+                done(await _round(cluster, number))
+            return await cluster.writers.missing_anywhere()
 
     def rows(self, record: Record) -> list[Row]:
-        """See `Figure.rows`."""
+        """Return the table of the results."""
         outages = record.values("outage_s")
         return [
             Row("leaders killed", str(len(outages)), "100", len(outages) >= self.rounds),
@@ -52,32 +52,33 @@ class LeaderKills(Figure):
         ]
 
     def line(self, done: Round) -> str:
-        """See `Figure.line`."""
+        """Return a short description of a round for the terminal."""
         return f"outage {done.values['outage_s']:.2f} s after {done.facts['killed']} was killed"
 
 
-async def _round(it: Cluster, number: int) -> Round:
-    await it.whole()
+async def _round(cluster: Cluster, number: int) -> Round:
+    """Kill the leader, and measure the time without an acknowledged write."""
+    await cluster.whole()
     name = str(number)
-    it.writers.begin(name)
-    await asyncio.sleep(it.rng.uniform(*CALM_S))
-    leader = await it.leader()
+    cluster.writers.begin(name)
+    await asyncio.sleep(cluster.rng.uniform(*CALM_S))
+    leader = await cluster.leader()
     pid = leader.pid
-    killed_s = it.now_s()
+    killed_s = cluster.now_s()
     await leader.kill()
-    first = await it.writers.acknowledged_after(killed_s, BACK_S_MAX)
+    first = await cluster.writers.acknowledged_after(killed_s, BACK_S_MAX)
     if first is None:
         raise MeasurementFailed(
             f"round {number}: no write is acknowledged {BACK_S_MAX:g} s after the kill"
         )
     await asyncio.sleep(SETTLE_S)
-    outage_s = it.writers.outage_s(killed_s, first.ended_s + SETTLE_S)
+    outage_s = cluster.writers.outage_s(killed_s, first.ended_s + SETTLE_S)
     await leader.start()
-    await it.whole()
-    losses = await it.check_round(name)
+    await cluster.whole()
+    losses = await cluster.check_round(name)
     return Round(
         number,
-        values={"outage_s": outage_s, "acknowledged": len(it.writers.acknowledged[name])},
+        values={"outage_s": outage_s, "acknowledged": len(cluster.writers.acknowledged[name])},
         facts={"killed": leader.name, "pid": pid, "pid_after": leader.pid},
         losses=losses,
     )

@@ -116,6 +116,7 @@ def _refused(fault: StorageError) -> Opened:
 
 
 def _log_digest(folder: Path) -> str:
+    """Return a digest of the log's entries, term and vote."""
     disk = RealDisk.open(folder, _at_once)
     journal = DurableJournal.open(disk)
     try:

@@ -9,7 +9,7 @@ from typing import ClassVar, Final
 from jepsen_like.environment.api import Host, Need
 from jepsen_like.figures.figure import Done, Figure, Row, none_lost
 from jepsen_like.figures.record import Record, Round
-from jepsen_like.figures.workspace import Cluster, Workspace, cluster
+from jepsen_like.figures.workspace import Cluster, Workspace, running_cluster
 from jepsen_like.nemeses.disk import cut_power, disk_of
 
 LOAD_S: Final = (0.4, 2.0)
@@ -28,16 +28,16 @@ class PowerCuts(Figure):
     lasts: ClassVar[str] = "25 min"
 
     async def measure(self, workspace: Workspace, numbers: Sequence[int], done: Done) -> list[str]:
-        """See `Figure.measure`."""
-        async with cluster(
+        """Execute rounds; see `Figure.measure`."""
+        async with running_cluster(
             workspace, self.name, disk=True, workers=12, pause_s=0.02, body_bytes=600
-        ) as it:
+        ) as cluster:
             for number in numbers:
-                done(await _round(it, number, KINDS[number % len(KINDS)]))
-            return await it.writers.missing_anywhere()
+                done(await _round(cluster, number, KINDS[number % len(KINDS)]))
+            return await cluster.writers.missing_anywhere()
 
     def rows(self, record: Record) -> list[Row]:
-        """See `Figure.rows`."""
+        """Return the table of the results."""
         cuts = len(record.rounds)
         kinds = [f"{len(record.values('servers', kind))} of {kind}" for kind in KINDS]
         lost = {
@@ -57,7 +57,7 @@ class PowerCuts(Figure):
         ]
 
     def line(self, done: Round) -> str:
-        """See `Figure.line`."""
+        """Return a short description of a round for the terminal."""
         lost = done.facts["lost"]
         return (
             f"{done.kind}: the disks forgot {lost['writes']} writes, "
@@ -65,48 +65,50 @@ class PowerCuts(Figure):
         )
 
 
-async def _round(it: Cluster, number: int, kind: str) -> Round:
-    await it.whole()
+async def _round(cluster: Cluster, number: int, kind: str) -> Round:
+    """Cut the power of some servers under load, start them again, and check the writes."""
+    await cluster.whole()
     name = str(number)
-    it.writers.begin(name)
+    cluster.writers.begin(name)
     # With slow disks there is unsynced data at any moment.
-    await _set_delay(it, DELAY_S)
-    await asyncio.sleep(it.rng.uniform(*LOAD_S))
-    hosts = await _chosen(it, kind)
-    torn = bool(it.rng.getrandbits(1))
-    losses_of = await cut_power(hosts, it.rng, torn=torn)
+    await _set_delay(cluster, DELAY_S)
+    await asyncio.sleep(cluster.rng.uniform(*LOAD_S))
+    hosts = await _chosen(cluster, kind)
+    torn = bool(cluster.rng.getrandbits(1))
+    losses_of = await cut_power(hosts, cluster.rng, torn=torn)
     lost = {
         what: sum(one.get(what, 0) for one in losses_of.values())
         for what in ("writes", "bytes", "names")
     }
-    await asyncio.sleep(it.rng.uniform(*DARK_S))
-    await _set_delay(it, 0.0)
+    await asyncio.sleep(cluster.rng.uniform(*DARK_S))
+    await _set_delay(cluster, 0.0)
     for host in hosts:
         await host.start()
-    await it.whole()
-    losses = await it.check_round(name)
+    await cluster.whole()
+    losses = await cluster.check_round(name)
     return Round(
         number,
         kind,
-        values={"servers": len(hosts), "acknowledged": len(it.writers.acknowledged[name])},
+        values={"servers": len(hosts), "acknowledged": len(cluster.writers.acknowledged[name])},
         facts={"servers": [host.name for host in hosts], "torn": torn, "lost": lost},
         losses=losses,
     )
 
 
-async def _chosen(it: Cluster, kind: str) -> list[Host]:
-    servers = it.environment.servers
+async def _chosen(cluster: Cluster, kind: str) -> list[Host]:
+    """Return the servers that lose power in this kind of round: a random one by default."""
+    servers = cluster.environment.servers
     match kind:
         case "all servers":
             return list(servers)
         case "the leader":
-            return [await it.leader()]
+            return [await cluster.leader()]
         case "two of three":
-            return it.rng.sample(servers, 2)
+            return cluster.rng.sample(servers, 2)
         case _:
-            return [it.rng.choice(servers)]
+            return [cluster.rng.choice(servers)]
 
 
-async def _set_delay(it: Cluster, delay_s: float) -> None:
-    disks = [disk_of(host) for host in it.environment.servers]
+async def _set_delay(cluster: Cluster, delay_s: float) -> None:
+    disks = [disk_of(host) for host in cluster.environment.servers]
     await asyncio.gather(*(disk.set_faults(delay_s=delay_s) for disk in disks))

@@ -89,6 +89,10 @@ def _command(names: Sequence[str], quick: bool, folder: Path) -> list[str]:
 
 
 def _measure_all(names: Sequence[str], quick: bool, folder: Path) -> int:
+    """Measure figures one after the other.
+
+    Return the worst exit code; an interrupt ends them all.
+    """
     console = Console(highlight=False, soft_wrap=True)
     codes = []
     for name in names:
@@ -103,6 +107,10 @@ def _measure_all(names: Sequence[str], quick: bool, folder: Path) -> int:
 
 
 def _measure(figure: Figure, quick: bool, folder: Path, console: Console) -> int:
+    """Continue the record of a figure, or begin a new one, and print its table.
+
+    Return the exit code.
+    """
     lacks = [why for need in sorted(figure.needs, key=str) if (why := capabilities().missing(need))]
     if lacks:
         console.print(f"{figure.name}: not possible here: {'; '.join(lacks)}", markup=False)
@@ -188,6 +196,7 @@ def _first(group: BaseExceptionGroup[BaseException]) -> str:
 
 
 def _write(names: Sequence[str], folder: Path, document: Path, quick: bool) -> None:
+    """Write the tables of all figures that have a record into the document."""
     tables = {}
     for name in names:
         record = load(_path(folder, name, quick))

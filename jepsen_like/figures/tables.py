@@ -27,6 +27,7 @@ def markdown(figure: Figure, record: Record) -> str:
 
 
 def _about(figure: Figure, record: Record) -> str:
+    """Describe machine and completeness of a record, for the text below its table."""
     parts = [f"{name} {value}" for name, value in record.machine.items()]
     loads = ", ".join(f"{load:.1f}" for load in record.load_average)
     text = f"{', '.join(parts)}; load average before: {loads}."

@@ -106,6 +106,7 @@ class Cluster:
         await until(self._is_whole, "the leader does not call all servers healthy", WHOLE_S_MAX)
 
     async def _is_whole(self) -> bool:
+        """Return whether there is a leader that sees all servers healthy."""
         leader = await self.environment.leader(timeout_s=1.0)
         if leader is None:
             return False
@@ -132,7 +133,7 @@ class Cluster:
 
 
 @contextlib.asynccontextmanager
-async def cluster(
+async def running_cluster(
     workspace: Workspace,
     name: str,
     *,

@@ -105,6 +105,7 @@ class Writers:
             await asyncio.sleep(self._rng.uniform(0, 2 * self._pause_s))
 
     async def _write(self, server: str) -> None:
+        """Write a new key. One that is not acknowledged may exist or not."""
         self._number += 1
         number, name, acks = self._number, self.round, self.acks
         began_s = asyncio.get_running_loop().time()
@@ -203,6 +204,10 @@ class Writers:
             return None
 
     async def _read(self, server: str, prefix: str, how: dict[str, str]) -> dict[str, bytes] | None:
+        """Return all keys with a prefix; None if the server does not answer.
+
+        `how` is the consistency.
+        """
         try:
             answer = await self._client.request(
                 server,

@@ -45,6 +45,7 @@ def read(lines: Iterable[str]) -> Recorded:
 def _event(
     recorded: Recorded, clients: Clients, at: int, process: str, kind: str, rest: str
 ) -> None:
+    """Add a line to the history. A cas that failed counts as a read of another value."""
     found = _CALL.fullmatch(rest)
     if found is None:
         raise Unreadable(f"line {at + 1}: no operation of a register: {rest[:60]!r}")

@@ -46,6 +46,7 @@ def read(lines: Iterable[str]) -> Recorded:
 
 
 def _event(recorded: Recorded, clients: Clients, process: str, kind: str, event: Pending) -> None:
+    """Add a line to the history. It ends the operation that its process has begun."""
     if kind == "invoke":
         if event.f != "get" and event.value is None:
             raise Unreadable(f"line {event.at + 1}: {event.f} of nothing")

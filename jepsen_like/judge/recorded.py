@@ -57,6 +57,7 @@ def _set(events: list[Event]) -> Recorded:
 
 
 def _add(recorded: Recorded, operation: Operation) -> None:
+    """Add an operation on a set. Reads without a result and failed adds are left out."""
     invoke, completion = operation.invoke, operation.completion
     if invoke.f == "read":
         if completion is not None and completion.type is Type.OK:

@@ -111,6 +111,7 @@ class Instance:
         return b",".join(self._journal.read_bytes().splitlines())
 
     def _definition(self) -> dict[str, object]:
+        """Return the registration of this instance with its sidecar."""
         host, _, port = self.endpoint.rpartition(":")
         check = {"HTTP": f"http://{self.endpoint}/health", "Interval": "1s", "Timeout": "5s"}
         sidecar = {"Port": SIDECAR_PORT, "Proxy": {"LocalServiceAddress": host}}
@@ -132,6 +133,7 @@ class Instance:
     async def _handle_connection(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
+        """Handle the requests of a connection. One that can't be read is noted in the journal."""
         try:
             while await self._handle_request(reader, writer):
                 await writer.drain()
@@ -155,6 +157,7 @@ class Instance:
         return True
 
     async def _call(self, request: Request, writer: asyncio.StreamWriter) -> bool:
+        """Execute a call as the present manner demands. Return False to close the connection."""
         number = int(request.path.removeprefix("/call/"))
         expected = content(number, request.number("asks"))
         self._note(number, "" if request.body == expected else "the request's body is another")
@@ -225,6 +228,7 @@ async def read_request(reader: asyncio.StreamReader) -> Request:
 
 
 async def _chunks(reader: asyncio.StreamReader) -> bytes:
+    """Read a body in chunks (RFC 9112, 7.1)."""
     body = b""
     while length := int((await reader.readuntil(b"\r\n")).partition(b";")[0], 16):
         body += await reader.readexactly(length)

@@ -108,7 +108,7 @@ class _Moved(Fault):
         """Measure the clock before the healing; "proved" is True if it was as wrong as intended."""
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """See `Fault.inject`."""
+        """Begin the fault; return what it affects, for the history."""
         hosts = operators.running(environment.servers)
         chosen = rng.sample(hosts, rng.randint(min(1, len(hosts)), len(hosts)))
         for host in sorted(chosen, key=lambda host: host.name):
@@ -117,7 +117,7 @@ class _Moved(Fault):
         return dict(self._moved)
 
     async def heal(self, environment: Environment) -> Evidence:
-        """See `Fault.heal`."""
+        """End the fault and repair its damage; return the proof that it acted."""
         moved, self._moved = self._moved, {}
         hosts = [environment.host(name) for name in moved if environment.host(name).pid is not None]
         proofs = await asyncio.gather(*(self._proof(host, moved[host.name]) for host in hosts))
@@ -161,6 +161,10 @@ class ClockSkew(_Moved):
         return {"rate": round(rate, 3), "before_s": before_s}
 
     async def _proof(self, host: Host, how: dict[str, Any]) -> dict[str, Any]:
+        """Compare the clock with that before the fault.
+
+        It must have drifted in the right direction.
+        """
         after_s, before_s = await self._clock_reader.offset_s(host), how.get("before_s")
         if after_s is None or before_s is None:
             return {**how, "after_s": after_s, "proved": False}

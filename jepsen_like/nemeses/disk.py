@@ -80,7 +80,7 @@ class _Failing(Fault):
         return dict(self.faults)
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """See `Fault.inject`."""
+        """Begin the fault; return what it affects, for the history."""
         hosts = operators.running(environment.servers)
         count = min(len(hosts), rng.randint(1, operators.spared(environment)))
         done = {}
@@ -92,7 +92,7 @@ class _Failing(Fault):
         return done
 
     async def heal(self, environment: Environment) -> Evidence:
-        """See `Fault.heal`."""
+        """End the fault and repair its damage; return the proof that it acted."""
         facts = {}
         for name, before in self._before.items():
             host = environment.host(name)
@@ -156,14 +156,14 @@ class _PowerLoss(Fault):
         """Return the servers that lose power."""
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """See `Fault.inject`."""
+        """Begin the fault; return what it affects, for the history."""
         hosts = operators.running(await self._choose(environment, rng))
         self._pids = {host.name: host.pid for host in hosts}
         self._lost = await cut_power(hosts, rng, torn=self.torn)
         return {"lost": self._lost}
 
     async def heal(self, environment: Environment) -> Evidence:
-        """See `Fault.heal`."""
+        """End the fault and repair its damage; return the proof that it acted."""
         lost, pids = self._lost, self._pids
         self._lost, self._pids = {}, {}
         gone = {name: environment.host(name).pid != pid for name, pid in pids.items()}
@@ -264,7 +264,7 @@ class _FlipByte(Fault):
         self._damaged: str | None = None
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """See `Fault.inject`."""
+        """Begin the fault; return what it affects, for the history."""
         if not await operators.whole(environment, environment.servers, _STARTED_S_MAX):
             return {"skipped": "not all servers are healthy"}
         host = rng.choice(environment.servers)
@@ -285,7 +285,7 @@ class _FlipByte(Fault):
         return True
 
     async def heal(self, environment: Environment) -> Evidence:
-        """See `Fault.heal`."""
+        """End the fault and repair its damage; return the proof that it acted."""
         flip, name = self._flip, self._damaged
         if name is not None:
             host = environment.host(name)
@@ -317,6 +317,7 @@ class FlipSnapshot(_FlipByte):
     pattern = "snapshot-*.snap"
 
     async def _prepare(self, environment: Environment, host: Host) -> bool:
+        """Make the server write a snapshot, if it has none. Return False if it does not in time."""
         if _files(host, self.pattern):
             return True
         await host.stop()
@@ -366,6 +367,7 @@ async def _judge(
 
 
 def _outcome(host: Host, flipped: dict[str, Any], about: list[str]) -> Outcome:
+    """Return the server's reaction to the flipped bit, by its state and new log lines."""
     if host.pid is None:
         refused = any("corrupt at byte" in line for line in about)
         return Outcome.REFUSED if refused else Outcome.NO_ANSWER

@@ -33,7 +33,7 @@ class WipeOne(Fault):
         self._wiped: dict[str, Any] | None = None
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """See `Fault.inject`."""
+        """Begin the fault; return what it affects, for the history."""
         if not await operators.whole(environment, environment.servers, _CHANGE_S_MAX):
             return {"skipped": "not all servers are healthy"}
         host = rng.choice(environment.servers)
@@ -46,7 +46,7 @@ class WipeOne(Fault):
         return dict(self._wiped)
 
     async def heal(self, environment: Environment) -> Evidence:
-        """See `Fault.heal`."""
+        """End the fault and repair its damage; return the proof that it acted."""
         wiped, self._wiped = self._wiped, None
         await operators.revive(environment)
         if wiped is None:
@@ -72,7 +72,7 @@ class Membership(Fault):
         self._joined: dict[str, Host] = {}
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """See `Fault.inject`."""
+        """Begin the fault; return what it affects, for the history."""
         for _ in range(rng.randint(2, 4)):
             joins = [one for one in environment.spares if one.name not in self._joined]
             voters = len(environment.servers) - len(self._away) + len(self._joined)
@@ -84,7 +84,7 @@ class Membership(Fault):
         return {"changes": list(self._changes)}
 
     async def heal(self, environment: Environment) -> Evidence:
-        """See `Fault.heal`. Afterwards all servers are members, and no spare is."""
+        """End the fault; see `Fault.heal`. Afterwards all servers are members, and no spare is."""
         changes, self._changes = self._changes, []
         for host in list(self._away.values()):
             await operators.empty(host)
@@ -109,6 +109,7 @@ class Membership(Fault):
         self._changes.append({"join": host.name, "done": done})
 
     async def _leave(self, environment: Environment, host: Host) -> None:
+        """Remove a member and stop it. If the removal fails, it stays a member."""
         self._away[host.name] = host
         done = await operators.remove(environment, host, _CHANGE_S_MAX)
         if done:
@@ -128,20 +129,24 @@ class TransferLeader(Fault):
         self._transfers: list[dict[str, Any]] = []
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """See `Fault.inject`."""
+        """Begin the fault; return what it affects, for the history."""
         for _ in range(rng.randint(3, 6)):
             self._transfers.append(await self._transfer(environment, rng))
             await asyncio.sleep(rng.uniform(0.0, 0.5))
         return {"transfers": list(self._transfers)}
 
     async def heal(self, environment: Environment) -> Evidence:
-        """See `Fault.heal`."""
+        """End the fault and repair its damage; return the proof that it acted."""
         transfers, self._transfers = self._transfers, []
         await operators.revive(environment)
         done = [one for one in transfers if one["from"] and one["to"] not in {None, one["from"]}]
         return Evidence(acted=bool(done), facts={"transfers": transfers, "done": len(done)})
 
     async def _transfer(self, environment: Environment, rng: Random) -> dict[str, Any]:
+        """Transfer the leadership, to a given server or to any.
+
+        Return the change for the history.
+        """
         before = await environment.leader()
         if before is None:
             return {"from": None, "to": None}
@@ -166,7 +171,7 @@ class SnapshotRestart(Fault):
         self._host: str | None = None
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """See `Fault.inject`."""
+        """Begin the fault; return what it affects, for the history."""
         host = rng.choice(operators.running(environment.servers) or environment.servers)
         self._host = host.name
         flags = small_snapshots(host)
@@ -181,7 +186,7 @@ class SnapshotRestart(Fault):
         return {"kills": list(self._kills)}
 
     async def heal(self, environment: Environment) -> Evidence:
-        """See `Fault.heal`."""
+        """End the fault and repair its damage; return the proof that it acted."""
         kills, self._kills = self._kills, []
         name, self._host = self._host, None
         if name is not None:

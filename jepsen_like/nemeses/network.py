@@ -111,7 +111,7 @@ class Cut(NetworkFault):
     """A partition. It took effect if packets were dropped, and none passed a cut link."""
 
     def judge(self, rules: Mapping[Pair, Rule], grown: Mapping[Pair, PairCount]) -> Evidence:
-        """See the class. A flapping partition must also have let packets pass."""
+        """Decide as the class describes. A flapping partition must also have let packets pass."""
         leaks = any(
             rule.drop and not rule.flap_s and grown[pair].passed for pair, rule in rules.items()
         )

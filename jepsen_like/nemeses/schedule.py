@@ -154,6 +154,7 @@ class Nemesis:
         )
 
     async def _inject(self, faults: Sequence[Fault]) -> None:
+        """Inject faults one after the other. One that fails is healed like the others later."""
         for fault in faults:
             self._touched |= {family(fault)}
             one = _Open(fault, self._count, self._recorder.note(f"start-{fault.name}").time_ns)
@@ -177,6 +178,7 @@ class Nemesis:
         self._touched = frozenset()
 
     def _write(self, one: _Open, heal_ns: int, evidence: Evidence, error: str | None) -> None:
+        """Record the end of a fault, in the history and in the file of injections."""
         why = one.error or error
         value = {"acted": evidence.acted, **evidence.facts}
         end_ns = self._recorder.note(f"stop-{one.fault.name}", value, why).time_ns

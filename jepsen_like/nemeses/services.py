@@ -43,7 +43,7 @@ class KillingOfServices(Killing):
         return [rng.choice(running)] if running else []
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """See `Killing.inject`."""
+        """Kill the victims at once; see `Killing.inject`."""
         done = await super().inject(environment, rng)
         return {**done, "only": list(done["killed"])}
 
@@ -114,7 +114,7 @@ class PausingOfServices(Pausing):
         return rng.choice(running) if running else None
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """See `Pausing.inject`."""
+        """Pause the process; see `Pausing.inject`."""
         done = await super().inject(environment, rng)
         return {**done, "only": [done["paused"]] if done["paused"] else []}
 

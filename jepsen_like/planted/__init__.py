@@ -188,6 +188,15 @@ _ALL: Final[tuple[Bug, ...]] = (
         kinds=frozenset({"forgotten"}),
     ),
     Bug(
+        name="lasting-tokens",
+        what="a server accepts a deleted token that it has seen before",
+        patch=registry.lasting_tokens,
+        workload="tokens",
+        nemesis="none",
+        kinds=frozenset({"not-linearizable"}),
+        time_limit_s=4.0,
+    ),
+    Bug(
         name="repeated-post",
         what="a sidecar repeats requests that may have taken effect",
         patch=mesh.repeated_post,

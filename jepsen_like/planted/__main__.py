@@ -11,6 +11,7 @@ _USAGE = "usage: python -m jepsen_like.planted BUG -- COMMAND…"
 
 
 def _run(arguments: list[str]) -> None:
+    """Patch raftreg with the bug, then run its command line."""
     if len(arguments) < 3 or arguments[1] != "--":
         sys.exit(_USAGE)
     if arguments[0] not in BUGS:

@@ -137,6 +137,10 @@ def main(names: Sequence[str], *, root: bool = True) -> int:
 def _prove(
     bug: Bug, folder: Path, lacks: dict[Need, str], console: Console, *, root: bool
 ) -> tuple[Bug, str, bool]:
+    """Run a bug until an attempt catches it.
+
+    Return the bug, a description, and whether it was caught.
+    """
     reason = lacking(bug, lacks)
     if reason is not None:
         return bug, f"not tried: {reason}", False

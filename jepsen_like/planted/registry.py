@@ -10,6 +10,7 @@ from typing import Any
 from jepsen_like.planted.bug import replace
 from jepsen_like.planted.consensus import small_snapshots
 from raftreg.core import kv, snapshot
+from raftreg.core.access.principals import Principal, Principals
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Changes, Topic
 from raftreg.core.commands import KVOp, KVVerb
@@ -130,3 +131,16 @@ def forgetful_agent() -> None:
             raise
 
     replace(CatalogView, "_follow", follow)
+
+
+def lasting_tokens() -> None:
+    """Let a server accept every token that it has accepted once."""
+    real, seen = Principals.with_hash, dict[bytes, Principal]()
+
+    def with_hash(self: Principals, secret_hash: bytes, now_ms: int) -> Principal | None:
+        found = real(self, secret_hash, now_ms) or seen.get(secret_hash)
+        if found is not None:
+            seen[secret_hash] = found
+        return found
+
+    replace(Principals, "with_hash", with_hash)

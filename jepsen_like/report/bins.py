@@ -103,6 +103,7 @@ class TimeBins:
         self._at(begun_ns).begun[place].add(ended_ns - begun_ns)
 
     def _at(self, time_ns: int) -> Bin:
+        """Return the interval of a time. If there would be too many, each two are joined first."""
         time_ns = max(time_ns, 0)
         while time_ns // self.width_ns >= BINS_MAX:
             self._fold()

@@ -99,6 +99,7 @@ def _columns(
     place: int,
     y: Callable[[float], float],
 ) -> Iterator[str]:
+    """Yield a column for each interval, on top of the columns of the places before."""
     for number, rate in enumerate(rates):
         if not rate[place]:
             continue

@@ -156,6 +156,7 @@ def _texts(operation: Operation) -> tuple[str, str]:
 
 
 def _second(operation: Operation) -> str:
+    """Return the second line of text in an operation's box."""
     invoke, completion = operation.invoke, operation.completion
     parts = [operation.type.value if completion is not None else "never ended"]
     if node := (completion.node if completion is not None else None) or invoke.node:
@@ -195,6 +196,7 @@ def _right(chosen: Sequence[Operation], places: dict[int, float]) -> float:
 
 
 def _box(operation: Operation, places: dict[int, float], right: float, y: float) -> Box:
+    """Return the box of an operation. With an unknown outcome it is open to the right."""
     first, second = _texts(operation)
     start = places[operation.invoke.index]
     completion = operation.completion
@@ -213,6 +215,7 @@ def _box(operation: Operation, places: dict[int, float], right: float, y: float)
 
 
 def _marks(chosen: Sequence[Operation], places: dict[int, float]) -> list[Mark]:
+    """Return the times below the axis. Texts that would overlap are left out."""
     times = {o.invoke.index: o.invoke.time_ns for o in chosen}
     times |= {o.completion.index: o.completion.time_ns for o in chosen if o.completion is not None}
     marks: list[Mark] = []
@@ -228,6 +231,7 @@ def _marks(chosen: Sequence[Operation], places: dict[int, float]) -> list[Mark]:
 
 
 def _steps(chosen: Sequence[Operation]) -> list[Step]:
+    """Return the events of the operations as a list in their order."""
     events = [event for o in chosen for event in (o.invoke, o.completion) if event is not None]
     return [
         Step(
@@ -249,6 +253,7 @@ def _steps(chosen: Sequence[Operation]) -> list[Step]:
 
 
 def _faults(chosen: Sequence[Operation], survey: Survey) -> str:
+    """Name the faults that were active during the operations; "" without any."""
     if not chosen:
         return ""
     start = min(o.invoke.time_ns for o in chosen)

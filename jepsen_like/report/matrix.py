@@ -83,6 +83,7 @@ def _is_run(path: Path) -> bool:
 
 
 def _cell(path: Path, folder: Path, results: Results) -> Cell:
+    """Return the table cell of a run. It links to the report, or to the folder if there is none."""
     href = urllib.parse.quote(str(path.relative_to(folder)))
     why = formatting.value(results.why, 400)
     return Cell(
@@ -98,6 +99,7 @@ def _cell(path: Path, folder: Path, results: Results) -> Cell:
 
 
 def _render(folder: Path, cells: dict[tuple[str, str], list[Cell]], broken: list[str]) -> str:
+    """Return the HTML page."""
     every = [cell for some in cells.values() for cell in some]
     failed = [
         (workload, nemesis, cell)
@@ -134,6 +136,7 @@ def _whole(verdicts: list[Valid], broken: bool) -> Valid:
 
 
 def _sentence(valid: Valid, every: list[Cell]) -> str:
+    """Return the result of the whole matrix in a few words."""
     anomalous = sum(cell.valid is Valid.FALSE for cell in every)
     match valid:
         case Valid.TRUE:

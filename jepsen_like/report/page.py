@@ -143,6 +143,7 @@ def page(template: str, **values: Any) -> str:
 
 @cache
 def _environment() -> jinja2.Environment:
+    """Return the environment of the templates. All texts are escaped."""
     environment = jinja2.Environment(
         loader=jinja2.FileSystemLoader(TEMPLATES),
         autoescape=True,
@@ -220,6 +221,7 @@ def _cut(anomaly: Anomaly) -> Anomaly:
 
 
 def _settings(run: Run) -> list[tuple[str, str]]:
+    """Return the settings of the run as rows. Those without a value are left out."""
     missing = {name: why for name, why in run.capabilities.items() if why}
     settings = [
         ("workload", run.workload),
@@ -245,6 +247,7 @@ def _faults(proofs: Sequence[tuple[Window, Injection | None]]) -> list[FaultRow]
 
 
 def _fault(window: Window, injection: Injection | None) -> FaultRow:
+    """Return the row of a fault, from the history and, if it is there, from its injection."""
     stop = window.stop_ns
     facts = formatting.facts(window.healed)
     acted = "not said"
@@ -265,6 +268,7 @@ def _fault(window: Window, injection: Injection | None) -> FaultRow:
 
 
 def _kinds(survey: Survey) -> list[KindRow]:
+    """Return a row of counts and latencies for each function, and one for all of them."""
     rows = [
         KindRow(name, kind.ended, _quantiles(kind.latencies))
         for name, kind in sorted(survey.kinds.items())

@@ -102,6 +102,7 @@ def _file(reader: Callable[[], _T], warnings: list[str]) -> _T | None:
 
 
 def _injections(path: Path, warnings: list[str]) -> Iterator[Injection]:
+    """Yield the injections in the file. Damaged lines and a missing file become warnings."""
     try:
         with path.open("rb") as file:
             for number, line in enumerate(iter(lambda: file.readline(_LINE_BYTES_MAX), b""), 1):
@@ -129,6 +130,7 @@ def _logs(path: Path) -> list[str]:
 
 
 def _read_history(path: Path, survey: Survey, warnings: list[str]) -> None:
+    """Add the history to the survey, up to its first damage, which becomes a warning."""
     try:
         with path.open("rb") as file:
             lines = iter(lambda: file.readline(history.LINE_BYTES_MAX), b"")

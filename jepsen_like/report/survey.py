@@ -159,6 +159,7 @@ class Survey:
         self._open.clear()
 
     def _invoked(self, event: Event) -> None:
+        """Note the beginning of an operation, until its completion comes."""
         self.processes = max(self.processes, event.process + 1)
         left = self._open.pop(event.process, None)
         if left is not None:  # invalid, but the report shows damaged histories, too
@@ -175,6 +176,7 @@ class Survey:
         self._count(Operation(invoke, event))
 
     def _count(self, operation: Operation) -> None:
+        """Add a finished operation to counts, latencies and samples."""
         outcome = operation.type
         kind = self._kind(operation.invoke.f)
         kind.ended[OUTCOMES.index(outcome)] += 1
@@ -208,6 +210,7 @@ class Survey:
                 self.found[event.index] = operation
 
     def _nemesis(self, event: Event) -> None:
+        """Add an event of the nemesis: the beginning or end of a fault, or a note."""
         begins, _, fault = event.f.partition("-")
         if begins == "start":
             self._begin_window(fault, event)
@@ -218,6 +221,7 @@ class Survey:
             self.notes.append(Note(event.time_ns, event.f, event.value, event.error))
 
     def _begin_window(self, fault: str, event: Event) -> None:
+        """Begin the window of a fault. Above the limit, windows are only counted."""
         if fault in self._open_windows:
             self._open_windows[fault].injected = event.value  # second event of the same injection
             return

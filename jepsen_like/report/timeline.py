@@ -99,6 +99,7 @@ def _sample(survey: Survey) -> Iterator[Operation]:
 
 
 def _bar(operation: Operation, row: int, span: float) -> Bar:
+    """Return the bar of an operation. One without an end reaches to the end of the timeline."""
     start = max(operation.invoke.time_ns, 0) / _MS
     completion = operation.completion
     stop = span if completion is None else max(completion.time_ns / _MS, start)
@@ -131,6 +132,7 @@ def describe(operation: Operation) -> str:
 
 
 def _ending(operation: Operation) -> Iterator[str]:
+    """Yield the parts of the text about the end of an operation."""
     invoke, completion = operation.invoke, operation.completion
     assert completion is not None
     if completion.value is not None and completion.value != invoke.value:
@@ -155,6 +157,7 @@ def _stripes(survey: Survey, span: float) -> Iterator[Stripe]:
 
 
 def _note(survey: Survey, rows: int, concurrency: int | None) -> str:
+    """Describe what the timeline leaves out; "" if it shows everything."""
     parts = []
     for sample, what in ((survey.acknowledged, "acknowledged"), (survey.others, "other")):
         if sample.stride > 1:

@@ -14,6 +14,7 @@ from jepsen_like.workloads.mesh import Mesh
 from jepsen_like.workloads.once import Once
 from jepsen_like.workloads.register import Register
 from jepsen_like.workloads.sets import SetInKeys, SetInLists
+from jepsen_like.workloads.tokens import Tokens
 from jepsen_like.workloads.unique import Unique
 from jepsen_like.workloads.watch import Watch
 
@@ -29,6 +30,7 @@ _ALL: Final[tuple[type[Workload], ...]] = (
     Catalog,
     Answers,
     Once,
+    Tokens,
     Mesh,
 )
 

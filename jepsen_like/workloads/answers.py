@@ -82,7 +82,7 @@ class Answers(Stepwise):
     # -- generator -------------------------------------------------------------------------------
 
     def next(self, context: Context) -> Invocation:
-        """See `Workload.next`."""
+        """Return the next operation of a worker."""
         rng = context.rng
         if self._wanted:
             return _change("register", self._live[self._wanted.pop()])
@@ -121,7 +121,7 @@ class Answers(Stepwise):
     # -- client ----------------------------------------------------------------------------------
 
     async def invoke(self, context: Context, invocation: Invocation) -> Completion:
-        """See `Workload.invoke`; also tracks the registered instances."""
+        """Execute an operation once, and keep track of the registered instances."""
         done = False
         try:
             completion = await super().invoke(context, invocation)
@@ -142,7 +142,7 @@ class Answers(Stepwise):
             self._wanted.append(one.name)
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
-        """See `Stepwise.steps`."""
+        """Execute an operation. A request that fails ends it by `Ended`."""
         if invocation.f == "look":
             return await self._looked(context, node, invocation)
         assert invocation.key is not None
@@ -160,6 +160,7 @@ class Answers(Stepwise):
         return Completion(Type.OK, invocation.value, node)
 
     async def _looked(self, context: Context, node: str, invocation: Invocation) -> Completion:
+        """Ask an agent for the instances, with the age of its answer. DNS does not tell the age."""
         if invocation.value["final"]:
             await asyncio.sleep(FINAL_PAUSE_S)
         via = invocation.value["via"]
@@ -173,7 +174,7 @@ class Answers(Stepwise):
         return Completion(Type.OK, value, node, response.index)
 
     def checker(self) -> Checker:
-        """See `jepsen_like.checkers.answers`."""
+        """Return the checker of the history; see `jepsen_like.checkers.answers`."""
         return check_answers
 
 

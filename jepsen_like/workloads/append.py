@@ -47,7 +47,7 @@ class Append(Stepwise):
         self._sizes = dict.fromkeys(self._active, 0)  # appends, by every key that was ever in use
 
     def next(self, context: Context) -> Invocation:
-        """See `Workload.next`."""
+        """Return the next operation of a worker."""
         rng = context.rng
         steps: list[Step] = []
         for _ in range(rng.randint(1, STEPS_MAX)):
@@ -66,7 +66,7 @@ class Append(Stepwise):
         return ["append", key, self._sizes[key]]
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
-        """See `Stepwise.steps`."""
+        """Execute an operation. A request that fails ends it by `Ended`."""
         steps: list[Step] = invocation.value
 
         async def run() -> Completion:
@@ -85,7 +85,7 @@ class Append(Stepwise):
             yield Invocation("txn", value=[["r", key, None] for key in some], node=node)
 
     def checker(self) -> Checker:
-        """See `jepsen_like.checkers.append`."""
+        """Return the checker of the history; see `jepsen_like.checkers.append`."""
         return check_append
 
 
@@ -108,6 +108,10 @@ async def _present(context: Context, node: str, steps: Sequence[Step]) -> dict[s
 
 
 def _operations(steps: Sequence[Step], rows: dict[str, Row]) -> Iterator[dict[str, Any]]:
+    """Yield the operations of a transaction that appends to lists, and reads them.
+
+    `rows` are the lists as they were read before. If one has changed since, the transaction fails.
+    """
     lists: dict[str, list[int]] = {}
     for verb, key, element in steps:
         path = _path(key)

@@ -49,7 +49,7 @@ class Bank(Stepwise):
                 await asyncio.sleep(_SETUP_PAUSE_S)
 
     def next(self, context: Context) -> Invocation:
-        """See `Workload.next`."""
+        """Return the next operation of a worker."""
         if context.rng.random() < READ_SHARE:
             return Invocation("read")
         source, target = context.rng.sample(self._accounts, 2)
@@ -57,7 +57,7 @@ class Bank(Stepwise):
         return Invocation("transfer", value={"from": source, "to": target, "amount": amount})
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
-        """See `Stepwise.steps`."""
+        """Execute an operation. A request that fails ends it by `Ended`."""
         if invocation.f == "read":
             return await self._read(context, node)
         source, target = (PREFIX + invocation.value[name] for name in ("from", "to"))
@@ -79,6 +79,10 @@ class Bank(Stepwise):
         return await keys.insist(context.rng, move)
 
     async def _read(self, context: Context, node: str) -> Completion:
+        """Read all balances in one transaction.
+
+        A failure is never unknown, as it changes nothing.
+        """
         operations = [op("get-tree", PREFIX)]
         try:
             done = await keys.transact(context.client, node, operations)
@@ -92,7 +96,7 @@ class Bank(Stepwise):
         return [Invocation("read", node=node) for node in context.servers]
 
     def checker(self) -> Checker:
-        """See `jepsen_like.checkers.bank`."""
+        """Return the checker of the history; see `jepsen_like.checkers.bank`."""
         return check_bank
 
 

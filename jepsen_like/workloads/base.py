@@ -80,12 +80,17 @@ class Workload(ABC):
         agents: Number of agents that it needs.
         mesh: It needs the services of `jepsen_like.mesh` on the agents' hosts.
         timeout_s: Time limit of an operation, in seconds; then it is cancelled, as INFO.
+        rules: Rights that it needs beside those for keys, services, hosts and sessions whose names
+            begin with "jepsen".
+        access_control: It is about access control, which must be on.
     """
 
     name: ClassVar[str]
     agents: ClassVar[int] = 0
     mesh: ClassVar[bool] = False
     timeout_s: ClassVar[float] = 10.0
+    rules: ClassVar[str] = ""
+    access_control: ClassVar[bool] = False
 
     async def setup(self, context: Context) -> None:  # noqa: B027 - most need nothing
         """Write the data that the first operation needs; repeat until that succeeds.

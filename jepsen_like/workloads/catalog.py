@@ -64,7 +64,7 @@ class Catalog(Stepwise):
     # -- generator -------------------------------------------------------------------------------
 
     def next(self, context: Context) -> Invocation:
-        """See `Workload.next`."""
+        """Return the next operation of a worker."""
         self._place_locals(context)
         rng = context.rng
         f = rng.choices(tuple(_SHARES), tuple(_SHARES.values()))[0]
@@ -78,6 +78,7 @@ class Catalog(Stepwise):
         return Invocation(f, instance, value, node)
 
     def _place_locals(self, context: Context) -> None:
+        """Choose the instances that are registered at agents, on the first call."""
         if self._locals:
             return
         for agent in context.agents:
@@ -109,7 +110,7 @@ class Catalog(Stepwise):
     # -- client ----------------------------------------------------------------------------------
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
-        """See `Stepwise.steps`."""
+        """Execute an operation. A request that fails ends it by `Ended`."""
         if invocation.f == "look":
             return await self._looked(context, node, invocation)
         assert invocation.key is not None
@@ -130,6 +131,7 @@ class Catalog(Stepwise):
     async def _tell_agent(
         self, context: Context, agent: str, invocation: Invocation, instance: str
     ) -> None:
+        """Send a change of a local instance to its agent."""
         body = None
         match invocation.f:
             case "register":
@@ -145,6 +147,7 @@ class Catalog(Stepwise):
         await calls.tell_agent(context.client, agent, path, body)
 
     async def _looked(self, context: Context, node: str, invocation: Invocation) -> Completion:
+        """Read the instances by HTTP or DNS. DNS shows passing ones only."""
         if invocation.value["final"]:
             await asyncio.sleep(FINAL_PAUSE_S)
         if invocation.value["via"] == "dns":
@@ -160,7 +163,7 @@ class Catalog(Stepwise):
         return self._by_port.get(port, f"port {port}")
 
     def checker(self) -> Checker:
-        """See `jepsen_like.checkers.catalog`."""
+        """Return the checker of the history; see `jepsen_like.checkers.catalog`."""
         return check_catalog
 
 

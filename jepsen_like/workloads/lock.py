@@ -96,7 +96,7 @@ class Lock(Stepwise):
     # -- generator -------------------------------------------------------------------------------
 
     def next(self, context: Context) -> Invocation:
-        """See `Workload.next`."""
+        """Return the next operation of a worker."""
         state, rng = _state(context), context.rng
         if not state.session:
             return _new_session(rng.choice(_DELAYS_S))
@@ -129,7 +129,7 @@ class Lock(Stepwise):
     # -- client ----------------------------------------------------------------------------------
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
-        """See `Stepwise.steps`."""
+        """Execute an operation. A request that fails ends it by `Ended`."""
         match invocation.f:
             case "session":
                 return await self._session(context, node, invocation)
@@ -145,6 +145,7 @@ class Lock(Stepwise):
                 return await self._guarded(context, node, invocation)
 
     async def _session(self, context: Context, node: str, invocation: Invocation) -> Completion:
+        """Create the session of this worker."""
         delay_s = invocation.value["delay_s"]
         asked = {
             "Node": HOST,
@@ -161,6 +162,7 @@ class Lock(Stepwise):
         return Completion(Type.OK, value, node, response.index)
 
     async def _acquire(self, context: Context, node: str, invocation: Invocation) -> Completion:
+        """Acquire a lock and remember its token. If the session has ended, forget the session."""
         lock, session = invocation.value["lock"], invocation.value["session"]
         try:
             token, index = await self._take(context, node, lock, session)
@@ -200,6 +202,7 @@ class Lock(Stepwise):
         return Completion(Type.OK, invocation.value, node, index)
 
     async def _renew(self, context: Context, node: str, invocation: Invocation) -> Completion:
+        """Renew the session. If it has ended, forget it."""
         state, session = _state(context), invocation.value["session"]
         state.renew_at_s = _now() + RENEW_S / 3  # in case the renewal fails
         try:
@@ -218,6 +221,10 @@ class Lock(Stepwise):
         return Completion(Type.OK, invocation.value, node, response.index)
 
     async def _guarded(self, context: Context, node: str, invocation: Invocation) -> Completion:
+        """Write to the lock's resource with a token.
+
+        It fails if a greater token was there before.
+        """
         held = msgspec.convert(invocation.value, Held)
         key = RESOURCES + held.lock
         row, _ = await keys.get(context.client, node, key)
@@ -235,7 +242,7 @@ class Lock(Stepwise):
         return Completion(Type.OK, invocation.value, node, done.index)
 
     def checker(self) -> Checker:
-        """See `jepsen_like.checkers.lock`."""
+        """Return the checker of the history; see `jepsen_like.checkers.lock`."""
         return check_lock
 
 

@@ -31,6 +31,15 @@ T = TypeVar("T")
 SETTLED_MARGIN_S: Final = 1.0
 _PAUSE_S: Final = 0.1
 _SPLITS: Final = ({"v1": 100, "v2": 0}, {"v1": 0, "v2": 100}, {"v1": 50, "v2": 50})
+_RULES: Final = f"""\
+service "{layout.API}" {{
+  policy = "write"
+  intentions = "write"
+}}
+service "{layout.API}-sidecar-proxy" {{ policy = "write" }}
+service "{layout.EDITION}" {{ policy = "write" }}
+mesh = "write"
+"""
 
 
 class Mesh(Stepwise):
@@ -44,6 +53,7 @@ class Mesh(Stepwise):
     name = "mesh"
     agents = 3
     mesh = True
+    rules = _RULES
     timeout_s = 15.0
 
     def __init__(self, *, change_s: float = 2 * SETTLE_S, tries: int = 20) -> None:
@@ -86,7 +96,7 @@ class Mesh(Stepwise):
     # -- generator -------------------------------------------------------------------------------
 
     def next(self, context: Context) -> Invocation:
-        """See `Workload.next`."""
+        """Return the next operation of a worker."""
         now_s = asyncio.get_running_loop().time()
         if self._due_s is None:
             self._due_s = now_s + self._change_s / 4
@@ -101,6 +111,10 @@ class Mesh(Stepwise):
         return _calling(caller, Call.drawn(self._made, context.rng))
 
     def _change(self, context: Context) -> Invocation:
+        """Return the next change of the mesh.
+
+        That is an intention, a split, or an instance that leaves or joins.
+        """
         self._changes += 1
         match self._changes % 3:
             case 1:
@@ -150,7 +164,7 @@ class Mesh(Stepwise):
     # -- client ----------------------------------------------------------------------------------
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
-        """See `Stepwise.steps`."""
+        """Execute an operation. A request that fails ends it by `Ended`."""
         value = invocation.value
         match invocation.f:
             case "call":
@@ -180,7 +194,7 @@ class Mesh(Stepwise):
             await tell_agent(context.client, agent, f"service/deregister/{layout.API}")
 
     def checker(self) -> Checker:
-        """See `jepsen_like.checkers.mesh`."""
+        """Return the checker of the history; see `jepsen_like.checkers.mesh`."""
         return check_mesh
 
 

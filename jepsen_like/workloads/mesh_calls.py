@@ -102,6 +102,7 @@ def _lost(call: Call) -> Type:
 
 
 def _told(call: Call, response: Response) -> dict[str, Any]:
+    """Return what a response shows about its call. An error without a denial raises `Ended`."""
     reason = response.headers.get(_REASON, "")
     if reason == _DENIED:
         return {"denied": True}

@@ -69,7 +69,7 @@ class Once(Stepwise):
         await add_host(context, HOST, ADDRESS)
 
     def next(self, context: Context) -> Invocation:
-        """See `Workload.next`."""
+        """Return the next operation of a worker."""
         rng = context.rng
         key = rng.choices(tuple(_SHARES), tuple(_SHARES.values()))[0]
         if rng.random() < READ_SHARE * SMALL / max(SMALL, self._ids):
@@ -85,7 +85,7 @@ class Once(Stepwise):
         return (Invocation("read", key, node=node) for node in context.servers for key in _SHARES)
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
-        """See `Stepwise.steps`."""
+        """Execute an operation. A request that fails ends it by `Ended`."""
         if invocation.f == "read":
             ids, index = await self._read(context, node, invocation.key)
             return Completion(Type.OK, ids, node, index)
@@ -146,6 +146,7 @@ class Once(Stepwise):
     async def _read(
         self, context: Context, node: str, key: str | None
     ) -> tuple[list[int], int | None]:
+        """Return the ids of all writes of one kind in the order of their effect, and the index."""
         if key == "list":
             row, index = await keys.get(context.client, node, LIST)
             return ([] if row is None else row.parsed(list[int])), index
@@ -160,13 +161,15 @@ class Once(Stepwise):
         return [int(name) for _, name in sessions], response.index
 
     def checker(self) -> Checker:
-        """See `jepsen_like.checkers.once`."""
+        """Return the checker of the history; see `jepsen_like.checkers.once`."""
         return check_once
 
 
 def _put(
     context: Context, key: str, value: bytes, params: Mapping[str, str] | None = None
 ) -> Attempt:
+    """Return an attempt to write a key. Each attempt chooses a server."""
+
     async def attempt(request_id: str) -> int | None:
         node = context.rng.choice(context.servers)
         headers = {REQUEST_ID: request_id}
@@ -176,6 +179,8 @@ def _put(
 
 
 def _session(context: Context, identity: int) -> Attempt:
+    """Return an attempt to create a session. Each attempt chooses a server."""
+
     async def attempt(request_id: str) -> int | None:
         node = context.rng.choice(context.servers)
         body = msgspec.json.encode({"Node": HOST, "NodeChecks": [], "Name": str(identity)})

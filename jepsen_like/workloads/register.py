@@ -46,7 +46,7 @@ class Register(Stepwise):
         self._seen: dict[str, int] = {}  # latest known value, by key
 
     def next(self, context: Context) -> Invocation:
-        """See `Workload.next`."""
+        """Return the next operation of a worker."""
         rng = context.rng
         key = self._key(rng.randrange(len(self._active)))
         f = rng.choices(tuple(_SHARES), tuple(_SHARES.values()))[0]
@@ -58,6 +58,7 @@ class Register(Stepwise):
         return Invocation("write", key, self._values)
 
     def _key(self, slot: int) -> str:
+        """Return the present key of a slot. After enough operations a new key replaces it."""
         key = self._active[slot]
         if self._uses[key] >= self._ops_per_key:
             del self._uses[key]
@@ -69,7 +70,7 @@ class Register(Stepwise):
         return key
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
-        """See `Stepwise.steps`."""
+        """Execute an operation. A request that fails ends it by `Ended`."""
         assert invocation.key is not None
         match invocation.f:
             case "read":
@@ -92,6 +93,7 @@ class Register(Stepwise):
     async def _cas(
         self, context: Context, node: str, key: str, expected: int, new: int
     ) -> Completion:
+        """Compare and set: read the key, then write it if its index is unchanged."""
         row, _ = await keys.get(context.client, node, PREFIX + key)
         value = None if row is None else _shown(row)
         if isinstance(value, int):
@@ -123,7 +125,7 @@ class Register(Stepwise):
         return [Invocation("read", key, "default") for key in self._uses]
 
     def checker(self) -> Checker:
-        """See `jepsen_like.checkers.register`."""
+        """Return the checker of the history; see `jepsen_like.checkers.register`."""
         return check_register
 
 

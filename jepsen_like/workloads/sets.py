@@ -34,7 +34,7 @@ class _Growing(Stepwise):
         self._elements = 0
 
     def next(self, context: Context) -> Invocation:
-        """See `Workload.next`."""
+        """Return the next operation of a worker."""
         share = READ_SHARE * SMALL / max(SMALL, self._elements)
         if context.rng.random() < share:
             return Invocation("read")
@@ -42,7 +42,7 @@ class _Growing(Stepwise):
         return Invocation("add", value=self._elements)
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
-        """See `Stepwise.steps`."""
+        """Execute an operation. A request that fails ends it by `Ended`."""
         if invocation.f == "add":
             index = await self._add(context, node, invocation.value)
             return Completion(Type.OK, invocation.value, node, index)
@@ -62,7 +62,7 @@ class _Growing(Stepwise):
         return [Invocation("read", node=node) for node in context.servers]
 
     def checker(self) -> Checker:
-        """See `jepsen_like.checkers.sets`."""
+        """Return the checker of the history; see `jepsen_like.checkers.sets`."""
         return check_set
 
 
@@ -73,6 +73,7 @@ class SetInLists(_Growing):
     prefix = "jepsen/set/"
 
     async def _add(self, context: Context, node: str, element: int) -> int | None:
+        """Add an element to its list, and repeat that if another worker has changed the list."""
         key = f"{self.prefix}{element // LIST_ELEMENTS_MAX:06d}"
 
         async def add() -> int | None:

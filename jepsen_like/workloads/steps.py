@@ -39,7 +39,7 @@ class Stepwise(Workload):
     """A workload whose operations are sequences of requests to one server."""
 
     async def invoke(self, context: Context, invocation: Invocation) -> Completion:
-        """See `Workload.invoke`."""
+        """Execute an operation once; see `Workload.invoke`."""
         node = self.node_for(context, invocation)
         try:
             return await self.steps(context, node, invocation)

@@ -18,12 +18,12 @@ class Unique(Stepwise):
     name = "unique"
 
     def next(self, context: Context) -> Invocation:
-        """See `Workload.next`."""
+        """Return the next operation of a worker."""
         del context
         return Invocation("generate")
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
-        """See `Stepwise.steps`."""
+        """Execute an operation. A request that fails ends it by `Ended`."""
         del invocation
         whole = bool(context.rng.randrange(2))
 
@@ -43,5 +43,5 @@ class Unique(Stepwise):
         return await keys.insist(context.rng, draw)
 
     def checker(self) -> Checker:
-        """See `jepsen_like.checkers.unique`."""
+        """Return the checker of the history; see `jepsen_like.checkers.unique`."""
         return check_unique

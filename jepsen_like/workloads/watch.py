@@ -77,6 +77,8 @@ class Watch(Stepwise):
     """
 
     name = "watch"
+    #: The stream is for agents. One that does not name its node needs this right for its address.
+    rules = 'node_prefix "" { policy = "write" }'
     timeout_s = 15.0
 
     def __init__(
@@ -102,7 +104,7 @@ class Watch(Stepwise):
     # -- generator -------------------------------------------------------------------------------
 
     def next(self, context: Context) -> Invocation:
-        """See `Workload.next`."""
+        """Return the next operation of a worker."""
         role = ROLES[context.worker % len(ROLES)]
         if role == "write":
             return self._write(context)
@@ -112,6 +114,7 @@ class Watch(Stepwise):
         )
 
     def _write(self, context: Context) -> Invocation:
+        """Return a write to a watched key, below a watched prefix, or to the catalog."""
         self._values += 1
         match context.rng.choice(_TARGETS):
             case "prefix":
@@ -131,6 +134,10 @@ class Watch(Stepwise):
         return f"prefix-{self._prefixes}/"
 
     def _watcher(self, context: Context, role: str) -> Watcher:
+        """Return the watcher of a worker for this role.
+
+        It keeps its position between operations.
+        """
         key = FEED
         if role == "watch-prefix":
             key = self._prefix
@@ -152,7 +159,7 @@ class Watch(Stepwise):
     # -- client ----------------------------------------------------------------------------------
 
     async def steps(self, context: Context, node: str, invocation: Invocation) -> Completion:
-        """See `Stepwise.steps`."""
+        """Execute an operation. A request that fails ends it by `Ended`."""
         assert invocation.key is not None
         if invocation.f == "write":
             return await self._written(context, node, invocation.key, invocation.value)
@@ -165,6 +172,7 @@ class Watch(Stepwise):
         return Completion(Type.OK, rows, node, position.index)
 
     async def _written(self, context: Context, node: str, key: str, value: int) -> Completion:
+        """Write a value to a key, or to the metadata of a service for the stream."""
         if not key.startswith(FEED):
             index = await keys.put(context.client, node, PREFIX + key, b"%d" % value)
             return Completion(Type.OK, value, node, index)
@@ -174,7 +182,7 @@ class Watch(Stepwise):
         return Completion(Type.OK, value, node, index)
 
     def checker(self) -> Checker:
-        """See `jepsen_like.checkers.watch`."""
+        """Return the checker of the history; see `jepsen_like.checkers.watch`."""
         return check_watch
 
 

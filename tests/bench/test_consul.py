@@ -23,13 +23,13 @@ def test_binary_is_found_by_its_version(standin: Path) -> None:
     ],
 )
 def test_other_programs_are_refused(tmp_path: Path, text: str, said: str) -> None:
-    """A wrong path is told at once, not after the clusters have not started."""
+    """A wrong path is an error before any cluster starts."""
     with pytest.raises(BenchFailure, match=said):
         consul.find(program(tmp_path / "other", text))
 
 
-def test_missing_binaries_are_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No file, no program, and none on the search path: each says which."""
+def test_missing_binaries_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A given path must be an executable file. Without one, Consul must be on the search path."""
     plain = tmp_path / "plain"
     plain.write_text("", encoding="utf-8")
     for path in (tmp_path / "none", plain, tmp_path):

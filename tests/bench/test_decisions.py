@@ -3,8 +3,8 @@ from __future__ import annotations
 from bench.decisions import time_decisions
 
 
-def test_each_guard_has_its_part_of_the_whole() -> None:
-    """The whole comes first, with a sample a turn; what each guard adds follows."""
+def test_each_guard_has_a_row() -> None:
+    """The first row has all decisions together, with a sample for each turn."""
     whole, *parts = time_decisions(2)
     assert len(whole.samples) == 2
     assert whole.median > 0

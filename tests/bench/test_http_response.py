@@ -44,10 +44,10 @@ def connection() -> Iterator[Connection]:
 
 
 @given(answers(), st.data())
-def test_answer_is_whole_with_its_last_byte_however_it_is_cut(
+def test_a_response_is_complete_with_its_last_byte(
     sent: tuple[bytes, bytes], data: st.DataObject
 ) -> None:
-    """Cut anywhere, an answer is whole exactly when its last byte came, and its status is known."""
+    """This holds for all ways to cut it into pieces. Its status is known then."""
     status, text = sent
     cuts = sorted(data.draw(st.sets(st.integers(1, len(text) - 1), max_size=6)))
     ours, theirs = socket.socketpair()
@@ -62,8 +62,8 @@ def test_answer_is_whole_with_its_last_byte_however_it_is_cut(
         assert connection.status == status
 
 
-def test_connection_reads_one_answer_after_the_other(connection: Connection) -> None:
-    """Nothing of an answer is left over for the next one, however the first was framed."""
+def test_connection_reads_several_responses(connection: Connection) -> None:
+    """No byte of a response is taken for the next one, with any framing."""
     chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + _chunked([b"[1]"])
     plain = b"HTTP/1.1 404 Not Found\r\nContent-Length: 2\r\n\r\nno"
     for text in (chunked, plain, chunked, plain):

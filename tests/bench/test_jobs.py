@@ -41,7 +41,7 @@ def test_percentiles_of_a_known_list() -> None:
 
 
 def test_tally_sums_up() -> None:
-    """Rate and latencies come from the answers within the measurement, whatever their order."""
+    """Rate and latencies come from the responses within the measurement, in any order."""
     tally = tally_of([0.003, 0.001, 0.002], {}, 1.5, 7, 0.25)
     assert (tally.answers, tally.per_s, tally.answers_total) == (3, 2.0, 7)
     assert (tally.p50_ms, tally.max_ms) == pytest.approx((2.0, 3.0))
@@ -76,7 +76,7 @@ def test_catalog_fill_makes_every_node_before_its_instances(instances: int) -> N
     """
     nodes: set[str] = set()
     services, checks = [], []
-    for request in requests.catalog_fill("h:1", instances):
+    for request in requests.catalog_fill("h:1", instances, 100):
         operations = orjson.loads(request.partition(b"\r\n\r\n")[2])
         assert len(operations) <= requests.OPERATIONS_MAX
         for operation in operations:
@@ -95,15 +95,15 @@ def test_catalog_fill_makes_every_node_before_its_instances(instances: int) -> N
     assert checks == services
 
 
-def test_question_is_what_a_resolver_sends() -> None:
-    """The query asks for what was meant, has its id, and no EDNS0."""
+def test_query_is_that_of_a_resolver() -> None:
+    """It has the name, the type and its id, and no EDNS0."""
     message = dns.message.from_wire(query_of("web.service.consul.", "SRV", 7))
     assert (message.id, message.edns) == (7, -1)
     assert str(message.question[0]) == "web.service.consul. IN SRV"
 
 
-def test_fault_tells_good_answers_from_others() -> None:
-    """Only an answer that holds records counts."""
+def test_fault_recognizes_good_responses() -> None:
+    """Only a response with records counts."""
     query = dns.message.from_wire(query_of("web.service.consul.", "A", 7))
     good = dns.message.make_response(query)
     assert fault(good.to_wire()) == "empty"
@@ -113,3 +113,17 @@ def test_fault_tells_good_answers_from_others() -> None:
     assert fault(good.to_wire()) == "rcode 3"
     assert fault(query.to_wire()) == "no answer"
     assert fault(b"") == "no answer"
+
+
+def test_many_tokens_are_all_used() -> None:
+    """Each connection sends others, and the requests stay whole."""
+    secrets = tuple(f"secret-{number}" for number in range(1000))
+    job = Job(kind="path", address="127.0.0.1:1", connections=5, path="/a", tokens=secrets)
+    seen = set()
+    for connection in range(job.connections):
+        messages = requests.messages_of(job, connection)
+        for _ in range(requests.REQUESTS_PER_CONNECTION):
+            head, end, body = next(messages).partition(b"\r\n\r\n")
+            assert (end, body) == (b"\r\n\r\n", b"")
+            seen.add(head.rpartition(b"\r\nX-Consul-Token: ")[2].decode())
+    assert seen == set(secrets)

@@ -34,16 +34,18 @@ def _report(*rows: Row) -> Report:
     ],
 )
 def test_rows_are_judged(fields: dict[str, Any], ratio: float | None, reached: bool | None) -> None:
-    """A ratio is how many times better, whichever way that is; a measured Consul comes before a
-    published one; of a published range the end counts that is harder to beat.
+    """A ratio above 1 is always better.
+
+    A measured value of Consul wins over a published one. Of a published range, the end counts that
+    is harder to beat.
     """
     row = _row(**fields)
     assert row.ratio == ratio
     assert row.reached is reached
 
 
-def test_markdown_is_a_table_that_says_what_was_measured() -> None:
-    """Every row has as many cells as the head; published results are marked, missed goals too."""
+def test_markdown_is_a_table() -> None:
+    """All rows have the same number of cells. Published results and missed goals are marked."""
     report = _report(
         _row(more_is_better=True, consul=published(500), goal=Times(2), note="a|b"),
         _row(
@@ -72,8 +74,8 @@ def test_terminal_table_shows_names_as_they_are() -> None:
     assert "[bold]x[/nonsense]" in out.getvalue()
 
 
-def test_report_survives_its_file() -> None:
-    """What was written with --json can be printed later."""
+def test_report_can_be_read_from_its_file() -> None:
+    """A report written with --json can be printed later."""
     report = _report(_row(goal=Times(2)), _row(goal=Goal(1.0, worst=2.0), consul=published(1, 2)))
     assert msgspec.json.decode(msgspec.json.encode(report), type=Report) == report
 

@@ -60,8 +60,8 @@ async def test_both_systems_are_measured_in_one_run(
     assert (code, again) == (0, out)
 
 
-async def test_a_consul_that_is_not_there_is_said_and_passed_over(tmp_path: Path) -> None:
-    """Without a Consul the run goes on, and says whose figures stand in its place."""
+async def test_a_missing_consul_is_replaced_by_published_results(tmp_path: Path) -> None:
+    """The run continues, and its output names their source."""
     code, out, err = await _bench(
         "--quick", "--only", "disk", "--consul", str(tmp_path / "none"), "--dir", str(tmp_path)
     )
@@ -70,8 +70,8 @@ async def test_a_consul_that_is_not_there_is_said_and_passed_over(tmp_path: Path
     assert "append and fdatasync" in out
 
 
-async def test_a_consul_that_ends_at_once_is_told_at_once(tmp_path: Path, data: Path) -> None:
-    """With the last line of its log, which says why."""
+async def test_a_consul_that_ends_at_once_is_an_error(tmp_path: Path, data: Path) -> None:
+    """The error contains the last line of its log."""
     text = """
 import sys
 if "version" in sys.argv:
@@ -104,8 +104,8 @@ async def test_wrong_arguments_are_refused(arguments: tuple[str, ...]) -> None:
     assert "Error" in err
 
 
-async def test_sidecar_is_measured_beside_what_is_installed(tmp_path: Path, data: Path) -> None:
-    """Other proxies are left out with a word where there are none; the rest is measured."""
+async def test_sidecar_is_measured_beside_installed_proxies(tmp_path: Path, data: Path) -> None:
+    """Proxies that are not installed are left out with a message."""
     code, out, err = await _bench(
         "--quick", "--only", "mesh-proxy", "--markdown", "--dir", str(data), PATH=str(tmp_path)
     )

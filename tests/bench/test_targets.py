@@ -47,7 +47,7 @@ def _get(address: str) -> bytes:
 
 
 async def test_proxy_runs_as_long_as_it_is_measured(tmp_path: Path) -> None:
-    """It is started with its configuration, has a name with a version, and is gone afterwards."""
+    """It has its configuration and a name with the version, and is stopped afterwards."""
     async with proxied(_program(_SERVER), tmp_path, "10.0.0.1:80") as target:
         assert _get(target.address) == b"in front of 10.0.0.1:80"
         assert target.name == f"Other {sys.version.split()[0]}"
@@ -55,17 +55,17 @@ async def test_proxy_runs_as_long_as_it_is_measured(tmp_path: Path) -> None:
     assert not psutil.pid_exists(target.pid)
 
 
-async def test_proxy_that_ends_tells_why(tmp_path: Path) -> None:
-    """What it said last is in the error."""
+async def test_proxy_that_ends_is_an_error(tmp_path: Path) -> None:
+    """The error contains the proxy's last output."""
     with pytest.raises(BenchFailure, match="no such option"):
         async with proxied(_program("raise SystemExit('no such option')"), tmp_path, "h:1"):
             pass
 
 
-async def test_backend_answers_one_kibibyte_whatever_is_installed(
+async def test_backend_answers_one_kibibyte(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without nginx a responder takes its place, so that every machine can measure."""
+    """Without nginx a responder replaces it, so that every machine can measure."""
     monkeypatch.setenv("PATH", str(tmp_path))
     async with backend(tmp_path) as target:
         assert len(_get(target.address)) == BODY_BYTES
@@ -77,7 +77,7 @@ def _told_apart(proxy: Proxy) -> str:
 
 @pytest.mark.parametrize("proxy", [BACKEND, *PROXIES], ids=["backend", *map(_told_apart, PROXIES)])
 def test_configurations_are_filled_in(proxy: Proxy, tmp_path: Path) -> None:
-    """Each listens where it is told, and nothing is left open, whether it is installed or not."""
+    """Each has its listen address, and no placeholder is left. The proxy need not be installed."""
     installed = msgspec.structs.replace(proxy, find=lambda: "/bin/proxy")
     installed.command(tmp_path, "127.0.0.1:1234", "127.0.0.1:5678")
     text = (tmp_path / proxy.file).read_text(encoding="utf-8")

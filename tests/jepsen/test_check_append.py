@@ -74,7 +74,7 @@ def test_g0_two_writers_in_turns() -> None:
     assert "(x: 1, then 2)" in verdict.anomalies[0].message
 
 
-def test_g1a_a_read_of_what_failed() -> None:
+def test_g1a_a_read_of_a_failed_append() -> None:
     """An element of a transaction that definitely failed is in no list."""
     script = Script()
     script.begin("txn", steps("x+1")).fail()
@@ -99,7 +99,7 @@ def test_g1c_two_that_read_each_other() -> None:
 
 
 def test_g_single_read_skew() -> None:
-    """One read misses a write, another of the same transaction shows its other half."""
+    """A transaction sees only one of two appends of another transaction."""
     script = at_once("x+1 y+1", "x? y?1")
     script.ok("txn", asked(steps("x? y?")), steps("x?1 y?1"))
     verdict = check_append(script.events)
@@ -114,14 +114,14 @@ def test_g2_write_skew() -> None:
     assert kinds(check_append(script.events)) == {"G2-item"}
 
 
-def test_write_skew_shows_when_nobody_reads_after() -> None:
-    """Appends that no read showed come after the reads that don't show them."""
+def test_write_skew_shows_without_later_reads() -> None:
+    """Appends that no read showed come after the reads that do not contain them."""
     script = at_once("x? y+1", "y? x+1")
     assert kinds(check_append(script.events)) == {"G2-item"}
 
 
 def test_a_stale_read_breaks_real_time() -> None:
-    """What is serializable but not strictly so is named so."""
+    """A history that is serializable, but not strictly, has an anomaly of its own."""
     script = one_by_one("x+1", "x?", "x?1")
     verdict = check_append(script.events)
     assert kinds(verdict) == {"G-single-realtime"}
@@ -155,15 +155,15 @@ def test_an_element_that_is_there_twice() -> None:
     assert "duplicate-element" in kinds(check_append(script.events))
 
 
-def test_an_element_that_nobody_appended() -> None:
-    """It came from nowhere."""
+def test_an_element_that_was_never_appended() -> None:
+    """A read of it is an anomaly."""
     script = one_by_one("x+1", "x?1,7")
     assert "phantom" in kinds(check_append(script.events))
 
 
 @pytest.mark.parametrize("text", ["x+2 x?1", "x?1 x?1,2", "x?1 x+3 x?1,2,3", "x+3 x?"])
 def test_a_transaction_is_not_interrupted(text: str) -> None:
-    """Between its steps nobody else's appends appear, and its own do."""
+    """Between its steps it sees its own appends, and no new ones of others."""
     script = at_once("x+1", text if "+2" in text else "x+2", *([] if "+2" in text else [text]))
     assert "internal" in kinds(check_append(script.events))
 
@@ -195,7 +195,7 @@ def test_half_a_transaction_is_not_atomic() -> None:
 
 
 def test_nothing_is_known_without_reads_at_the_end() -> None:
-    """Of a key whose last append nobody could have seen."""
+    """The verdict is unknown if no read could show the last append to a key."""
     assert check_append(one_by_one("x?", "x+1").events).valid is Valid.UNKNOWN
     script = Script()
     script.begin("txn", steps("x+1")).info()
@@ -257,8 +257,8 @@ def append_histories(draw: st.DrawFn) -> list[Event]:
 
 
 @given(append_histories())
-def test_what_a_serial_execution_gives_is_valid(events: list[Event]) -> None:
-    """However its transactions overlap."""
+def test_a_serial_execution_is_valid(events: list[Event]) -> None:
+    """Its transactions may overlap in any way."""
     verdict = check_append(events)
     assert verdict.valid is Valid.TRUE, verdict.anomalies
 

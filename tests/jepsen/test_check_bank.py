@@ -37,8 +37,8 @@ def test_transfers_and_reads_that_fit_are_valid() -> None:
     assert check_bank(script.events).valid is Valid.TRUE
 
 
-def test_a_sum_that_changes_is_shown() -> None:
-    """Whether the total was told in parts, as a sum, or by the first read."""
+def test_a_changed_sum_is_an_anomaly() -> None:
+    """The expected sum may be given in parts, as a total, or by the first read."""
     for total in ({"0": 10, "1": 10}, 20, None):
         script = Script()
         if total is None:
@@ -50,8 +50,8 @@ def test_a_sum_that_changes_is_shown() -> None:
         assert "wrong-total" in kinds(check_bank(script.events))
 
 
-def test_a_negative_balance_is_shown() -> None:
-    """Also when the sum is right."""
+def test_a_negative_balance_is_an_anomaly() -> None:
+    """This also holds if the sum is right."""
     script = opened()
     script.ok("transfer", moved(11))
     script.ok("read", result={"0": -1, "1": 21})
@@ -139,14 +139,14 @@ def bank_histories(draw: st.DrawFn) -> list[Event]:
 
 
 @given(bank_histories())
-def test_what_a_serial_execution_gives_is_valid(events: list[Event]) -> None:
-    """However its operations overlap."""
+def test_a_serial_execution_is_valid(events: list[Event]) -> None:
+    """Its operations may overlap in any way."""
     assert check_bank(events).valid is Valid.TRUE
 
 
 @given(bank_histories(), st.integers(1, 5))
-def test_money_that_is_made_shows(events: list[Event], amount: int) -> None:
-    """One balance of the last read is larger than it was."""
+def test_created_money_is_an_anomaly(events: list[Event], amount: int) -> None:
+    """One balance of the last read is increased."""
     broken = changed(events, len(events) - 1, lambda v: {**v, "2": v["2"] + amount})
     assert "wrong-total" in kinds(check_bank(broken))
 

@@ -65,8 +65,8 @@ def test_places_that_agree_are_valid() -> None:
     [[], [["a", False]], [["a", True], ["c", True]]],
     ids=["missing", "wrong status", "deregistered"],
 )
-def test_a_place_that_differs_in_the_end(rows: list[Any]) -> None:
-    """It shows what the operations can't have left."""
+def test_a_final_read_that_differs(rows: list[Any]) -> None:
+    """It shows a state that the operations can't have left."""
     script = Catalog()
     script.register("a")
     script.register("c")
@@ -77,8 +77,8 @@ def test_a_place_that_differs_in_the_end(rows: list[Any]) -> None:
     assert kinds(check_catalog(script.events)) == {"diverged"}
 
 
-def test_places_must_agree_on_what_is_unknown() -> None:
-    """Either is possible, but not both at once."""
+def test_final_reads_must_agree_on_unknown_operations() -> None:
+    """Either outcome is possible, but not both at once."""
     script = Catalog()
     script.register("a")
     script.begin("register", {"passing": True}, key="b").info()
@@ -101,8 +101,8 @@ def test_a_default_look_misses_nothing_acknowledged() -> None:
         assert check_catalog(script.events).valid is valid
 
 
-def test_what_an_agent_accepted_may_come_later() -> None:
-    """But it must be there in the end."""
+def test_registrations_at_agents_may_be_late() -> None:
+    """But the final reads must show them."""
     script = Catalog()
     script.register("a", local=True)
     script.look([], level="default")
@@ -113,8 +113,8 @@ def test_what_an_agent_accepted_may_come_later() -> None:
     assert "diverged" in kinds(check_catalog(script.events))
 
 
-def test_health_sets_what_is_passing() -> None:
-    """And a registration that keeps the status may leave either."""
+def test_health_changes_the_status() -> None:
+    """A registration that keeps the status may leave either."""
     script = Catalog()
     script.register("a", passing=None)
     script.register("b")
@@ -124,8 +124,8 @@ def test_health_sets_what_is_passing() -> None:
     assert check_catalog(script.events).valid is Valid.TRUE
 
 
-def test_what_nobody_registered_is_a_phantom() -> None:
-    """Nor may it appear before."""
+def test_an_unregistered_instance_is_a_phantom() -> None:
+    """The same holds for an instance that appears before its registration."""
     script = Catalog()
     script.look([["a", True]])
     script.register("a")
@@ -192,8 +192,8 @@ def catalog_histories(draw: st.DrawFn) -> tuple[list[Event], list[list[Any]]]:
 
 
 @given(catalog_histories())
-def test_what_a_serial_execution_gives_is_valid(made: tuple[list[Event], list[list[Any]]]) -> None:
-    """However its operations overlap."""
+def test_a_serial_execution_is_valid(made: tuple[list[Event], list[list[Any]]]) -> None:
+    """Its operations may overlap in any way."""
     verdict = check_catalog(made[0])
     assert verdict.valid is Valid.TRUE, verdict.anomalies
 
@@ -211,7 +211,7 @@ def test_a_place_that_lost_a_row_shows(made: tuple[list[Event], list[list[Any]]]
     assert "diverged" in kinds(check_catalog(script.events))
 
 
-def test_only_what_can_have_been_last_may_show() -> None:
+def test_only_possible_last_changes_may_show() -> None:
     """A certain change hides those that ended before it began, and no others."""
     latest = Latest(
         [Change(1, 2, True, ("a",)), Change(3, 6, True, ("b",)), Change(4, NEVER, False, ("c",))],
@@ -246,7 +246,7 @@ class Agents(Script):
 
 
 def test_an_agent_that_answers_from_its_view_is_valid() -> None:
-    """With the age of its answer; DNS can't tell one."""
+    """The response has its age, except by DNS."""
     script = Agents()
     script.register("s")
     script.look(["s"])
@@ -264,7 +264,7 @@ def test_an_agent_that_answers_from_its_view_is_valid() -> None:
 
 
 def test_an_agent_that_forgets() -> None:
-    """What it has shown, and what is never deregistered, stays."""
+    """An instance that it has shown, and that is never deregistered, must stay."""
     script = Agents()
     script.register("s")
     script.look(["s"])
@@ -288,8 +288,8 @@ def test_an_agent_that_gives_no_answer() -> None:
         assert check_answers(script.events).valid is valid
 
 
-def test_an_answer_tells_its_age_and_does_not_lie() -> None:
-    """An instance that has been there for long is missing, so the answer is old."""
+def test_a_response_must_not_be_older_than_its_age() -> None:
+    """If it lacks an instance that was registered long before, it is too old."""
     script = Agents()
     script.register("s")
     script.look([], age_s=None)
@@ -306,8 +306,8 @@ def test_an_answer_tells_its_age_and_does_not_lie() -> None:
     assert check_answers(script.events).valid is Valid.TRUE
 
 
-def test_what_was_accepted_arrives_and_what_was_deregistered_goes() -> None:
-    """In the end, at every agent."""
+def test_changes_arrive_at_every_agent() -> None:
+    """In the end, each shows all registered instances, and no deregistered ones."""
     script = Agents()
     script.register("s")
     script.register("mine", "agent", steady=False)

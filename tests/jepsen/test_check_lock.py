@@ -62,7 +62,7 @@ def test_holders_one_after_the_other_are_valid() -> None:
 
 
 def test_a_stale_token_that_is_accepted() -> None:
-    """In real time, when the answers carry no index."""
+    """The anomaly follows from real time if the responses have no index."""
     script = Locks()
     script.acquire("a", 1)
     script.ok("destroy", {"session": "a", "delay_s": 0})
@@ -74,8 +74,8 @@ def test_a_stale_token_that_is_accepted() -> None:
     assert verdict.anomalies[0].events == (newer - 1, newer, stale - 1, stale)
 
 
-def test_the_index_tells_the_order_of_writes_at_once() -> None:
-    """Two guarded writes overlap; by their index the older token came second."""
+def test_the_index_orders_concurrent_writes() -> None:
+    """Two guarded writes overlap. By their indexes, the older token came second."""
     script = Locks()
     script.acquire("a", 1)
     script.ok("destroy", {"session": "a", "delay_s": 0})
@@ -118,8 +118,8 @@ def test_a_second_holder_beside_a_living_one() -> None:
     assert verdict.anomalies[0].events == (first, second - 1, second, proof)
 
 
-def test_a_release_that_works_proves_that_the_lock_was_held() -> None:
-    """It began after a second holder had acquired."""
+def test_a_release_proves_that_the_lock_was_held() -> None:
+    """It began after a second holder had acquired the lock."""
     script = Locks()
     script.acquire("a", 1)
     script.guarded("a", 1)
@@ -129,7 +129,7 @@ def test_a_release_that_works_proves_that_the_lock_was_held() -> None:
 
 
 def test_a_holder_whose_session_may_have_ended_proves_nothing() -> None:
-    """Nobody saw it alive after the second had acquired."""
+    """Its session is not known to exist after the second acquisition."""
     script = Locks()
     script.acquire("a", 1)
     script.ok("renew", {"session": "a"})
@@ -185,8 +185,8 @@ def test_a_lock_that_can_not_be_had_at_the_end() -> None:
     assert kinds(check_lock(script.events)) == {"stuck-lock"}
 
 
-def test_what_is_not_tried_is_not_known() -> None:
-    """No acquisition, no guarded write, or none at the end."""
+def test_untested_guarantees_make_the_verdict_unknown() -> None:
+    """There was no acquisition, no guarded write, or none at the end."""
     assert check_lock([]).valid is Valid.UNKNOWN
     script = Locks()
     script.acquire("a", 1)
@@ -233,8 +233,8 @@ def lock_histories(draw: st.DrawFn) -> list[Event]:
 
 
 @given(lock_histories())
-def test_what_a_serial_execution_gives_is_valid(events: list[Event]) -> None:
-    """However its operations overlap."""
+def test_a_serial_execution_is_valid(events: list[Event]) -> None:
+    """Its operations may overlap in any way."""
     verdict = check_lock(events)
     assert verdict.valid is Valid.TRUE, verdict.anomalies
 

@@ -102,8 +102,8 @@ def test_a_call_that_went_wrong_is_found(call: dict[str, Any], kind: str) -> Non
     assert script.kinds() == {kind}
 
 
-def test_what_instances_say_is_compared_with_what_was_asked() -> None:
-    """Nobody made this call, and that one came damaged; those before the first do not count."""
+def test_journals_are_compared_with_the_calls() -> None:
+    """Unknown and damaged calls are anomalies. Those before the first call are ignored."""
     script = Calls()
     script.call()
     script.journals["api@a1"] += [(0, ""), (99, ""), (1, "the request's body is another")]
@@ -123,8 +123,8 @@ def test_without_journals_nothing_is_known() -> None:
     assert check_mesh(script.events).valid is Valid.UNKNOWN
 
 
-def test_a_denial_holds_from_when_it_has_settled() -> None:
-    """Soon after the write both are right; later one is, whatever fails."""
+def test_a_denial_holds_after_some_time() -> None:
+    """Soon after the write both results are right, later only the denial is."""
     script = Calls()
     script.ok("intend", {"caller": "guest", "allow": False})
     script.call(caller=GUEST)
@@ -139,7 +139,7 @@ def test_a_denial_holds_from_when_it_has_settled() -> None:
 
 
 def test_a_denial_must_have_had_a_chance_to_arrive() -> None:
-    """Nothing is asked of a host that could not hear of it; who was allowed again is not denied."""
+    """Hosts that the change could not reach are excused. A caller may have been allowed again."""
     script = Calls()
     with script.fault("pause-agent", only=["a2"]):
         script.ok("intend", {"caller": "guest", "allow": False})
@@ -159,8 +159,8 @@ def test_a_denial_must_have_had_a_chance_to_arrive() -> None:
     assert script.kinds() == {"kept-out"}
 
 
-def test_a_request_that_nobody_waits_for_may_be_executed_later() -> None:
-    """Another instance has denied the call meanwhile, and the caller has been allowed since."""
+def test_an_abandoned_request_may_be_executed_later() -> None:
+    """Another instance has denied the call meanwhile, and the caller was allowed since."""
     script = Calls()
     script.ok("intend", {"caller": "guest", "allow": False})
     script.settle()
@@ -213,8 +213,8 @@ def test_an_instance_that_left_is_not_called() -> None:
     assert script.kinds() == {"called-though-gone"}
 
 
-def test_a_split_call_needs_an_instance_of_each_version_that_it_may_go_to() -> None:
-    """Where that is there, calls to "edition" are counted, too."""
+def test_a_split_needs_an_instance_of_each_version() -> None:
+    """If there is one, calls to "edition" are counted, too."""
     for weights, kinds in (({"v1": 100, "v2": 0}, {"many-failed"}), ({"v1": 1, "v2": 1}, set())):
         script = Calls()
         script.call()
@@ -240,10 +240,10 @@ def test_a_split_call_needs_an_instance_of_each_version_that_it_may_go_to() -> N
         ("loss", {"loss": 0.1}, SHOP, True),
     ],
 )
-def test_a_fault_excuses_whom_it_concerns(
+def test_a_fault_excuses_only_affected_calls(
     name: str, facts: dict[str, Any], caller: str, *, excused: bool
 ) -> None:
-    """A registry that is gone excuses no failed call; an instance that is gone does a few."""
+    """A missing registry excuses no failed call. A missing instance excuses a few."""
     script = Calls()
     script.call()
     with script.fault(name, **facts):
@@ -281,8 +281,8 @@ def test_one_instance_that_is_well_is_enough() -> None:
         assert script.kinds() == kinds
 
 
-def test_a_body_tells_whose_it_is_and_where() -> None:
-    """Of the length that was asked for; no two pieces are alike."""
+def test_a_body_identifies_its_call() -> None:
+    """It has the requested length, and no two parts of it are equal."""
     for length in (0, 1, 7, 1000):
         assert len(content(12, length)) == length
     assert content(12, 100) != content(13, 100)

@@ -40,8 +40,8 @@ def test_an_acknowledged_add_that_vanished_is_lost() -> None:
     assert verdict.anomalies[0].events == (lost, read - 1, read)
 
 
-def test_a_read_that_misses_what_came_back_later_is_stale() -> None:
-    """An element that is missing once is a stale read, not a loss."""
+def test_an_element_that_returns_is_a_stale_read() -> None:
+    """An element that is missing once is no loss."""
     script = Script()
     script.ok("add", 1)
     script.ok("read", result=[])
@@ -49,8 +49,8 @@ def test_a_read_that_misses_what_came_back_later_is_stale() -> None:
     assert kinds(check_set(script.events)) == {"stale-read"}
 
 
-def test_what_a_read_showed_stays() -> None:
-    """An add of unknown outcome that a read has shown may not vanish again."""
+def test_an_element_that_was_read_stays() -> None:
+    """This also holds for an add of unknown outcome."""
     script = Script()
     script.ok("add", 1)
     script.begin("add", 2).info()
@@ -82,8 +82,8 @@ def test_a_read_that_overlaps_an_add_may_miss_it() -> None:
     assert check_set(script.events).valid is Valid.TRUE
 
 
-def test_what_nobody_added_is_a_phantom() -> None:
-    """Neither what was never added, nor what is added later."""
+def test_an_element_without_an_add_is_a_phantom() -> None:
+    """The same holds for an element that is added later."""
     script = Script()
     script.ok("add", 1)
     script.ok("read", result=[1, 9, 5])
@@ -93,7 +93,7 @@ def test_what_nobody_added_is_a_phantom() -> None:
 
 
 def test_an_add_that_failed_is_in_no_read() -> None:
-    """FAIL says that it definitely had no effect."""
+    """FAIL means that it definitely had no effect."""
     script = Script()
     script.ok("add", 1)
     script.begin("add", 2).fail()
@@ -159,8 +159,8 @@ def set_histories(draw: st.DrawFn) -> list[Event]:
 
 
 @given(set_histories())
-def test_what_a_serial_execution_gives_is_valid(events: list[Event]) -> None:
-    """However its operations overlap."""
+def test_a_serial_execution_is_valid(events: list[Event]) -> None:
+    """Its operations may overlap in any way."""
     assert check_set(events).valid is Valid.TRUE
 
 

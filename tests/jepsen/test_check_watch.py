@@ -70,8 +70,8 @@ def test_a_change_that_is_left_out_is_lost(kind: str) -> None:
     assert verdict.anomalies[0].events == (lost, answer)
 
 
-def test_a_key_may_leave_out_what_was_overwritten() -> None:
-    """But not the newest value."""
+def test_a_watch_of_a_key_may_omit_overwritten_values() -> None:
+    """It must show the newest value."""
     script = Watches()
     script.write("k", 1, 5)
     script.write("k", 2, 7)
@@ -81,8 +81,8 @@ def test_a_key_may_leave_out_what_was_overwritten() -> None:
     assert kinds(check_watch(script.events)) == {"watch-lost"}
 
 
-def test_a_change_that_comes_again() -> None:
-    """In a later answer, or in the same one."""
+def test_a_repeated_change_is_an_anomaly() -> None:
+    """It may be in a later response or in the same one."""
     script = Watches()
     script.write("p/1", 1, 5)
     script.watch([["p/1", 1, 5]], 0, 5)
@@ -115,8 +115,8 @@ def test_an_index_that_goes_backwards() -> None:
 @pytest.mark.parametrize(
     "rows", [[["p/9", 9, 6]], [["p/2", 2, 6]], [["p/1", 1, 4]]], ids=["unknown", "failed", "index"]
 )
-def test_what_was_not_written_so_is_a_phantom(rows: list[list[Any]]) -> None:
-    """Written by nobody, definitely not written, or written under another index."""
+def test_a_row_without_its_write_is_a_phantom(rows: list[list[Any]]) -> None:
+    """The value was never written, definitely failed, or has another index."""
     script = Watches()
     script.write("p/1", 1, 5)
     script.begin("write", 2, "p/2").fail()
@@ -181,8 +181,8 @@ def test_an_answer_may_be_late_while_something_is_broken() -> None:
     assert kinds(late(long_ago, wait_s=30)) == {"watch-late"}
 
 
-def test_nothing_is_known_without_writes_or_answers() -> None:
-    """Nor when nobody watched after the last write."""
+def test_the_verdict_is_unknown_without_writes_or_responses() -> None:
+    """The same holds if there was no watch after the last write."""
     assert check_watch([]).valid is Valid.UNKNOWN
     script = Watches()
     script.write("p/1", 1, 5)
@@ -191,8 +191,8 @@ def test_nothing_is_known_without_writes_or_answers() -> None:
     assert "did not watch after the last write" in check_watch(script.events).why_unknown
 
 
-def test_an_answer_has_an_index() -> None:
-    """Without it nothing could be said about what it must show."""
+def test_a_response_must_have_an_index() -> None:
+    """Without it the checker can't know which changes it must show."""
     script = Watches()
     script.begin("watch-prefix", {"watcher": "w", "since": 0}, "p/").ok([])
     with pytest.raises(MalformedHistory, match="an answer without index"):
@@ -242,17 +242,17 @@ def watch_histories(draw: st.DrawFn) -> list[Event]:
 
 
 @given(watch_histories())
-def test_what_a_serial_execution_gives_is_valid(events: list[Event]) -> None:
-    """However its operations overlap."""
+def test_a_serial_execution_is_valid(events: list[Event]) -> None:
+    """Its operations may overlap in any way."""
     verdict = check_watch(events)
     assert verdict.valid is Valid.TRUE, verdict.anomalies
 
 
 @given(watch_histories(), st.data(), st.sampled_from(["drop", "twice"]))
-def test_a_row_that_is_dropped_or_doubled_shows(
+def test_a_lost_or_repeated_row_is_found(
     events: list[Event], data: st.DataObject, how: str
 ) -> None:
-    """In any answer of any watcher."""
+    """This holds for any response of any watcher."""
     answers = [e for e in events if e.f.startswith("watch") and e.type is Type.OK and e.value]
     rows = data.draw(st.sampled_from(answers)).value
     at = data.draw(st.integers(0, len(rows) - 1))

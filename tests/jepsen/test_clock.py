@@ -109,7 +109,7 @@ async def test_a_process_that_is_started_later_has_the_same_wrong_clock(tmp_path
 
 
 async def test_a_strobe_shows_both_times(tmp_path: Path) -> None:
-    """It goes on until the clock is set."""
+    """It continues until the clock is set."""
     moved = a_clock(tmp_path)
     if moved is None:
         return
@@ -134,8 +134,8 @@ async def test_impossible_settings_are_refused(tmp_path: Path) -> None:
         await moved.strobe(offset_s=1.0, period_s=0.0)
 
 
-def test_without_a_compiler_it_says_so(tmp_path: Path) -> None:
-    """No clock, and a sentence why."""
+def test_without_a_compiler_there_is_no_clock(tmp_path: Path) -> None:
+    """The error gives the reason."""
     with mock.patch("shutil.which", return_value=None):
         assert "C compiler" in (available() or "") or sys.platform != "linux"
         with pytest.raises(ClockUnavailable):

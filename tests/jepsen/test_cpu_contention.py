@@ -28,8 +28,8 @@ RUN = Run(
 )
 
 
-def test_who_waits_for_a_processor_is_noted_until_it_is_over(tmp_path: Path) -> None:
-    """Short waits are none, and it is over only after some looks without any."""
+def test_contention_is_noted_until_it_ends(tmp_path: Path) -> None:
+    """Short waits are ignored. It ends only after several measurements without any wait."""
     path = tmp_path / "history.jsonl"
     now_s = 0
     waits_s = (0.0, 0.1, 0.9, 0.9, 0.0, 0.0, 0.8, 0.0, 0.0, 0.0, 0.0)
@@ -59,12 +59,12 @@ def _decided(path: Path, method: str, executed: int, *, busy: bool) -> Valid:
     return decide(folder, RUN, check_mesh).valid
 
 
-def test_what_comes_late_on_a_busy_machine_is_unknown(tmp_path: Path) -> None:
-    """A call that fails for no reason is an anomaly, unless nobody could do anything in time."""
+def test_late_calls_on_a_busy_machine_are_unknown(tmp_path: Path) -> None:
+    """A call that fails without a reason is an anomaly on an idle machine only."""
     assert _decided(tmp_path / "free", "GET", 0, busy=False) is Valid.FALSE
     assert _decided(tmp_path / "busy", "GET", 0, busy=True) is Valid.UNKNOWN
 
 
-def test_what_must_never_be_is_an_anomaly_on_a_busy_machine_too(tmp_path: Path) -> None:
-    """Nobody needs a processor to leave a POST alone."""
+def test_a_repeated_post_is_always_an_anomaly(tmp_path: Path) -> None:
+    """A busy machine is no excuse for it."""
     assert _decided(tmp_path / "run", "POST", 2, busy=True) is Valid.FALSE

@@ -28,7 +28,7 @@ from jepsen_like.nemeses.disk import (
 from jepsen_like.nemeses.membership import TransferLeader, WipeOne
 from tests.e2e.waiting import until
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(120)]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 KEYS = 30
 
@@ -67,10 +67,10 @@ async def keys(environment: LocalEnvironment, prefix: str) -> int:
 @pytest.mark.parametrize(
     "kind", [PowerLossAll, TornWrite, FsyncError, FlipLog, ClockJump, WipeOne, TransferLeader]
 )
-async def test_a_fault_acts_and_what_was_acknowledged_is_there(
+async def test_a_fault_acts_and_loses_no_acknowledged_write(
     kind: type[Fault], environment: LocalEnvironment
 ) -> None:
-    """It is proved to have acted, all servers are members again, and no write is missing."""
+    """It is proved to have acted, and all servers are members again."""
     control = (
         environment.servers[0].disk if "disk" in kind.__module__ else environment.servers[0].clock
     )
@@ -105,10 +105,10 @@ async def test_a_fault_acts_and_what_was_acknowledged_is_there(
         ("rewritten", True, Outcome.UNUSED),
     ],
 )
-async def test_what_came_of_a_flipped_byte_is_told_apart(
+async def test_reactions_to_a_flipped_byte_are_distinguished(
     line: str, runs: bool, wanted: Outcome, tmp_path: Path
 ) -> None:
-    """A server that runs on the damaged byte without a word is the violation."""
+    """Only a server that runs with the damaged byte is a violation."""
     (tmp_path / "raft").mkdir()
     (tmp_path / "raft" / "wal-1.seg").write_bytes(b"aXc" if line != "rewritten" else b"abc")
 

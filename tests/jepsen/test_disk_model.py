@@ -72,10 +72,8 @@ def play(model: DiskModel, number: int, script: list[tuple[str, int, bytes]]) ->
 
 
 @given(steps, st.integers())
-def test_what_is_left_of_a_file_is_a_mixture_of_states_that_it_had(
-    script: list[tuple[str, int, bytes]], seed: int
-) -> None:
-    """Each sector is as it stood after one of the writes since the last sync; so is the size."""
+def test_a_file_after_a_power_loss(script: list[tuple[str, int, bytes]], seed: int) -> None:
+    """Each sector is as it was after one of the writes since the last sync, and so is the size."""
     model, number = model_with_file()
     states = play(model, number, script)
     assert content(model, "/f") == states[-1]
@@ -92,10 +90,10 @@ def test_what_is_left_of_a_file_is_a_mixture_of_states_that_it_had(
 
 
 @given(steps, st.integers(), st.booleans())
-def test_what_was_synced_is_always_there_byte_for_byte(
+def test_synced_data_is_never_lost(
     script: list[tuple[str, int, bytes]], seed: int, torn: bool
 ) -> None:
-    """After a sync of the file nothing is lost; a second power loss changes nothing either."""
+    """A second power loss changes nothing either."""
     model, number = model_with_file()
     wanted = play(model, number, script)[-1]
     model.sync(number)
@@ -121,10 +119,10 @@ def test_a_torn_write_stays_up_to_some_byte(
 
 
 @given(steps, st.integers())
-def test_undoing_a_failed_sync_leaves_what_is_read(
+def test_a_failed_sync_does_not_change_reads(
     script: list[tuple[str, int, bytes]], seed: int
 ) -> None:
-    """After a failed sync the bytes are still read back; they are durable once written again."""
+    """The bytes are durable once they are written again."""
     model, number = model_with_file()
     wanted = play(model, number, script)[-1]
     model.fail_sync(number)
@@ -211,7 +209,7 @@ def test_a_directory_that_was_never_synced_is_lost_with_all_that_was_synced_in_i
 
 
 def test_a_file_without_a_name_is_kept_while_it_is_open() -> None:
-    """As with any file system; its number is dead once the last handle is closed."""
+    """Its inode is freed when the last handle is closed."""
     model, number = model_with_file()
     model.opened(number)
     model.unlink("/f")
@@ -238,7 +236,7 @@ def test_a_file_without_a_name_is_kept_while_it_is_open() -> None:
     ],
     ids=range(9),
 )
-def test_what_can_not_be_done_says_so(operation: Callable[[DiskModel], Any], code: int) -> None:
+def test_impossible_calls_fail(operation: Callable[[DiskModel], Any], code: int) -> None:
     """The errors are those of the system calls."""
     model, _ = model_with_file()
     model.make_directory("/d")
@@ -249,8 +247,8 @@ def test_what_can_not_be_done_says_so(operation: Callable[[DiskModel], Any], cod
     assert caught.value.errno == code
 
 
-def test_only_durable_bytes_rot() -> None:
-    """One bit of one byte changes; what is not durable can't be flipped."""
+def test_only_durable_bytes_can_flip() -> None:
+    """One bit of one byte changes."""
     model, number = model_with_file()
     model.write(number, 0, b"abcd")
     model.sync(number)
@@ -262,8 +260,8 @@ def test_only_durable_bytes_rot() -> None:
         model.flip(number, 2, 0)
 
 
-def test_what_waits_too_long_is_written_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Unsynced bytes are bounded: beyond that the kernel writes by itself."""
+def test_unsynced_data_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Above the limit it is written back, as the kernel does."""
     monkeypatch.setattr(disk_file, "UNSYNCED_BYTES_MAX", 1000)
     model, number = model_with_file()
     for _ in range(11):

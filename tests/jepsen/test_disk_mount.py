@@ -94,8 +94,8 @@ async def test_a_lock_is_held_against_another_opener(tmp_path: Path) -> None:
             fcntl.flock(second, exclusive)
 
 
-async def test_a_power_loss_takes_only_what_was_not_synced(tmp_path: Path) -> None:
-    """What was synced is read back from the same path; what the old process had open is dead."""
+async def test_a_power_loss_discards_only_unsynced_data(tmp_path: Path) -> None:
+    """Synced data is read from the same path. Files that the old process had open are unusable."""
     async with a_disk(tmp_path) as mounted:
         if mounted is None:
             return
@@ -117,8 +117,8 @@ async def test_a_power_loss_takes_only_what_was_not_synced(tmp_path: Path) -> No
         assert counts["lost_bytes"] == loss["bytes"]
 
 
-async def test_calls_on_a_frozen_disk_wait_and_fail_when_the_power_goes(tmp_path: Path) -> None:
-    """Nothing changes after the instant of the power loss; thawed instead, the call goes on."""
+async def test_calls_on_a_frozen_disk_fail_at_the_power_loss(tmp_path: Path) -> None:
+    """If the disk is thawed instead, they continue."""
     async with a_disk(tmp_path) as mounted:
         if mounted is None:
             return
@@ -166,8 +166,11 @@ async def test_faults_act_are_counted_and_end(tmp_path: Path) -> None:
         )
 
 
-async def test_one_bit_rots(tmp_path: Path) -> None:
-    """It tells what it flipped, and that is what is read; without a durable byte it says so."""
+async def test_one_bit_flips(tmp_path: Path) -> None:
+    """The result names the byte, which is then read with its new value.
+
+    Without a durable byte it is an error.
+    """
     async with a_disk(tmp_path) as mounted:
         if mounted is None:
             return
@@ -197,8 +200,8 @@ async def test_at_the_end_the_mount_is_gone_even_if_it_is_in_use(tmp_path: Path)
         assert error_of(lambda: os.write(fd, b"x")) is not None
 
 
-async def test_a_disk_whose_process_is_gone_says_so(tmp_path: Path) -> None:
-    """An unknown command is an error; after the end every command is one."""
+async def test_commands_fail_after_the_end_of_the_disk(tmp_path: Path) -> None:
+    """The error names the host of the disk."""
     async with a_disk(tmp_path) as mounted:
         if mounted is None:
             return

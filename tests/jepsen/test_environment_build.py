@@ -12,13 +12,15 @@ import msgspec
 import psutil
 import pytest
 
+from jepsen_like.environment.access import COMMON_RULES
 from jepsen_like.environment.api import Need
 from jepsen_like.environment.build import LocalEnvironment, NotReady, Settings, build
 from jepsen_like.environment.capabilities import capabilities, loopback_only
 from jepsen_like.environment.hosts import Busy
+from jepsen_like.http import Endpoint, HttpClient
 from jepsen_like.nemeses import network
 from tests.e2e.waiting import until
-from tests.jepsen.test_environment_sandbox import ENTER, told_why
+from tests.jepsen.test_environment_sandbox import ENTER, is_refused
 
 SLOW_S = 90.0
 
@@ -31,7 +33,7 @@ def settings(folder: Path, **rest: object) -> Settings:
 
 
 async def test_a_host_is_killed_started_paused_and_wiped(tmp_path: Path) -> None:
-    """What a host says of its process is true at once, and data lives as long as it should."""
+    """The reported state of its process is always current. Only a wipe deletes its data."""
     async with build(settings(tmp_path)) as environment:
         host = environment.host("n1")
         first = host.pid
@@ -86,8 +88,27 @@ async def test_a_cluster_answers_when_it_is_built_and_is_gone_afterwards(tmp_pat
     }
 
 
-async def test_a_leader_that_is_paused_is_not_taken_for_one(tmp_path: Path) -> None:
-    """Who leads is asked of those that can answer; alone it is nobody."""
+async def test_with_access_control_a_client_has_the_rights_that_it_needs(tmp_path: Path) -> None:
+    """Its token may write the workload's keys at a server and an agent, and nothing else."""
+    async with build(settings(tmp_path, agents=1, client_rules=COMMON_RULES)) as environment:
+        plain = {name: Endpoint(address) for name, address in environment.addresses.items()}
+        token = environment.client_token
+        own = {
+            name: Endpoint(address, token=token) for name, address in environment.addresses.items()
+        }
+        for endpoints, key, status in (
+            (own, "jepsen/a", 200),
+            (own, "other", 403),
+            (plain, "jepsen/a", 403),
+        ):
+            async with HttpClient(endpoints) as client:
+                for name in endpoints:
+                    answer = await client.request(name, "PUT", f"/v1/kv/{key}")
+                    assert answer.status == status, (name, key, answer)
+
+
+async def test_a_paused_server_is_not_reported_as_leader(tmp_path: Path) -> None:
+    """Only servers that can respond are asked for the leader."""
     async with build(settings(tmp_path)) as environment:
         leader = await environment.leader()
         assert leader is not None
@@ -97,8 +118,8 @@ async def test_a_leader_that_is_paused_is_not_taken_for_one(tmp_path: Path) -> N
         assert await environment.leader(timeout_s=20.0) is leader
 
 
-async def test_a_cluster_that_does_not_come_up_is_said_so(tmp_path: Path) -> None:
-    """The text names the host and its log; the time is bounded; nothing runs on."""
+async def test_a_cluster_that_does_not_start_is_an_error(tmp_path: Path) -> None:
+    """The text names the host and its log. The time is limited, and no process is left."""
     ends = settings(tmp_path, command_prefix=(sys.executable, "-c", "print('no')"))
     with pytest.raises(NotReady, match=r"n1 ended at once: no \(see .*n1\.log\)"):
         async with build(ends):
@@ -129,7 +150,7 @@ def killed_after_its_first_line(command: list[str]) -> psutil.Process:
 
 
 async def test_processes_on_loopback_end_with_a_harness_that_is_killed(tmp_path: Path) -> None:
-    """Where no world does it, the kernel kills each server with its parent, a paused one, too."""
+    """Without a sandbox, the kernel kills each server with its parent, also a paused one."""
     program = (
         "import asyncio, signal, sys, pathlib\n"
         "from jepsen_like.environment.build import Settings, build\n"
@@ -155,8 +176,8 @@ async def test_processes_on_loopback_end_with_a_harness_that_is_killed(tmp_path:
 @pytest.mark.parametrize(
     ("field", "value"), [("servers", 0), ("servers", 16), ("spares", -1), ("agents", 101)]
 )
-async def test_a_size_that_cannot_be_is_refused(tmp_path: Path, field: str, value: int) -> None:
-    """The text says what there can be."""
+async def test_an_invalid_size_is_refused(tmp_path: Path, field: str, value: int) -> None:
+    """The text contains the limits."""
     with pytest.raises(ValueError, match=f"{value} {field}; there can be"):
         settings(tmp_path, **{field: value})
 
@@ -167,24 +188,23 @@ async def test_needs_become_settings(tmp_path: Path) -> None:
     assert (found.disk, found.clock) == (True, False)
 
 
-async def test_what_is_missing_is_said_for_each_need() -> None:
-    """Capabilities have a reason for all that is not there, and for nothing else."""
+async def test_each_missing_capability_has_a_reason() -> None:
+    """Available capabilities have none."""
     assert loopback_only("so").lacks() == dict.fromkeys(Need, "so")
     real = capabilities()
     assert real.lacks() == {n: real.missing(n) for n in Need if real.missing(n) is not None}
 
 
-@pytest.mark.timeout(120)
 async def test_every_fault_of_the_network_acts_on_a_real_cluster(tmp_path: Path) -> None:
     """Hosts in namespaces, disks below them, and the counters of the switch prove every fault.
 
     Where the machine permits no namespaces, build() gives an environment on loopback instead.
     """
-    if told_why():
+    if is_refused():
         async with build(settings(tmp_path, loopback=False)) as environment:
             assert_fallback(environment)
         return
-    command = [*ENTER, sys.executable, "-m", "tests.jepsen.world.faults", str(tmp_path)]
+    command = [*ENTER, sys.executable, "-m", "tests.jepsen.in_sandbox.faults", str(tmp_path)]
     result = await asyncio.to_thread(
         subprocess.run, command, capture_output=True, check=False, timeout=SLOW_S
     )

@@ -1,4 +1,4 @@
-"""A private world: what passes through it, and that nothing of it is ever left."""
+"""Runs commands in a sandbox, and checks that nothing of it is left afterwards."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from jepsen_like.environment import sandbox
 from jepsen_like.environment.capabilities import capabilities
 from tests.e2e.waiting import until
 
-ENTER = (sys.executable, "-m", "tests.jepsen.world.enter")
-#: Where the machine permits no world, the tests of one hold the sentence that says so instead.
+ENTER = (sys.executable, "-m", "tests.jepsen.in_sandbox.enter")
+#: Why this machine permits no sandbox; None if it does. Then the tests check only this reason.
 REFUSED = capabilities().network
 END_S = 40.0
 
 
-def told_why() -> bool:
-    """Whether this machine permits no private world; then it must have said why."""
+def is_refused() -> bool:
+    """Return True if this machine permits no sandbox, after checking that there is a reason."""
     if REFUSED is None:
         return False
     assert len(REFUSED.split()) > 3
@@ -33,19 +33,19 @@ def told_why() -> bool:
 
 
 def run(*command: str) -> subprocess.CompletedProcess[str]:
-    """Runs a command in a private world of its own."""
+    """Run a command in a sandbox of its own."""
     return subprocess.run(
         [*ENTER, *command], capture_output=True, text=True, check=False, timeout=END_S
     )
 
 
-class Resident:
-    """A world with a host in which a process runs that only the kernel ends."""
+class IdleHost:
+    """A sandbox with a host, on which a process runs that only the kernel ends."""
 
     def __init__(self, folder: Path) -> None:
-        self.token = f"resident-{os.getpid()}-{folder.name}"
+        self.token = f"idle-host-{os.getpid()}-{folder.name}"
         self.file = folder / "written"
-        command = [*ENTER, sys.executable, "-m", "tests.jepsen.world.resident", self.token]
+        command = [*ENTER, sys.executable, "-m", "tests.jepsen.in_sandbox.idle_host", self.token]
         self.outer = subprocess.Popen([*command, str(self.file)], stdout=subprocess.PIPE, text=True)
         assert self.outer.stdout is not None
         _, namespaces, scratch = self.outer.stdout.readline().split()
@@ -53,14 +53,14 @@ class Resident:
         self.scratch = Path(scratch)
 
     def chain(self) -> list[psutil.Process]:
-        """This world's processes from the outside in: outer, unshare, init, the command."""
+        """Return the processes of the sandbox: outer, unshare, init, and the command."""
         found = [psutil.Process(self.outer.pid)]
         while len(found) < 4:
             found.append(found[-1].children()[0])
         return found
 
     def left(self) -> list[str]:
-        """All that is left of it; empty when it is as if it had never been."""
+        """Return everything that is left of the sandbox; empty after a clean end."""
         found = [f"process {p.pid} {p.status()}" for p in _living() if self.token in _words(p)]
         found += [f"namespace of {p.pid}" for p in _living() if _namespace(p) in self.namespaces]
         found += [f"mount {line}" for line in _mounts() if "/run/netns" in line and "tmpfs" in line]
@@ -69,7 +69,7 @@ class Resident:
         return found + ([f"folder {self.scratch}"] if self.scratch.exists() else [])
 
     def close(self) -> None:
-        """Ends it whatever the test did."""
+        """End the sandbox, whatever the test did."""
         self.outer.kill()
         self.outer.wait()
         assert self.outer.stdout is not None
@@ -103,18 +103,18 @@ def _names() -> list[str]:
 
 
 @pytest.fixture
-def resident(tmp_path: Path) -> Iterator[Resident | None]:
-    """A world that is ready; None where there can be none."""
-    if told_why():
+def idle_host(tmp_path: Path) -> Iterator[IdleHost | None]:
+    """Start a sandbox; None if the machine permits none."""
+    if is_refused():
         yield None
         return
-    with contextlib.closing(Resident(tmp_path)) as world:
-        yield world
+    with contextlib.closing(IdleHost(tmp_path)) as host:
+        yield host
 
 
-async def test_it_has_nothing_of_the_outside_but_files() -> None:
-    """Own processes, own network with nothing but loopback, own names; the same working folder."""
-    if told_why():
+async def test_only_files_are_shared() -> None:
+    """The sandbox has its own processes and names, and a network with only the loopback."""
+    if is_refused():
         return
     script = "ps -e -o pid= | wc -l; ip -o link | wc -l; ip route; ls /run/netns; pwd; echo $HOME"
     result = run("sh", "-c", script)
@@ -129,14 +129,14 @@ async def test_it_has_nothing_of_the_outside_but_files() -> None:
     ("script", "code"), [("exit 7", 7), ("kill -TERM $$", 143), ("kill -KILL $$", 137)]
 )
 async def test_the_exit_code_is_that_of_the_command(script: str, code: int) -> None:
-    """A signal that ended it is told as a shell does, 128 + N."""
-    if not told_why():
+    """For signal N it is 128 + N, as in shells."""
+    if not is_refused():
         assert run("sh", "-c", script).returncode == code
 
 
-async def test_a_command_that_is_not_there_is_said_so() -> None:
-    """Exit code 127, and its name on standard error."""
-    if told_why():
+async def test_an_unknown_command_is_reported() -> None:
+    """The exit code is 127, and stderr names the command."""
+    if is_refused():
         return
     result = run("/no/such/program")
     assert (result.returncode, result.stderr) == (
@@ -145,9 +145,9 @@ async def test_a_command_that_is_not_there_is_said_so() -> None:
     )
 
 
-async def test_orphans_are_reaped_and_do_not_end_the_world() -> None:
-    """A process whose parent has gone ends without trace, and only the command's end counts."""
-    if told_why():
+async def test_orphans_are_reaped_and_do_not_end_the_sandbox() -> None:
+    """Only the end of the command ends the sandbox."""
+    if is_refused():
         return
     script = "(sh -c 'exit 3' & ) ; while ps -e -o stat= | grep -q Z; do :; done; exit 5"
     assert run("sh", "-c", script).returncode == 5
@@ -155,39 +155,39 @@ async def test_orphans_are_reaped_and_do_not_end_the_world() -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 async def test_a_signal_to_the_outside_ends_the_run_in_order(
-    resident: Resident | None, number: signal.Signals
+    idle_host: IdleHost | None, number: signal.Signals
 ) -> None:
-    """The command gets it once, writes what it has to write, and then nothing is left."""
-    if resident is None:
+    """The command gets it once and can write its files. Then nothing is left."""
+    if idle_host is None:
         return
-    resident.outer.send_signal(number)
+    idle_host.outer.send_signal(number)
     expected = signal.SIGINT if number == signal.SIGINT else signal.SIGTERM
-    assert resident.outer.wait(END_S) == 128 + expected
-    assert resident.file.read_text("utf-8") == "in order"
-    assert resident.left() == []
+    assert idle_host.outer.wait(END_S) == 128 + expected
+    assert idle_host.file.read_text("utf-8") == "in order"
+    assert idle_host.left() == []
 
 
 @pytest.mark.parametrize("depth", [0, 1, 2, 3], ids=["outer", "unshare", "init", "command"])
 async def test_a_kill_of_any_of_its_processes_leaves_nothing(
-    resident: Resident | None, depth: int
+    idle_host: IdleHost | None, depth: int
 ) -> None:
-    """SIGKILL, to whichever: the kernel removes processes, namespaces, mounts and devices."""
-    if resident is None:
+    """After SIGKILL the kernel removes all processes, namespaces, mounts and devices."""
+    if idle_host is None:
         return
-    assert any("process" in one for one in resident.left())
-    assert any("namespace" in one for one in resident.left())
-    resident.chain()[depth].send_signal(signal.SIGKILL)
+    assert any("process" in one for one in idle_host.left())
+    assert any("namespace" in one for one in idle_host.left())
+    idle_host.chain()[depth].send_signal(signal.SIGKILL)
 
     async def nothing() -> bool:
-        left = resident.left()
+        left = idle_host.left()
         assert left == []
         return True
 
     await until("nothing is left", nothing, limit_s=END_S)
-    assert resident.outer.wait(END_S) in {-signal.SIGKILL, 128 + signal.SIGKILL}
+    assert idle_host.outer.wait(END_S) in {-signal.SIGKILL, 128 + signal.SIGKILL}
 
 
-async def test_a_mark_of_another_world_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_mark_of_another_sandbox_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
     """A process that only inherited the variable is not inside, and gets no scratch folder."""
     monkeypatch.setenv(sandbox.MARK, "net:[1]")
     monkeypatch.setenv(sandbox.SCRATCH, "/tmp")
@@ -195,8 +195,8 @@ async def test_a_mark_of_another_world_does_not_count(monkeypatch: pytest.Monkey
     assert sandbox.scratch() is None
 
 
-async def test_who_is_not_root_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The reason is a sentence for people."""
+async def test_other_users_than_root_get_a_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The reason is a sentence."""
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     assert "root" in (sandbox.why_not() or "")
 
@@ -204,16 +204,16 @@ async def test_who_is_not_root_is_told_so(monkeypatch: pytest.MonkeyPatch) -> No
 async def test_a_missing_tool_is_named_with_its_package(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """So that one knows what to install."""
+    """The reason says what to install."""
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setenv("PATH", str(tmp_path))
     assert "util-linux" in (sandbox.why_not() or "")
 
 
-async def test_what_the_kernel_refuses_is_passed_on(
+async def test_errors_of_the_kernel_are_reported(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """The reason holds the tool's own words."""
+    """The reason contains the output of the tool."""
     for name in ("unshare", "nsenter", "ip"):
         tool = tmp_path / name
         tool.write_text("#!/bin/sh\necho 'unshare failed: Operation not permitted' >&2; exit 1\n")

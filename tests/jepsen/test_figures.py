@@ -77,10 +77,10 @@ def counting(monkeypatch: pytest.MonkeyPatch) -> Counting:
     return figure
 
 
-def test_all_rounds_are_measured_kept_and_told(
+def test_all_rounds_are_measured_and_saved(
     counting: Counting, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The record holds each round, the table the command and whether the goal is met."""
+    """The table has the command, and whether the goal is met."""
     assert run.main([], out=tmp_path) == 0
     found = records.load(tmp_path / "counting.json")
     assert found is not None
@@ -93,8 +93,8 @@ def test_all_rounds_are_measured_kept_and_told(
     assert counting.asked == [[1, 2, 3, 4]]
 
 
-def test_an_interrupted_figure_goes_on_where_it_was(counting: Counting, tmp_path: Path) -> None:
-    """What was measured is kept; the next call measures only what is missing."""
+def test_an_interrupted_figure_is_continued(counting: Counting, tmp_path: Path) -> None:
+    """The next call measures only the missing rounds."""
     counting.fails_at = 3
     assert run.main(["counting"], out=tmp_path) == run.EXIT_UNABLE
     counting.fails_at = 0
@@ -108,15 +108,15 @@ def test_an_interrupted_figure_goes_on_where_it_was(counting: Counting, tmp_path
     assert counting.asked[-1] == [1, 2, 3, 4]
 
 
-def test_a_quick_run_is_kept_apart_and_called_quick(counting: Counting, tmp_path: Path) -> None:
-    """It never takes the place of the real figure."""
+def test_a_quick_run_has_its_own_record(counting: Counting, tmp_path: Path) -> None:
+    """It never replaces the real figure."""
     assert run.main(["counting"], quick=True, out=tmp_path) == 0
     assert records.load(tmp_path / "counting.json") is None
     assert "**quick**" in (tmp_path / "counting-quick.md").read_text()
 
 
 def test_a_loss_is_an_error(counting: Counting, tmp_path: Path) -> None:
-    """Exit code 1, and the table says what was lost."""
+    """The exit code is 1, and the table lists the losses."""
     counting.loses_at = 2
     assert run.main(["counting"], out=tmp_path) == run.EXIT_LOSS
     table = (tmp_path / "counting.md").read_text()
@@ -138,8 +138,8 @@ def test_a_damaged_record_is_not_overwritten(counting: Counting, tmp_path: Path)
     assert (tmp_path / "counting.json").read_bytes() == b'{"name":'
 
 
-def test_a_document_is_filled_in_from_what_was_measured(counting: Counting, tmp_path: Path) -> None:
-    """Only between the marks; without names nothing is measured for it."""
+def test_a_document_is_filled_in_from_records(counting: Counting, tmp_path: Path) -> None:
+    """Only text between the marks changes. Without names nothing is measured."""
     document = tmp_path / "doc.md"
     document.write_text("a\n<!-- figures:counting -->\nold\n<!-- /figures:counting -->\nb\n")
     run.main(["counting"], out=tmp_path)
@@ -160,8 +160,8 @@ def _record(folder: Path) -> Record:
     return found
 
 
-def test_a_document_without_a_place_is_left_alone(tmp_path: Path) -> None:
-    """Nothing is written where nobody expects it."""
+def test_a_document_without_marks_is_unchanged(tmp_path: Path) -> None:
+    """Filling it in raises NoSection."""
     document = tmp_path / "doc.md"
     document.write_text("a\n")
     with pytest.raises(NoSection):
@@ -251,8 +251,8 @@ async def test_nothing_is_missing_where_all_was_kept() -> None:
     assert await writers.missing_anywhere() == []
 
 
-async def test_every_acknowledged_write_that_is_gone_is_found() -> None:
-    """By its number, as a loss."""
+async def test_every_lost_write_is_found() -> None:
+    """The loss contains the number of the write."""
     shelf = Shelf()
     shelf.forgets = {5, 14, 20}  # the 14th is not acknowledged either
     writers = await _written(shelf, 60)
@@ -318,10 +318,8 @@ def _flip(path: Path, offset: int) -> None:
     path.write_bytes(data)
 
 
-async def test_an_unchanged_directory_opens_alike_each_time(
-    directory: Path, tmp_path: Path
-) -> None:
-    """So whatever differs after a flip is the flip's doing."""
+async def test_an_unchanged_directory_opens_equally(directory: Path, tmp_path: Path) -> None:
+    """So every difference after a flip comes from the flip."""
     first = await opened(_copy(directory, tmp_path / "a"))
     second = await opened(_copy(directory, tmp_path / "b"), first.applied)
     assert first.fault == ""
@@ -343,10 +341,8 @@ async def test_a_flipped_byte_is_refused_or_changes_nothing(
     assert found.file == path.name if found.fault else found.same_as(whole)
 
 
-async def test_damage_in_what_a_start_does_not_read_is_found_when_it_is_read(
-    directory: Path, tmp_path: Path
-) -> None:
-    """The older one of two snapshots."""
+async def test_damage_in_an_unused_file_is_found_later(directory: Path, tmp_path: Path) -> None:
+    """The example is the older one of two snapshots."""
     folder = _copy(directory, tmp_path / "flipped")
     path = min(folder.glob("snapshot-*.snap"))
     assert not found_when_read(folder, path.name)
@@ -354,8 +350,8 @@ async def test_damage_in_what_a_start_does_not_read_is_found_when_it_is_read(
     assert found_when_read(folder, path.name)
 
 
-async def test_a_lost_entry_is_not_taken_for_the_same(directory: Path, tmp_path: Path) -> None:
-    """The comparison sees the log's content, not only that it opens."""
+async def test_a_lost_entry_is_a_difference(directory: Path, tmp_path: Path) -> None:
+    """The comparison includes the content of the log."""
     whole = await opened(_copy(directory, tmp_path / "whole"))
     folder = _copy(directory, tmp_path / "other")
     settings = ReplicaSettings(

@@ -25,6 +25,7 @@ from raftreg.errors import RaftregError
 from raftreg.http import problems
 from raftreg.server.writes import RefusedByRules
 from tests.jepsen.workload_rig import free_port, registry
+from tests.streams import stream_server
 
 HOST = "127.0.0.1"
 Respond = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -51,11 +52,11 @@ async def peer(respond: Respond, **limits: float) -> AsyncIterator[Peer]:
         finally:
             writer.close()
 
-    server = await asyncio.start_server(serve, HOST, 0)
-    endpoint = Endpoint(HOST, server.sockets[0].getsockname()[1])
-    async with server, HttpClient({"n1": endpoint}, **limits) as client:  # type: ignore[arg-type]
-        found.client = client
-        yield found
+    async with stream_server(serve, HOST) as port:
+        endpoints = {"n1": Endpoint(HOST, port)}
+        async with HttpClient(endpoints, **limits) as client:  # type: ignore[arg-type]
+            found.client = client
+            yield found
 
 
 def _sends(data: bytes) -> Respond:
@@ -80,7 +81,7 @@ async def test_an_answer_comes_as_it_was_sent() -> None:
 
 
 async def test_a_refused_connection_means_that_nothing_was_sent() -> None:
-    """Nobody listens there."""
+    """The request has no effect if there is no listener."""
     async with HttpClient({"n1": Endpoint(HOST, free_port())}) as client:
         with pytest.raises(NotSent):
             await client.request("n1", "PUT", "/v1/kv/a")
@@ -89,8 +90,8 @@ async def test_a_refused_connection_means_that_nothing_was_sent() -> None:
                 pass
 
 
-async def test_a_connection_that_never_stands_means_that_nothing_was_sent() -> None:
-    """Whether the wait for it or for everything ends first: a full queue takes nobody in."""
+async def test_a_connection_timeout_means_that_nothing_was_sent() -> None:
+    """This holds for the time limits of the connection and of the request."""
     with socket.socket() as listener:
         listener.bind((HOST, 0))
         listener.listen(0)
@@ -110,8 +111,8 @@ async def test_a_connection_that_never_stands_means_that_nothing_was_sent() -> N
     ids=["nothing", "half-a-head", "half-a-body", "nonsense"],
 )
 @pytest.mark.parametrize("method", ["PUT", "GET", "DELETE"])
-async def test_what_is_no_whole_answer_leaves_the_outcome_open(method: str, sent: bytes) -> None:
-    """And the request is not sent a second time, whatever its method."""
+async def test_an_incomplete_response_leaves_the_outcome_unknown(method: str, sent: bytes) -> None:
+    """The request is not sent again, with any method."""
     async with peer(_sends(sent)) as found:
         with pytest.raises(NoResponse):
             await found.client.request("n1", method, "/v1/kv/a")
@@ -133,8 +134,8 @@ async def test_an_answer_over_the_limit_is_none() -> None:
             await found.client.request("n1", "GET", "/v1/kv/a")
 
 
-async def test_a_stream_gives_what_comes_until_it_ends() -> None:
-    """However it ends; and a refusal is no stream."""
+async def test_a_stream_yields_data_until_its_end() -> None:
+    """An error response is no stream."""
     head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
     async with (
         peer(_sends(head + b"2\r\nab\r\n1\r\nc\r\n")) as found,
@@ -187,17 +188,16 @@ async def names(answer: Callable[[dns.message.Message], bytes]) -> AsyncIterator
         await writer.drain()
         writer.close()
 
-    server = await asyncio.start_server(serve, HOST, 0)
-    port = server.sockets[0].getsockname()[1]
-    loop = asyncio.get_running_loop()
-    transport, _ = await loop.create_datagram_endpoint(
-        lambda: _Datagrams(answer), local_addr=(HOST, port)
-    )
-    try:
-        async with server, HttpClient({"n1": Endpoint(HOST, dns_port=port)}) as client:
-            yield client
-    finally:
-        transport.close()
+    async with stream_server(serve, HOST) as port:
+        loop = asyncio.get_running_loop()
+        transport, _ = await loop.create_datagram_endpoint(
+            lambda: _Datagrams(answer), local_addr=(HOST, port)
+        )
+        try:
+            async with HttpClient({"n1": Endpoint(HOST, dns_port=port)}) as client:
+                yield client
+        finally:
+            transport.close()
 
 
 @pytest.mark.parametrize("answer", [lambda question: _records(question).to_wire(), _cut])
@@ -209,8 +209,23 @@ async def test_records_come_sorted_over_udp_or_tcp(
         assert await client.resolve("n1", "web.service.consul", "A") == ["10.0.0.1", "10.0.0.2"]
 
 
-async def test_dns_tells_no_names_from_no_answer(tmp_path: Path) -> None:
-    """An unknown name has no records; a refusal, nonsense or silence is no answer."""
+async def test_a_dns_query_can_be_cancelled_at_any_moment() -> None:
+    """A client that lost its cancellation would ask forever, and its run would never end."""
+    async with (
+        names(lambda question: _records(question).to_wire()) as client,
+        asyncio.TaskGroup() as tasks,
+    ):
+        for turns in range(20):
+            asking = tasks.create_task(client.resolve("n1", "web.service.consul", "A", 60))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            was_running = asking.cancel()
+            await asyncio.wait([asking])
+            assert asking.cancelled() == was_running
+
+
+async def test_dns_distinguishes_unknown_names_from_errors(tmp_path: Path) -> None:
+    """An unknown name has no records. A refusal, a malformed response and a timeout are errors."""
     async with registry(tmp_path) as client:
         assert await client.resolve("n1", "none.service.consul", "SRV") == []
         with pytest.raises(NoResponse, match="REFUSED"):
@@ -242,17 +257,18 @@ _KINDS = {
 
 
 @pytest.mark.parametrize("name", sorted(_KINDS.keys() - {"Unreachable", "NotHttp"}))
-def test_a_failure_is_definite_exactly_when_raftreg_says_so(name: str) -> None:
-    """Too many INFOs make a history weak; a FAIL for what may have happened makes it wrong.
+def test_a_failure_is_definite_if_raftreg_declares_it(name: str) -> None:
+    """The harness and raftreg agree on definite errors.
 
-    An agent that reached no server says so as NoLeader, never as one of the other two.
+    Too many INFOs make a history weak; a FAIL for an operation that may have happened makes it
+    wrong. An agent that reached no server returns NoLeader, never one of the other two.
     """
     kind = _KINDS[name]
     assert outcome(_told(kind("text"))) is (Type.FAIL if kind.definite else Type.INFO)
 
 
 def test_every_refusal_of_the_core_is_known_to_be_definite() -> None:
-    """Also those that will be added."""
+    """The test finds refusals that are added later."""
     sources = Path(raftreg.core.__file__).parent.glob("*.py")
     codes = {
         code
@@ -264,8 +280,8 @@ def test_every_refusal_of_the_core_is_known_to_be_definite() -> None:
         assert outcome(_told(RefusedByRules(Refused(code, "text")))) is Type.FAIL, code
 
 
-def test_what_nobody_explains_is_open() -> None:
-    """A fault inside a server, or something between that answers in its place."""
+def test_unexplained_errors_leave_the_outcome_unknown() -> None:
+    """They may come from a bug in a server, or from a proxy in between."""
     for status in (301, 500, 502, 503):
         assert outcome(Response(status, {}, b"")) is Type.INFO
         assert outcome(Response(status, {"x-raftreg-error": "internal"}, b"")) is Type.INFO

@@ -71,8 +71,8 @@ def test_a_line_a_file_and_the_exit_code(
     ]
 
 
-def test_the_name_of_a_file_says_nothing(tmp_path: Path) -> None:
-    """Formats are known by content."""
+def test_formats_are_recognized_by_content(tmp_path: Path) -> None:
+    """The name of the file has no effect."""
     for one in VERDICTS[:3] + VERDICTS[-10:]:
         other = tmp_path / "history.jsonl"
         other.write_bytes((HISTORIES / one["file"]).read_bytes())
@@ -116,8 +116,8 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("name", BROKEN)
-def test_a_broken_file_is_an_error(name: str, tmp_path: Path) -> None:
-    """What is broken is refused with a reason, never judged and never a crash."""
+def test_a_malformed_file_is_an_error(name: str, tmp_path: Path) -> None:
+    """The error has a reason, and there is no verdict."""
     path = tmp_path / "file"
     path.write_bytes(BROKEN[name])
     refused: list[tuple[str, str]] = []
@@ -194,7 +194,7 @@ def test_our_own_sets(tmp_path: Path, seen: list[int], linearizable: bool) -> No
 def test_an_undecided_history_is_no_success(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Where the budget does not suffice, the line says null, and the exit code is 1."""
+    """If the budget is too small, the line has null, and the exit code is 1."""
     rows = [f'[{n}, "add", {n}, null, 0, 100]' for n in range(9)]
     path = tmp_path / "hard.json"
     path.write_text(

@@ -62,13 +62,13 @@ def test_twice_is_found_once() -> None:
     assert "2 times" in anomaly.message
 
 
-def test_what_is_missing_is_found() -> None:
-    """An acknowledged append that a later read lacks is lost."""
+def test_a_missing_append_is_lost() -> None:
+    """It was acknowledged before the read."""
     assert Record().append(1).append(2).read([2]).kinds() == ["lost"]
 
 
 def test_a_failed_or_unknown_id_is_a_phantom() -> None:
-    """What failed, or what nobody appended, must not be there."""
+    """A read must not show a failed append, or one that was never invoked."""
     assert Record().append(1).append(2, Type.FAIL).read([1, 2]).kinds() == ["phantom"]
     assert Record().append(1).read([1, 5]).kinds() == ["phantom"]
 
@@ -95,7 +95,7 @@ def test_counted_effects() -> None:
 
 
 def test_no_verdict_without_acknowledgement_or_read() -> None:
-    """Nothing acknowledged, or nothing read after it, decides nothing."""
+    """Without an acknowledged operation, or a read after it, the verdict is unknown."""
     assert Record().append(1, Type.INFO).read([]).valid() is Valid.UNKNOWN
     assert Record().read([]).append(1).valid() is Valid.UNKNOWN
     assert check_once([]).valid is Valid.UNKNOWN
@@ -111,8 +111,8 @@ def test_no_verdict_without_acknowledgement_or_read() -> None:
         Record().append(1).read("x"),
     ],
 )
-def test_a_broken_history_is_refused(record: Record) -> None:
-    """What is no history of this workload is an error that says at which event."""
+def test_a_malformed_history_is_refused(record: Record) -> None:
+    """The error names the event."""
     with pytest.raises(MalformedHistory, match=r"event \d"):
         check_once(record.events)
 

@@ -47,8 +47,8 @@ def test_reads_see_the_last_write() -> None:
     assert verdict.figures["acknowledged"] == 4
 
 
-def test_a_stale_answer_to_a_default_read_is_told_in_a_sentence() -> None:
-    """A read of an overwritten value is a violation that says what was overwritten by what."""
+def test_a_stale_default_read_is_explained() -> None:
+    """The message names the value and the write that replaced it."""
     record = Record().done("write", 7, node="n1").done("write", 9, node="n3")
     verdict = record.done("read", "default", 7, node="n2").verdict()
     assert verdict.valid is Valid.FALSE
@@ -61,7 +61,7 @@ def test_a_stale_answer_to_a_default_read_is_told_in_a_sentence() -> None:
     )
 
 
-def test_a_lost_write_is_told_in_a_sentence() -> None:
+def test_a_lost_write_is_explained() -> None:
     """Absence after an acknowledged write is a violation of these two operations."""
     verdict = Record().done("write", 7).done("read", "default", None).verdict()
     (anomaly,) = verdict.anomalies
@@ -69,8 +69,8 @@ def test_a_lost_write_is_told_in_a_sentence() -> None:
     assert "absence had been overwritten" in anomaly.message
 
 
-def test_a_value_from_nowhere_is_told_in_a_sentence() -> None:
-    """A value that nobody wrote, or only later, is a violation of the read alone."""
+def test_a_value_that_was_never_written_is_explained() -> None:
+    """It is a violation of the read alone, also if the value is written later."""
     verdict = Record().done("write", 1).done("read", "default", 5).verdict()
     (anomaly,) = verdict.anomalies
     assert anomaly.events == (2, 3)
@@ -80,7 +80,7 @@ def test_a_value_from_nowhere_is_told_in_a_sentence() -> None:
 
 
 def test_other_violations_name_the_operations() -> None:
-    """Where no single cause can be named, the sentence lists what can't be ordered."""
+    """If there is no single cause, the message lists the operations that can't be ordered."""
     record = Record().add(0, Type.INVOKE, "write", 1).add(1, Type.INVOKE, "write", 2)
     record.add(0, Type.OK, "write", 1).add(1, Type.OK, "write", 2)
     record.done("read", "default", 1).done("read", "default", 2)
@@ -89,7 +89,7 @@ def test_other_violations_name_the_operations() -> None:
 
 
 def test_a_failed_write_is_never_seen() -> None:
-    """What definitely failed did not happen: to read it is a violation."""
+    """A read of a write that definitely failed is a violation."""
     record = Record().add(0, Type.INVOKE, "write", 1).add(0, Type.FAIL, "write", 1)
     assert record.done("read", "default", 1).verdict().valid is Valid.FALSE
 
@@ -108,8 +108,8 @@ def test_an_unknown_write_may_be_seen_or_not(ended: bool) -> None:
         assert record.verdict().valid is Valid.FALSE
 
 
-def test_a_cas_that_failed_says_only_what_it_saw() -> None:
-    """A mismatch where the value was the expected one all the time is a violation; others fail."""
+def test_a_failed_cas_counts_as_a_read() -> None:
+    """A mismatch is a violation if the value was the expected one all the time."""
     for error, valid in ((MISMATCH, Valid.FALSE), ("not sent: refused", Valid.TRUE)):
         record = Record().done("write", 1).add(0, Type.INVOKE, "cas", [1, 2])
         record.add(0, Type.FAIL, "cas", [1, 2], error=error).done("read", "default", 1)
@@ -133,8 +133,8 @@ def test_stale_reads_may_be_behind() -> None:
     assert record.verdict().valid is Valid.TRUE
 
 
-def test_stale_reads_show_only_what_was_written() -> None:
-    """A stale read of a value that nobody wrote yet, or that failed, is an anomaly."""
+def test_stale_reads_show_only_written_values() -> None:
+    """A value that is written later, or by a failed write, is an anomaly."""
     verdict = Record().done("read", "stale", 1).done("write", 1).verdict()
     assert [a.kind for a in verdict.anomalies] == ["stale-read-of-nothing"]
     record = Record().add(0, Type.INVOKE, "write", 1).add(0, Type.FAIL, "write", 1)
@@ -154,8 +154,8 @@ def test_stale_reads_never_go_back() -> None:
     assert index.done("read", "stale", None, raft_index=8).verdict().valid is Valid.FALSE
 
 
-def test_stale_reads_are_held_against_the_newest_before() -> None:
-    """A step back over a read whose order is uncertain is found as well."""
+def test_stale_reads_are_compared_with_the_newest_before() -> None:
+    """A step back is found even if the order of a read in between is uncertain."""
     record = Record().done("write", 1).add(1, Type.INVOKE, "write", 2).done("write", 3)
     for value in (3, 2, 1):
         record.done("read", "stale", value, node="n1")
@@ -172,7 +172,7 @@ def test_nothing_acknowledged_is_no_success() -> None:
 
 
 def test_a_budget_that_runs_out_is_no_success() -> None:
-    """What could not be decided is unknown, and says which key."""
+    """The verdict is unknown, and names the key."""
     record = Record()
     for process in range(30):
         record.add(process, Type.INVOKE, "cas", [process % 3, (process + 1) % 3])
@@ -195,8 +195,8 @@ def test_a_budget_that_runs_out_is_no_success() -> None:
         Record().add(0, Type.INVOKE, "write", {"a": 1}),
     ],
 )
-def test_a_broken_history_is_refused(record: Record) -> None:
-    """What is no history of registers is an error that says at which event."""
+def test_a_malformed_history_is_refused(record: Record) -> None:
+    """The error names the event."""
     with pytest.raises(MalformedHistory, match=r"event [01]"):
         record.verdict()
 
@@ -204,7 +204,7 @@ def test_a_broken_history_is_refused(record: Record) -> None:
 @settings(max_examples=60)
 @given(data=st.data())
 def test_a_run_with_indexes_is_accepted_and_its_mutation_refused(data: st.DataObject) -> None:
-    """What a register did is linearizable by its indexes; with one read of the past it is not."""
+    """The run is linearizable by its indexes. With one outdated read it is not."""
     record, value, index = Record(), 0, 0
     for _ in range(data.draw(st.integers(2, 15))):
         if data.draw(st.booleans()) or value == 0:

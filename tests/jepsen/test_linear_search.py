@@ -33,8 +33,8 @@ def test_agrees_with_the_definition(name: str, data: st.DataObject) -> None:
 
 @settings(max_examples=100)
 @given(run=runs())
-def test_accepts_what_really_happened(run: tuple[Model, list[Op]]) -> None:
-    """A run of the model itself is linearizable, however its operations overlap."""
+def test_accepts_runs_of_the_model(run: tuple[Model, list[Op]]) -> None:
+    """Their operations may overlap in any way."""
     model, ops = run
     found = search(ops, model.initial)
     assert found.linearizable
@@ -90,7 +90,7 @@ def test_an_unknown_cas_may_take_effect_later() -> None:
 
 
 def test_an_acknowledged_write_can_not_wait() -> None:
-    """What was acknowledged before another write began is not read after that one."""
+    """If another write began after it, its value is not read after that one."""
     ops = at((Write(1), 0, 1), (Write(2), 2, 3), (Read(1), 4, 5))
     assert search(ops, None).linearizable is False
     waiting = at((Write(1), 0, None), (Write(2), 2, 3), (Read(1), 4, 5))
@@ -98,7 +98,7 @@ def test_an_acknowledged_write_can_not_wait() -> None:
 
 
 def test_open_operations_take_effect_once() -> None:
-    """One unknown write explains one change, not two."""
+    """One write of unknown outcome explains one change, not two."""
     ops = at(
         (Write(1), 0, None), (Write(2), 1, 2), (Read(1), 3, 4), (Write(3), 5, 6), (Read(1), 7, 8)
     )
@@ -144,7 +144,7 @@ def test_a_long_history_needs_no_recursion_and_no_memory_of_success() -> None:
     assert found.steps < 10_000
 
 
-def test_there_is_no_order_of_what_has_none() -> None:
-    """Asking for the order of a history that is not linearizable is an error."""
+def test_there_is_no_order_without_a_linearization() -> None:
+    """Requesting the order of such a history is an error."""
     with pytest.raises(ValueError, match="no linearization"):
         search(at((Read(1), 0, 1)), CAS_REGISTER.initial).order()

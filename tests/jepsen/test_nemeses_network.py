@@ -136,8 +136,8 @@ async def test_a_fault_without_traffic_is_not_proved(kind: type[Fault], seed: in
 
 
 @given(kind=kinds, seed=st.integers(0, 99))
-async def test_what_was_counted_before_does_not_prove(kind: type[Fault], seed: int) -> None:
-    """Only growth since the injection, and only on links of the fault."""
+async def test_earlier_counts_prove_nothing(kind: type[Fault], seed: int) -> None:
+    """Only growth since the injection counts, on links of the fault."""
     stage, fault = scene(), kind()
     fields = {name: 9 for name in PairCount.__struct_fields__ if name != "passed"}
     stage.network.happen(stage.network.counted, **fields)
@@ -148,7 +148,7 @@ async def test_what_was_counted_before_does_not_prove(kind: type[Fault], seed: i
 
 @pytest.mark.parametrize("kind", network.FAULTS, ids=lambda kind: kind.name)
 async def test_the_counter_of_its_kind_proves_a_fault(kind: type[network.NetworkFault]) -> None:
-    """Facts tell the counts; healed a second time, it claims nothing."""
+    """The facts contain the counts. A second healing proves nothing."""
     stage, fault = scene(), kind()
     await fault.inject(cast(Environment, stage), Random(1))
     stage.network.happen(list(stage.network.rules)[:1], **{kind.counter: 3})
@@ -161,7 +161,7 @@ async def test_the_counter_of_its_kind_proves_a_fault(kind: type[network.Network
 
 
 async def test_a_cut_that_leaks_is_not_proved() -> None:
-    """One packet that passed a link that was cut, and there was no partition."""
+    """One packet through a cut link means that there was no partition."""
     stage, fault = scene(), network.PartitionLeader()
     await fault.inject(stage, Random(1))
     stage.network.happen(stage.network.rules, dropped=5)
@@ -170,7 +170,7 @@ async def test_a_cut_that_leaks_is_not_proved() -> None:
 
 
 async def test_a_flapping_cut_must_have_let_packets_pass() -> None:
-    """One that never opened did not flap."""
+    """Without any packet the link did not flap."""
     stage, fault = scene(), network.PartitionFlapping()
     await fault.inject(stage, Random(1))
     stage.network.happen(stage.network.rules, dropped=5)
@@ -179,7 +179,7 @@ async def test_a_flapping_cut_must_have_let_packets_pass() -> None:
 
 @given(seed=st.integers(0, 999))
 async def test_sides_of_the_partitions(seed: int) -> None:
-    """The leader stays with the majority, or alone, as the names say; one way is one way."""
+    """The names say whether the leader has the majority. A one-way partition has one direction."""
     stage = scene(5, agents=1)
     alone = (await network.PartitionLeader().inject(stage, Random(seed)))["sides"]
     assert alone == [["n2"], ["n1", "n3", "n4", "n5"]]
@@ -197,8 +197,8 @@ async def test_sides_of_the_partitions(seed: int) -> None:
     assert len(stage.network.rules) == 10
 
 
-async def test_nobody_is_cut_off_as_leader_while_nobody_leads() -> None:
-    """A fault that could not be done is not proved, and says that there was no leader."""
+async def test_without_a_leader_no_leader_is_isolated() -> None:
+    """The fault is not proved, and its facts say that there was no leader."""
     stage, fault = scene(leader=None), network.PartitionLeader()
     assert await fault.inject(stage, Random(1)) == {"leader": None}
     assert not (await fault.heal(stage)).acted

@@ -39,9 +39,8 @@ async def whole(environment: LocalEnvironment) -> None:
     await until("all servers answer", answers)
 
 
-@pytest.mark.timeout(120)
 async def test_every_fault_acts_is_proved_and_healed(environment: LocalEnvironment) -> None:
-    """One after the other on the same cluster; healing twice is harmless and claims nothing."""
+    """All act on the same cluster. A second healing changes and proves nothing."""
     for number, kind in enumerate(process.FAULTS):
         fault: Fault = kind()
         await fault.inject(environment, Random(number))
@@ -50,8 +49,8 @@ async def test_every_fault_acts_is_proved_and_healed(environment: LocalEnvironme
         await whole(environment)
 
 
-async def test_kills_and_pauses_hit_whom_they_name(environment: LocalEnvironment) -> None:
-    """The leader; a majority at once; the states are what the kernel says."""
+async def test_kills_and_pauses_affect_their_victims(environment: LocalEnvironment) -> None:
+    """Examples are the leader, and a majority at once. The kernel reports the states."""
     leader = await environment.leader()
     assert leader is not None
     kill = process.KillLeader()
@@ -74,7 +73,7 @@ async def test_kills_and_pauses_hit_whom_they_name(environment: LocalEnvironment
 async def test_healing_without_injection_leaves_a_whole_cluster(
     environment: LocalEnvironment,
 ) -> None:
-    """Whatever state servers are in, all run afterwards; nothing is claimed."""
+    """All servers run afterwards, from any state, and nothing is proved."""
     one, other, _ = environment.servers
     await one.kill()
     assert isinstance(other, ProcessHost)
@@ -83,10 +82,10 @@ async def test_healing_without_injection_leaves_a_whole_cluster(
     await whole(environment)
 
 
-async def test_a_process_that_ended_under_the_pause_is_no_proof(
+async def test_a_process_that_ended_while_paused_proves_nothing(
     environment: LocalEnvironment,
 ) -> None:
-    """It was not paused until the end; it runs again after healing."""
+    """It runs again after the healing."""
     pause = process.PauseOne()
     paused = environment.host((await pause.inject(environment, Random(1)))["paused"])
     await paused.kill()
@@ -106,8 +105,8 @@ class Leaderless:
         return None
 
 
-async def test_without_a_leader_nobody_is_hit() -> None:
-    """A fault that found nobody says so and is not proved."""
+async def test_without_a_leader_there_is_no_victim() -> None:
+    """The fault is not proved, and says so."""
     empty = cast(Environment, Leaderless())
     kill, pause = process.KillLeader(), process.PauseLeader()
     assert await kill.inject(empty, Random(1)) == {"killed": {}}

@@ -66,8 +66,8 @@ async def asleep(tmp_path: Path) -> AsyncIterator[Environment]:
         await host.kill()
 
 
-async def test_processes_of_services_are_hit_and_come_back(asleep: Environment) -> None:
-    """`only` names those that were touched, and nobody else was."""
+async def test_processes_of_services_are_killed_and_restarted(asleep: Environment) -> None:
+    """`only` names the affected processes, and no others were affected."""
     everybody = {host.name: host.pid for host in (*asleep.agents, *asleep.programs)}
     for number, kind in enumerate(services.FAULTS):
         fault: Fault = kind()
@@ -80,7 +80,7 @@ async def test_processes_of_services_are_hit_and_come_back(asleep: Environment) 
 
 
 async def test_all_but_one_and_whole_hosts(asleep: Environment) -> None:
-    """What these two take with them."""
+    """These two faults affect the expected processes."""
     done = await services.KillInstances().inject(asleep, Random(1))
     assert len(done["only"]) == len(AGENTS) - 1
     await services.KillInstances().heal(asleep)
@@ -153,20 +153,20 @@ async def test_an_instance_keeps_a_journal_and_answers_in_its_manner(
         (b"GET / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nabc\r\n", "a chunk"),
     ],
 )
-async def test_what_no_proxy_may_send_is_noted(
+async def test_malformed_requests_are_noted(
     client: HttpClient, request_: bytes, problem: str
 ) -> None:
-    """The journal tells of it, and with that the checker."""
+    """They are in the journal, which the checker reads."""
     await raw(client, request_)
     ((_, told),) = json.loads((await client.request("api@a1", "GET", "/journal")).body)
     assert problem in told
 
 
 @pytest.mark.parametrize("kind", [mesh.SlowInstance, mesh.GarblingInstance])
-async def test_misbehaviour_is_proved_by_answers(
+async def test_misbehaviour_is_proved_by_responses(
     client: HttpClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: type[Fault]
 ) -> None:
-    """One that was not called has not acted."""
+    """An instance that was not called has not acted."""
     monkeypatch.setattr("jepsen_like.mesh.instance.SLOW_S", 0.0)
     environment = cast(Environment, Stage([], [sleeper("api@a1", tmp_path)], client))
     for calls in (0, 1):

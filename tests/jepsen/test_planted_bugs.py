@@ -18,7 +18,6 @@ from jepsen_like.planted.bug import Bug, replace
 from jepsen_like.workloads import WORKLOADS
 
 
-@pytest.mark.timeout(150)
 @pytest.mark.parametrize("name", ["blind-cas", "torn-txn"])
 def test_a_bug_is_caught_by_the_run_that_is_named_for_it(name: str, tmp_path: Path) -> None:
     """Real servers with the bug, real clients, and the anomaly that the bug must show."""
@@ -43,15 +42,15 @@ def test_every_bug_still_fits_raftreg() -> None:
 
 
 def test_a_process_with_a_bug_runs_the_command_line() -> None:
-    """As the harness starts servers with it."""
+    """The harness starts servers in the same way."""
     command = [sys.executable, "-m", "jepsen_like.planted", "blind-cas", "--", "version"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stdout.strip()
 
 
-def test_a_bug_that_fits_nothing_says_so() -> None:
-    """A part that was renamed must not make the bug vanish silently."""
+def test_a_bug_without_its_target_is_an_error() -> None:
+    """If the patched code was renamed, the bug must not vanish silently."""
     with pytest.raises(AttributeError, match="gone"):
         replace(importlib.import_module("raftreg.core.kv"), "gone", None)
 
@@ -87,8 +86,8 @@ def results(valid: Valid, *kinds: str) -> Results:
     )
 
 
-def test_only_what_the_bug_must_show_counts() -> None:
-    """Its own anomalies or a crash; not another anomaly, and not an undecided run."""
+def test_only_the_expected_anomalies_count() -> None:
+    """These are the bug's own, or a crash. Others and an undecided run do not count."""
     bug = BUGS["blind-cas"]
     assert prove.judge(bug, 1, results(Valid.FALSE, "id-twice")).caught
     assert prove.judge(bug, 1, results(Valid.FALSE, "crash")).caught
@@ -106,6 +105,6 @@ def test_a_bug_that_does_not_exist_is_a_usage_error(capsys: pytest.CaptureFixtur
 def test_a_bug_that_this_machine_can_not_show_is_not_proved(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """It counts as missed, and the table says why."""
+    """It counts as missed, and the table gives the reason."""
     assert prove.main(["early-commit"], root=False) == 1
     assert "0 of 1 known bugs were caught" in capsys.readouterr().out

@@ -66,8 +66,8 @@ def _page(folder: Path) -> _Page:
     return _Page(report.write(folder).read_text(encoding="utf-8"))
 
 
-def test_a_valid_run_says_so_first_and_shows_what_ran(tmp_path: Path) -> None:
-    """Verdict, evidence, settings, faults with proof and logs are all on the page."""
+def test_the_page_of_a_valid_run(tmp_path: Path) -> None:
+    """It has verdict, evidence, settings, faults with proof, and logs."""
     page = _page(SyntheticRun(tmp_path / "run", operations=3000).write())
     assert page.by_class("verdict")[0]["class"] == "verdict true"
     assert page.text.index("No anomaly") < page.text.index("What ran")
@@ -80,8 +80,8 @@ def test_a_valid_run_says_so_first_and_shows_what_ran(tmp_path: Path) -> None:
     assert page.by_class("p99")
 
 
-def test_an_anomaly_is_drawn_with_its_operations_and_told_in_a_sentence(tmp_path: Path) -> None:
-    """Each operation that the checker named is a bar, the sentence stands above it."""
+def test_an_anomaly_is_drawn_with_its_operations(tmp_path: Path) -> None:
+    """Each operation of the anomaly is a bar, below the message."""
     anomaly = Anomaly("lost-write", "The write of 1 was lost.", (1, 2, 9))
     page = _page(SyntheticRun(tmp_path / "run").write(Valid.FALSE, (anomaly,)))
     assert page.by_class("verdict")[0]["class"] == "verdict false"
@@ -90,7 +90,7 @@ def test_an_anomaly_is_drawn_with_its_operations_and_told_in_a_sentence(tmp_path
     assert "anomaly-1" in page.ids()
 
 
-def test_more_anomalies_than_are_drawn_are_told_in_words(tmp_path: Path) -> None:
+def test_anomalies_without_a_drawing_are_listed(tmp_path: Path) -> None:
     """The limit on drawings hides no anomaly."""
     anomalies = tuple(Anomaly("G1c", f"Cycle {n} here.", (n,)) for n in range(60))
     page = _page(SyntheticRun(tmp_path / "run").write(Valid.FALSE, anomalies))
@@ -99,14 +99,14 @@ def test_more_anomalies_than_are_drawn_are_told_in_words(tmp_path: Path) -> None
 
 
 def test_an_unknown_verdict_is_called_a_failure(tmp_path: Path) -> None:
-    """Nobody can take "unknown" for "valid"."""
+    """The page does not present "unknown" as valid."""
     page = _page(SyntheticRun(tmp_path / "run").write(Valid.UNKNOWN, why="Nothing acknowledged."))
     assert page.by_class("verdict")[0]["class"] == "verdict unknown"
     assert "counts as a failure" in page.text
 
 
-def test_an_empty_folder_gives_a_page_that_says_what_is_missing(tmp_path: Path) -> None:
-    """No file is needed."""
+def test_an_empty_folder_gives_a_page(tmp_path: Path) -> None:
+    """It lists the missing files."""
     page = _page(tmp_path)
     assert page.by_class("verdict")[0]["class"] == "verdict unknown"
     for name in ("run.json", "results.json", "history.jsonl", "nemesis.jsonl"):
@@ -129,8 +129,8 @@ def test_a_record_that_was_cut_off_is_shown_up_to_there(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["history.jsonl", "nemesis.jsonl", "run.json", "results.json"])
 @pytest.mark.parametrize("content", [b"\xff\xfe\n", b"[" * 100_000, b"null\n", b"{}\n", b""])
-def test_a_damaged_file_costs_its_part_only(tmp_path: Path, name: str, content: bytes) -> None:
-    """Whatever one file holds, there is a page, and it says that something is wrong."""
+def test_a_damaged_file_affects_only_its_part(tmp_path: Path, name: str, content: bytes) -> None:
+    """There is a page for any content of a file, and it has a warning."""
     folder = SyntheticRun(tmp_path / "run", operations=50).write()
     (folder / name).write_bytes(content)
     page = _page(folder)
@@ -164,7 +164,7 @@ def test_only_the_pages_own_script_and_style_may_act(tmp_path: Path) -> None:
 
 
 def test_every_drawing_is_well_formed(tmp_path: Path) -> None:
-    """Each SVG parses as XML and names its content for those who can't see it."""
+    """Each SVG is valid XML, and has a text for screen readers."""
     anomaly = Anomaly("k", "m", tuple(range(30)))
     folder = SyntheticRun(tmp_path / "run").write(Valid.FALSE, (anomaly,))
     text = report.write(folder).read_text()
@@ -224,7 +224,7 @@ def test_bins_keep_every_operation_and_stay_few(times: list[int]) -> None:
 
 @given(st.integers(0, 5_000), st.integers(1, 64))
 def test_a_sample_is_bounded_and_in_order(count: int, limit: int) -> None:
-    """What is kept is never more than the limit, and keeps its order."""
+    """It never exceeds the limit, and keeps the order."""
     thinned: Thinned[int] = Thinned(limit)
     for number in range(count):
         thinned.add(number)
@@ -235,7 +235,7 @@ def test_a_sample_is_bounded_and_in_order(count: int, limit: int) -> None:
 
 @given(st.integers(0, 2**32), st.integers(1, 12))
 def test_a_drawing_keeps_the_real_time_order(seed: int, count: int) -> None:
-    """One bar ends left of where another begins exactly if it was over before that began."""
+    """A bar ends left of another one exactly if its operation ended before the other began."""
     rng = Random(seed)
     survey, operations = _random_operations(rng, count)
     events = tuple(sorted(o.invoke.index for o in operations))
@@ -272,8 +272,8 @@ def _random_operations(rng: Random, count: int) -> tuple[Survey, list[Operation]
     return survey, list({o.invoke.index: o for o in survey.found.values()}.values())
 
 
-def test_the_matrix_leads_to_each_run_and_names_what_failed(tmp_path: Path) -> None:
-    """One run with an anomaly makes the whole page fail, and is linked."""
+def test_the_matrix_links_each_run(tmp_path: Path) -> None:
+    """One run with an anomaly makes the whole page fail."""
     good = SyntheticRun(tmp_path / "good").write()
     bad = SyntheticRun(tmp_path / "bad #1", text="-x").write(Valid.FALSE, (), "Lost <b>writes</b>.")
     report.write(good)

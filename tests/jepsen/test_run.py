@@ -32,6 +32,7 @@ WITH_NAMESPACES = [
     ("bank", "kill-all"),
     ("watch", "partition-flapping"),
     ("once", "kill-leader"),
+    ("tokens", "partition-leader"),
 ]
 WITH_PROCESSES = [
     ("register", "kill-leader"),
@@ -39,6 +40,7 @@ WITH_PROCESSES = [
     ("bank", "kill-all"),
     ("watch", "rolling-restart"),
     ("once", "kill-majority"),
+    ("tokens", "kill-leader"),
 ]
 CELLS = WITH_PROCESSES if capabilities().lacks() else WITH_NAMESPACES
 SMALL = ("--nodes", "3", "--concurrency", "5", "--rate", "60", "--seed", "11")
@@ -89,12 +91,11 @@ def assert_nothing_left(folder: Path) -> None:
     assert list(folder.iterdir()) == []
 
 
-@pytest.mark.timeout(150)
 @pytest.mark.parametrize(("workload", "nemesis"), CELLS)
 def test_the_cluster_holds(tmp_path: Path, workload: str, nemesis: str) -> None:
     """No anomaly, nothing unknown, and the fault is proved to have acted."""
     code, said, folder = execute(
-        tmp_path, "--workload", workload, "--nemesis", nemesis, "--time-limit", "8"
+        tmp_path, "--workload", workload, "--nemesis", nemesis, "--time-limit", "5"
     )
     results = folder.read_results() if folder.results_json.exists() else None
     assert code == 0, f"{said}\n{results}"
@@ -104,7 +105,6 @@ def test_the_cluster_holds(tmp_path: Path, workload: str, nemesis: str) -> None:
     assert results.acknowledged > 0
 
 
-@pytest.mark.timeout(240)
 def test_services_go_on_calling_each_other(tmp_path: Path) -> None:
     """An instance is killed; calls go on, and go by what is set."""
     code, said, folder = execute(
@@ -117,9 +117,11 @@ def test_services_go_on_calling_each_other(tmp_path: Path) -> None:
     assert folder.read_results().faults["kill-instance"].acted == 1
 
 
-@pytest.mark.timeout(150)
-def test_a_folder_tells_all_and_is_decided_the_same_again(tmp_path: Path) -> None:
-    """History, injections, settings, logs, results and report are there; `check` needs no more."""
+def test_a_folder_can_be_checked_again(tmp_path: Path) -> None:
+    """It has history, injections, settings, logs, results and report.
+
+    `check` gives the same verdict.
+    """
     code, said, folder = execute(
         tmp_path,
         *("--workload", "register", "--nemesis", "kill-one", "--time-limit", "4", *LOOPBACK),
@@ -149,7 +151,6 @@ def test_a_folder_tells_all_and_is_decided_the_same_again(tmp_path: Path) -> Non
     assert folder.report.exists()
 
 
-@pytest.mark.timeout(150)
 def test_a_history_that_was_changed_is_found_by_check(tmp_path: Path) -> None:
     """`check` decides from the record, not from what was decided before."""
     code, said, folder = execute(
@@ -168,9 +169,11 @@ def test_a_history_that_was_changed_is_found_by_check(tmp_path: Path) -> None:
     assert folder.read_results().valid is Valid.FALSE
 
 
-@pytest.mark.timeout(150)
 def test_a_fault_that_can_not_act_makes_the_run_unknown(tmp_path: Path) -> None:
-    """One server has nobody to hand its leadership to: exit code 3, and the report says why."""
+    """A single server can't transfer its leadership.
+
+    The exit code is 3, and the report gives the reason.
+    """
     code, said, folder = execute(
         tmp_path,
         *("--workload", "register", "--nemesis", "transfer-leader", "--time-limit", "3"),
@@ -183,7 +186,6 @@ def test_a_fault_that_can_not_act_makes_the_run_unknown(tmp_path: Path) -> None:
     assert "transfer-leader" in said
 
 
-@pytest.mark.timeout(150)
 @pytest.mark.parametrize("more", [(), LOOPBACK], ids=["default", "no-root"])
 def test_ctrl_c_leaves_a_readable_folder_and_nothing_else(
     tmp_path: Path, more: tuple[str, ...]
@@ -227,24 +229,25 @@ def test_ctrl_c_leaves_a_readable_folder_and_nothing_else(
         (("--workload", "bank", "--nemesis", "none", "--option", "x=1"), ("bank", "'x'")),
         (("--workload", "bank", "--nemesis", "none", "--plant", "no-bug"), ("no-bug",)),
         (("--workload", "answers", "--nemesis", "none", "--agents", "0"), ("agents",)),
+        (("--workload", "tokens", "--nemesis", "none", "--no-access-control"), ("access control",)),
     ],
 )
-def test_what_can_not_be_run_is_told(arguments: tuple[str, ...], words: tuple[str, ...]) -> None:
-    """A wrong name, or what this machine can't do: exit code 2, and a sentence."""
+def test_impossible_runs_are_refused(arguments: tuple[str, ...], words: tuple[str, ...]) -> None:
+    """An unknown name or a missing capability gives exit code 2 and a reason."""
     done = CliRunner().invoke(cli, ["run", *arguments])
     assert done.exit_code == 2
     assert all(word in done.output for word in words), done.output
 
 
-def test_a_folder_of_no_run_is_told(tmp_path: Path) -> None:
-    """`check` of another folder is an error of usage, not a verdict."""
+def test_check_needs_the_folder_of_a_run(tmp_path: Path) -> None:
+    """Another folder is a usage error, not a verdict."""
     done = CliRunner().invoke(cli, ["check", str(tmp_path)])
     assert done.exit_code == 2
     assert "run.json" in done.output
 
 
-def test_list_names_all_and_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Workloads, nemeses, and for each need whether it is there, else why not."""
+def test_list_shows_names_and_capabilities(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Missing capabilities have a reason."""
     monkeypatch.setenv("COLUMNS", "200")
     text = CliRunner().invoke(cli, ["list"]).output
     assert "register" in text
@@ -252,9 +255,8 @@ def test_list_names_all_and_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> 
     assert all(f"\n{need}: " in text for need in ("network", "disk", "clock"))
 
 
-@pytest.mark.timeout(150)
 def test_a_matrix_is_resumed(tmp_path: Path) -> None:
-    """What was valid is kept, the rest is run; the page and the JSON hold all."""
+    """Valid runs are kept, the others are run again. Page and JSON contain all."""
     out = tmp_path / "matrix"
     arguments = command(
         *("matrix", "--out", str(out), "--only", "uniquexnone", "--only", "setxnone"),

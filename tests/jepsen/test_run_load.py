@@ -97,10 +97,10 @@ async def record(path: Path, workload: Scripted) -> list[Event]:
     return history.read(path)
 
 
-async def test_a_process_whose_operation_may_still_happen_is_never_used_again(
+async def test_a_process_is_not_reused_after_info(
     tmp_path: Path,
 ) -> None:
-    """After INFO a worker goes on under its number plus the number of workers (Jepsen)."""
+    """The worker's next process number is higher by the number of workers, as in Jepsen."""
     kinds = (Type.OK, Type.INFO, Type.FAIL, Type.INFO)
     workload = Scripted(lambda number: Completion(kinds[number % 4]), 100)
     events = await record(tmp_path / "h", workload)
@@ -141,7 +141,7 @@ async def test_a_fault_of_the_workload_is_recorded(tmp_path: Path) -> None:
 
 
 async def test_final_operations_are_repeated_until_they_are_ok(tmp_path: Path) -> None:
-    """By a process that nobody used before; one that is unknown is not used again."""
+    """They have a process number of their own, which changes after an unknown outcome."""
     workload = Scripted(lambda _: Completion(Type.OK), 5)
     ops = history.operations(await record(tmp_path / "h", workload))
     finals = [op for op in ops if op.invoke.f == "last"]
@@ -205,7 +205,7 @@ async def once(path: Path, fault: Told) -> tuple[list[Event], Folder]:
 
 
 async def test_each_injection_is_recorded_with_its_proof(tmp_path: Path) -> None:
-    """In the history with what was done and the proof, and as a line of nemesis.jsonl."""
+    """The record is in the history and in nemesis.jsonl."""
     events, folder = await once(tmp_path, Told())
     names = [event.f for event in events]
     assert names[:2] == ["start-told", "start-told"]

@@ -114,8 +114,8 @@ def test_the_rate_must_be_positive() -> None:
         StartTimes(Random(1), 0.0, 0.0)
 
 
-def test_a_history_that_was_cut_off_is_read_up_to_there(tmp_path: Path) -> None:
-    """What a killed harness leaves are whole lines in order, and perhaps a piece of one."""
+def test_a_truncated_history_is_read(tmp_path: Path) -> None:
+    """A killed harness leaves complete lines in order, and perhaps part of one."""
     path = tmp_path / "history.jsonl"
     recorder = Recorder(path, itertools.count().__next__)
     for process in range(100):
@@ -157,7 +157,7 @@ def test_a_damaged_folder_is_named(tmp_path: Path) -> None:
 def test_the_first_fault_fits_into_the_time_limit(
     seed: int, limit_s: float, bounds: list[tuple[float, float, float, float]]
 ) -> None:
-    """In a run of 10 s or more a fault begins and ends in time, whatever its own times are."""
+    """In a run of 10 s or more, a fault begins and ends in time, whatever its own times are."""
     faults = []
     for calm_min, calm_more, hold_min, hold_more in bounds:
         fault = Timed()
@@ -177,7 +177,7 @@ def test_no_round_begins_when_no_time_is_left() -> None:
 
 
 def test_mixed_injects_every_fault_and_only_compatible_pairs() -> None:
-    """In a long run nothing is left out, and what acts at a time does not undo each other."""
+    """A long run has all faults, and no two at once that undo each other."""
     drawn = fault_selector("mixed", FAULTS, {}, Random(3), agents=2, mesh=True)
     seen: set[str] = set()
     for _ in range(len(FAULTS) * 2):
@@ -188,24 +188,24 @@ def test_mixed_injects_every_fault_and_only_compatible_pairs() -> None:
     assert seen == set(FAULTS) - {"none"}
 
 
-def test_mixed_leaves_out_what_the_machine_lacks() -> None:
-    """Without namespaces, disks and clocks, "mixed" has faults of processes and members alone."""
+def test_mixed_omits_impossible_faults() -> None:
+    """Without namespaces, disks and clocks, it has faults of processes and members only."""
     lacks = dict.fromkeys(Need, "not here")
     faults = fault_selector("mixed", FAULTS, lacks, Random(3)).faults
     assert faults
     assert all(not fault.needs for fault in faults)
 
 
-def test_a_fault_that_the_machine_lacks_is_refused_with_the_reason() -> None:
-    """It is no run without faults instead."""
+def test_an_impossible_fault_is_refused() -> None:
+    """The run does not start without its fault."""
     with pytest.raises(Unable, match="partition-leader: no root"):
         fault_selector("partition-leader", FAULTS, {Need.NETWORK: "no root"}, Random(1))
     with pytest.raises(Unable, match="kill-instance needs a workload with a mesh"):
         fault_selector("kill-instance", FAULTS, {}, Random(1))
 
 
-def test_an_unknown_nemesis_is_told_with_the_nearest() -> None:
-    """A slip of the finger is easily seen."""
+def test_an_unknown_nemesis_gives_a_suggestion() -> None:
+    """The error contains the most similar name."""
     with pytest.raises(UnknownName, match="kill-leader"):
         parts("kill-leeder", FAULTS)
     with pytest.raises(UnknownName, match="nemesis"):
@@ -236,7 +236,7 @@ def test_a_good_run_is_valid_and_counted(tmp_path: Path) -> None:
 def test_a_fault_that_never_acted_makes_a_run_unknown(
     tmp_path: Path, injections: tuple[Injection, ...]
 ) -> None:
-    """What is not proved did not happen: such a run shows nothing."""
+    """Without proof of the fault the run shows nothing."""
     folder = recorded(tmp_path, READY)
     injected(folder, *injections)
     results = decide(folder, RUN, fine)
@@ -244,8 +244,8 @@ def test_a_fault_that_never_acted_makes_a_run_unknown(
     assert "kill-one" in results.why
 
 
-def test_damage_that_was_served_is_an_anomaly(tmp_path: Path) -> None:
-    """A server that runs on a flipped byte fails the run, whatever its clients saw."""
+def test_undetected_damage_is_an_anomaly(tmp_path: Path) -> None:
+    """A server that runs with a flipped byte fails the run, whatever its clients saw."""
     folder = recorded(tmp_path, READY)
     served = {"violation": "n1 runs on wal-1.seg with a flipped bit"}
     injected(folder, msgspec.structs.replace(KILLED, facts=served))
@@ -273,10 +273,10 @@ def test_every_fault_that_was_named_must_act(tmp_path: Path) -> None:
         (("broken", {"what": "workload: next", "error": "oops"}), Valid.UNKNOWN, "oops"),
     ],
 )
-def test_what_went_wrong_decides(
+def test_failures_of_the_run_decide(
     tmp_path: Path, note: tuple[str, Any], valid: Valid, word: str
 ) -> None:
-    """A process that ended, a cluster that stays away, a harness that failed: none is valid."""
+    """No run is valid if a process ended, the cluster did not return, or the harness failed."""
     folder = recorded(tmp_path, READY, note)
     injected(folder, KILLED)
     results = decide(folder, RUN, fine)
@@ -309,7 +309,7 @@ def test_a_checker_that_fails_decides_nothing(tmp_path: Path) -> None:
 
 
 def test_a_run_without_history_is_unknown(tmp_path: Path) -> None:
-    """A cluster that never came up leaves a folder that says so."""
+    """If the cluster never started, the folder says so."""
     folder = Folder(tmp_path / "run")
     folder.make()
     assert decide(folder, RUN, fine).valid is Valid.UNKNOWN
@@ -368,7 +368,7 @@ def test_a_matrix_can_be_narrowed() -> None:
 
 
 def test_the_seed_of_a_cell_depends_on_nothing_but_its_name(tmp_path: Path) -> None:
-    """A cell runs with the same seed whichever other cells are run."""
+    """Its seed is the same if other cells are added or left out."""
     many = Matrix(cells=choose({}, (), full=False), out=tmp_path, seed=4, full=False)
     one = Matrix(cells=[Cell("bank", "loss")], out=tmp_path, seed=4, full=False)
     cell = Cell("bank", "loss")

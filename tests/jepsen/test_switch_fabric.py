@@ -80,8 +80,8 @@ steps = st.lists(
 )
 
 
-def test_what_no_rule_names_passes_at_once() -> None:
-    """Links without a rule are wires, also while others are cut."""
+def test_links_without_a_rule_are_not_delayed() -> None:
+    """This also holds while others are cut."""
     bench = Bench()
     bench.fabric.set_rules({("b", "a"): Rule(drop=True)}, bench.now)
     for number in range(10):
@@ -184,7 +184,7 @@ def test_equal_delays_keep_the_order_and_unequal_ones_do_not() -> None:
 def test_a_narrow_link_never_carries_more_than_its_rate(
     sizes: list[int], rate: int, gap_s: float
 ) -> None:
-    """From any packet to any later one: no more bytes than burst + rate x time; order is kept."""
+    """Between any two packets it carries at most burst + rate x time. The order is kept."""
     bench = Bench(Rule(rate_bytes_per_s=rate), now=0.0)
     for number, size in enumerate(sizes):
         bench.to(bench.now + gap_s)
@@ -200,8 +200,8 @@ def test_a_narrow_link_never_carries_more_than_its_rate(
             assert carried <= BURST_BYTES + rate * (at - begin_s) + 1e-3
 
 
-def test_a_narrow_link_loses_what_its_queue_does_not_hold() -> None:
-    """The backlog is bounded; the rest is dropped, not kept."""
+def test_a_full_queue_drops_packets() -> None:
+    """The queue of a link with a rate is limited."""
     bench = Bench(Rule(rate_bytes_per_s=1000))
     for _ in range(1000):
         bench.send(bytes(1000))
@@ -220,8 +220,8 @@ def test_the_number_of_waiting_packets_is_bounded() -> None:
     assert bench.count.passed == WAITING_MAX
 
 
-def test_a_cut_takes_what_is_on_its_way() -> None:
-    """A packet that waits in a link is lost when the link is cut before it is due."""
+def test_a_cut_drops_waiting_packets() -> None:
+    """A packet is lost if the link is cut before the packet is due."""
     bench = Bench(Rule(delay_s=1.0))
     bench.send(b"x")
     bench.set(Rule(drop=True))
@@ -267,10 +267,8 @@ def test_a_seed_decides_the_fate_of_every_packet() -> None:
         (A_TO_B, Rule(rate_bytes_per_s=-1), "a to b: a rate"),
     ],
 )
-def test_a_bad_rule_is_refused_and_changes_nothing(
-    pair: tuple[str, str], rule: Rule, says: str
-) -> None:
-    """The text says which link and why; the rules before stay."""
+def test_an_invalid_rule_is_refused(pair: tuple[str, str], rule: Rule, says: str) -> None:
+    """The text names the link and the reason. The earlier rules stay."""
     bench = Bench(Rule(drop=True))
     with pytest.raises(BadRule, match=says):
         bench.fabric.set_rules({("a", "c"): Rule(), pair: rule}, bench.now)

@@ -92,8 +92,8 @@ def test_packets_go_to_the_host_of_their_address(wired: Wired) -> None:
     assert wired.count("n1", "n2", "passed") == wired.count("n2", "n1", "passed") == 1
 
 
-def test_what_is_for_nobody_is_counted_as_a_stray(wired: Wired) -> None:
-    """Packets for unknown addresses, for the sender itself, of IPv6, and scraps reach nobody."""
+def test_packets_without_a_receiver_are_counted(wired: Wired) -> None:
+    """Examples are packets for unknown addresses or the sender itself, IPv6, and fragments."""
     strays = [
         packet(HOSTS["n1"], "8.8.8.8"),
         packet(HOSTS["n1"], HOSTS["n1"]),
@@ -133,14 +133,14 @@ def test_rules_come_and_go_over_the_control_connection(wired: Wired) -> None:
         b'{"op":"rules","rules":"none"}\n',
     ],
 )
-def test_a_bad_request_is_answered_with_what_is_wrong(wired: Wired, line: bytes) -> None:
-    """The switch goes on."""
+def test_an_invalid_request_gives_an_error(wired: Wired, line: bytes) -> None:
+    """The switch keeps running."""
     assert wired.say(line).error
     assert wired.ask(GetCounts()).error == ""
 
 
 def test_an_endless_line_ends_the_switch(wired: Wired) -> None:
-    """What it keeps of a request is bounded."""
+    """The length of a request is limited."""
     with contextlib.suppress(BrokenPipeError, ConnectionResetError):
         for _ in range(LINE_BYTES_MAX // 65_536 + 2):
             wired.control.sendall(b"x" * 65_536)

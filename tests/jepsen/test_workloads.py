@@ -46,10 +46,10 @@ def _settle_soon(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("name", SIMULATED)
-async def test_a_registry_that_does_as_it_says_is_valid(name: str, tmp_path: Path) -> None:
-    """Without faults, every workload gets done what its checker needs, and nothing is wrong.
+async def test_a_correct_registry_is_valid(name: str, tmp_path: Path) -> None:
+    """Without faults, every workload gives a history that its checker accepts.
 
-    That with a mesh is in `test_run`.
+    The workload with a mesh is in `test_run`.
     """
     verdict = await verdict_of(_made(name), tmp_path)
     assert (verdict.valid, verdict.anomalies, verdict.why_unknown) == (Valid.TRUE, (), "")
@@ -159,14 +159,15 @@ _RepeatsFrames = lying.edits_frames(
         ("once", lying.WritesTwice, "applied-twice"),
         ("once", lying.ForgetsNames, "applied-twice"),
         ("once", lying.DropsWrites, "lost"),
+        ("tokens", lying.AnswersLate, "not-linearizable"),
         ("mesh", CallsTwice, "executed-twice"),
         ("mesh", CrossesAnswers, "wrong-answer"),
     ],
 )
-async def test_a_lie_is_found_out(
+async def test_a_wrong_response_is_found(
     name: str, lie: type[LyingClient], kinds: str, tmp_path: Path
 ) -> None:
-    """What a server must never do makes the verdict FALSE, with an anomaly that says it."""
+    """The verdict is FALSE, with an anomaly that describes it."""
     # What a lock's lies leave behind needs no waiting until the sessions have ended.
     verdict = await verdict_of(_made(name), tmp_path, lie, final=name != "lock")
     found = {anomaly.kind for anomaly in verdict.anomalies}

@@ -69,28 +69,28 @@ STREAM = b"".join(
 
 
 @given(st.lists(st.integers(0, len(STREAM))))
-async def test_a_stream_is_read_alike_however_it_is_cut(cuts: list[int]) -> None:
-    """Chunks mean nothing; what is not whole at the end is left out."""
+async def test_frames_can_be_cut_anywhere(cuts: list[int]) -> None:
+    """An incomplete frame at the end is ignored."""
     whole = await _read(STREAM, [])
     assert await _read(STREAM, cuts) == whole
     assert await _read(STREAM[:-1], cuts) == whole[:-1]
 
 
-async def test_a_content_sent_anew_shows_what_is_new_in_the_order_of_time() -> None:
-    """Tables come in the order of names; what the client had is left out."""
+async def test_new_rows_of_a_reset_are_in_order_of_time() -> None:
+    """The tables are in order of names. Rows that the client had are left out."""
     session = _session(Position(3, "old"), await _read(STREAM, []))
     assert [(name, at) for name, _, at in session.rows] == [("c", 5), ("b", 7), ("e", 8), ("f", 10)]
     assert (session.settled, session.position) == (True, Position(10, "e"))
 
 
-async def test_a_content_that_is_not_whole_counts_for_nothing() -> None:
-    """Before the first beat nobody knows what of the content is still to come."""
+async def test_an_incomplete_reset_is_ignored() -> None:
+    """Before the first beat more content may follow."""
     session = _session(Position(3, "old"), (await _read(STREAM, []))[:4])
     assert (session.settled, session.rows) == (False, [])
 
 
-async def test_a_stream_that_is_resumed_shows_everything_as_it_comes() -> None:
-    """Also what should not be: a repetition, and an index that goes back, are for the checker."""
+async def test_a_resumed_stream_is_unchanged() -> None:
+    """Repetitions and falling indexes are left for the checker."""
     data = _frame("resume", 5, epoch="e") + _frame("deltas", 6, ("a", 6)) * 2 + _frame("beat", 4)
     session = _session(Position(5, "e"), await _read(data, []))
     assert [at for _, _, at in session.rows] == [6, 6]
@@ -98,8 +98,8 @@ async def test_a_stream_that_is_resumed_shows_everything_as_it_comes() -> None:
 
 
 @pytest.mark.parametrize("data", [b"\xff" * 8, b"\x00\x00\x00\x01\xc1"], ids=["huge", "nonsense"])
-async def test_what_is_no_stream_ends_the_operation(data: bytes) -> None:
-    """A frame beyond all bounds, or one that can't be read."""
+async def test_a_malformed_stream_ends_the_operation(data: bytes) -> None:
+    """Examples are a frame over the limit, and one that can't be decoded."""
     with pytest.raises(Ended):
         await _read(data, [])
 
@@ -157,22 +157,22 @@ NO_LEADER = Response(500, {"x-raftreg-error": "no_leader"}, b"No cluster leader"
         (_ok("who knows"), Type.INFO),
     ],
 )
-async def test_a_write_ends_as_its_answer_says(told: Response | Exception, expected: Type) -> None:
-    """FAIL only where it certainly had no effect; and then its index is the answer's."""
+async def test_a_write_ends_by_its_response(told: Response | Exception, expected: Type) -> None:
+    """It is FAIL only if it certainly had no effect, and has the index of the response."""
     completion = await Register().invoke(_context(Scripted(told)), Invocation("write", "k0", 1))
     assert completion.type is expected
     assert completion.raft_index == (7 if expected is Type.OK else None)
 
 
 @pytest.mark.parametrize("told", [NoResponse("cut off"), UNKNOWN, NO_LEADER, _ok("who knows")])
-async def test_a_read_without_an_answer_failed(told: Response | Exception) -> None:
-    """It had no effect that could be unknown, so its process may go on."""
+async def test_a_read_without_a_response_fails(told: Response | Exception) -> None:
+    """Its effect is not unknown, so the process can continue."""
     invocation = Invocation("read", "k0", "default")
     completion = await Register().invoke(_context(Scripted(told)), invocation)
     assert completion.type is Type.FAIL
 
 
-async def test_a_cas_whose_read_fails_failed() -> None:
+async def test_a_cas_fails_with_its_read() -> None:
     """Nothing was written yet."""
     invocation = Invocation("cas", "k0", [1, 2])
     completion = await Register().invoke(_context(Scripted(NoResponse("cut off"))), invocation)
@@ -200,8 +200,8 @@ async def test_the_patience_with_an_unknown_outcome_ends(monkeypatch: pytest.Mon
     assert (await _appended(UNKNOWN))[0].type is Type.INFO
 
 
-async def test_who_reads_a_key_written_twice_is_told_so() -> None:
-    """Its id is given at both of its indexes."""
+async def test_a_key_that_was_written_twice_is_read_twice() -> None:
+    """Its id is returned for both of its indexes."""
     rows = [
         {"Key": f"jepsen/once/rows/{name}", "CreateIndex": create, "ModifyIndex": modify}
         for name, create, modify in ((1, 3, 9), (2, 5, 5))

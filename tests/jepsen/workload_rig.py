@@ -22,6 +22,7 @@ from jepsen_like.recorder import Recorder
 from jepsen_like.workloads.base import Workload
 from raftreg.clock import SystemClock
 from raftreg.config import AgentSettings, ServerSettings
+from raftreg.config.acl import AccessSettings, AclTokens
 from raftreg.dns.server import DnsServer
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
@@ -32,6 +33,7 @@ from tests.jepsen.lying import LyingClient
 from tests.jepsen.mesh_rig import programs
 
 HOST = "127.0.0.1"
+OPERATOR = "6f1b6a0e-0a1e-4d5a-8c1a-333333333333"
 SERVERS = ("n1", "n2")
 AGENTS = ("a1", "a2")
 FINAL_PROCESS = 1_000_000
@@ -54,11 +56,19 @@ def free_port() -> int:
 
 @asynccontextmanager
 async def registry(
-    directory: Path, *, agents: bool = False, mesh: bool = False
+    directory: Path, *, agents: bool = False, mesh: bool = False, operator: str = ""
 ) -> AsyncIterator[HttpClient]:
-    """Run a server without a disk, with DNS; also agents and a mesh if asked for."""
+    """Run a server without a disk, with DNS; also agents and a mesh if asked for.
+
+    With a management token for the operator, access control is on, and the client has that token.
+    """
     clock, rng = SystemClock(), Random(5)
-    settings = ServerSettings(node="s1", data_dir="unused", http_port=0, dns_port=free_port())
+    acl = AccessSettings(
+        enabled=bool(operator), enforce=True, tokens=AclTokens(initial_management=operator)
+    )
+    settings = ServerSettings(
+        node="s1", data_dir="unused", http_port=0, dns_port=free_port(), acl=acl
+    )
     machine = RegistryMachine()
     replica = InMemoryReplica(Server(id="s1", name="s1", address=f"{HOST}:8300"), machine, clock)
     server = RegistryServer(settings, replica, machine, clock, rng)
@@ -77,7 +87,7 @@ async def registry(
         parts.push_async_callback(replica.stop)
         await dns.start()
         parts.push_async_callback(dns.stop)
-        endpoint = Endpoint(HOST, server.port, settings.dns_port)
+        endpoint = Endpoint(HOST, server.port, settings.dns_port, operator)
         endpoints = dict.fromkeys(SERVERS, endpoint)
         addresses = dict.fromkeys(AGENTS if agents else (), HOST)
         if mesh:
@@ -169,7 +179,8 @@ async def verdict_of(
     history.
     """
     agents = bool(workload.agents)
-    async with registry(directory, agents=agents, mesh=workload.mesh) as client:
+    operator = OPERATOR if workload.access_control else ""
+    async with registry(directory, agents=agents, mesh=workload.mesh, operator=operator) as client:
         between = client if lie is None else lie(client)
         events = await history_of(workload, between, directory, final=final)
     return workload.checker()(events)

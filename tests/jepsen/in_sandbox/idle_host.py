@@ -1,4 +1,4 @@
-"""Runs in a sandbox with one host until it gets a signal: `… resident TOKEN FILE`.
+"""Runs in a sandbox with one host until it gets a signal: `… idle_host TOKEN FILE`.
 
 It prints "ready NAMESPACES SCRATCH". At SIGTERM or SIGINT it writes FILE, as the runner writes the
 rest of its folder, and exits with the code of that signal.

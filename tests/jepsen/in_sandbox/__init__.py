@@ -1,0 +1,1 @@
+"""Programs that tests run inside a sandbox, by `python -m tests.jepsen.in_sandbox.enter`."""

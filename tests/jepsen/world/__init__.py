@@ -1,1 +1,0 @@
-"""Programs that tests run inside a sandbox, by `python -m tests.jepsen.world.enter`."""
