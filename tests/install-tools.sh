@@ -6,9 +6,12 @@ export PATH="$PATH:/usr/sbin:/sbin" # where Debian keeps servers
 
 declare -A PACKAGE_OF=(
   [cc]=build-essential
+  [chromedriver]=chromium-driver
+  [chromium]=chromium
   [dig]=dnsutils
   [dnsmasq]=dnsmasq-base
   [docker-compose]=docker-compose
+  [etcd]=etcd-server
   [fusermount3]=fuse3
   [haproxy]=haproxy
   [ip]=iproute2

@@ -12,6 +12,8 @@ import orjson
 BAD_ID = {"*": "a malformed id is treated as unknown; Consul returns 500"}
 STRICT = {"*": "refused as a probable mistake; Consul accepts it"}
 LENIENT = {"*": "accepted; Consul refuses it without a benefit"}
+NEWER = {"status": "newer than Consul 1.8"}
+OWN = {"status": "raftreg's own"}
 NAMESPACES = {"*": "namespaces are ignored; Consul refuses them without Enterprise"}
 
 

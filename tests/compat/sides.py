@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -68,8 +68,14 @@ class Side:
         """Close the connection."""
         self._connection.close()
 
-    def wait_until_ready(self) -> None:
-        """Wait until the server has a leader and its own node is registered.
+    def is_ready(self) -> bool:
+        """Return whether the server has a leader and its own node is registered."""
+        known = self.request("GET", "/v1/health/service/consul?passing")
+        healthy = self.request("GET", "/v1/operator/autopilot/health")
+        return healthy.status == 200 and NODE.encode() in known.body
+
+    def wait_until(self, condition: Callable[[Side], bool]) -> None:
+        """Wait until a condition holds. While the server does not answer, it does not.
 
         Raises:
             RuntimeError: The program ended, or was not ready in 30 s; the text has its log.
@@ -78,33 +84,43 @@ class Side:
             if self.program.ended_within(_TRY_AGAIN_S):
                 break
             with contextlib.suppress(OSError):
-                known = self.request("GET", "/v1/health/service/consul?passing")
-                healthy = self.request("GET", "/v1/operator/autopilot/health")
-                if healthy.status == 200 and NODE.encode() in known.body:
+                if condition(self):
                     return
         raise RuntimeError(f"{self.name} did not start:\n{self.program.tail()}")
 
 
 @contextmanager
-def both(directory: Path) -> Iterator[tuple[Side, Side]]:
-    """Run Consul and raftreg while a block runs; give them in this order."""
+def both(
+    directory: Path, settings: str = "", is_ready: Callable[[Side], bool] = Side.is_ready
+) -> Iterator[tuple[Side, Side]]:
+    """Run Consul and raftreg while a block runs; give them in this order.
+
+    Args:
+        directory: For their files.
+        settings: Settings of Consul, which both read.
+        is_ready: Condition for the begin of the block.
+    """
     with contextlib.ExitStack() as stack:
         addresses, programs = (
             stack.enter_context(contextlib.closing(AddressBlock())),
             Programs(directory),
         )
         stack.callback(programs.stop_all)
-        sides = _start(directory, addresses, programs)
+        sides = _start(directory, addresses, programs, settings)
         for side in sides:
-            stack.enter_context(contextlib.closing(side)).wait_until_ready()
+            stack.enter_context(contextlib.closing(side)).wait_until(is_ready)
         yield sides
 
 
-def _start(directory: Path, addresses: AddressBlock, programs: Programs) -> tuple[Side, Side]:
+def _start(
+    directory: Path, addresses: AddressBlock, programs: Programs, settings: str
+) -> tuple[Side, Side]:
     found = []
     for name, command in (("consul", _consul_command), ("raftreg", _raftreg_command)):
         host, definitions = f"{addresses.network()}.1", directory / f"{name}.d"
         definitions.mkdir()
+        if settings:
+            (definitions / "settings.hcl").write_text(settings)
         program = programs.start(name, command(host, definitions))
         found.append(Side(name, host, definitions, program))
     return found[0], found[1]

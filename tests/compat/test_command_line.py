@@ -15,6 +15,7 @@ from tests.tools import find
 _COMMAND_S_MAX = 20.0
 _SHORT_ID = re.compile(r"\b[0-9a-f]{8}\b")
 _VERSION = re.compile(r"\b1\.\d+\.\d+\b")
+_CREATED = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d[.\d]* \+0000 UTC")
 _NUMBER = re.compile(r"(?i)((?:index|ltime)\W+)\d+")
 _SERVICE = """
 service {
@@ -73,12 +74,14 @@ watch -type=event -name=deploy
 acl policy list
 connect ca get-config
 snapshot save saved.snap
+snapshot inspect saved.snap
 snapshot restore saved.snap
 """.strip().splitlines()
 
 #: Commands of which the exit code alone is compared.
 _OTHER_OUTPUT = {
     "members -detailed": "tags of gossip",
+    "snapshot inspect saved.snap": "ids and sizes",
     "connect ca get-config": "fields of newer versions",
 }
 
@@ -92,8 +95,8 @@ def test_commands_do_the_same(sides: tuple[Side, Side], tmp_path: Path) -> None:
         (tmp_path / side.name / "defaults.hcl").write_text(_ENTRY)
     for command in COMMANDS:
         # Both at once: the command takes longer to start than to do its work.
-        begun = [_start(side, command.split(" "), tmp_path / side.name) for side in sides]
-        real, ours = (_end(*each) for each in zip(sides, begun, strict=True))
+        begun = [start(side, command.split(" "), tmp_path / side.name) for side in sides]
+        real, ours = (end(*each) for each in zip(sides, begun, strict=True))
         # An error may be told in other words.
         compared = 1 if real[0] or command in _OTHER_OUTPUT else 2
         if real[:compared] != ours[:compared]:
@@ -101,12 +104,16 @@ def test_commands_do_the_same(sides: tuple[Side, Side], tmp_path: Path) -> None:
     assert not found, "\n".join(found)
 
 
-def _start(side: Side, arguments: Sequence[str], directory: Path) -> subprocess.Popen[str]:
+def start(
+    side: Side, arguments: Sequence[str], directory: Path, **environment: str
+) -> subprocess.Popen[str]:
+    """Start a command of Consul for a side."""
     return subprocess.Popen(
         [find("consul"), *arguments],
         cwd=directory,
         env=os.environ
-        | {"CONSUL_HTTP_ADDR": f"{side.host}:{HTTP_PORT}", "CHECKPOINT_DISABLE": "1"},
+        | {"CONSUL_HTTP_ADDR": f"{side.host}:{HTTP_PORT}", "CHECKPOINT_DISABLE": "1"}
+        | environment,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -114,7 +121,7 @@ def _start(side: Side, arguments: Sequence[str], directory: Path) -> subprocess.
     )
 
 
-def _end(side: Side, process: subprocess.Popen[str]) -> tuple[int, str]:
+def end(side: Side, process: subprocess.Popen[str]) -> tuple[int, str]:
     """Exit code and output, without what belongs to one side alone."""
     with process:
         try:
@@ -127,7 +134,7 @@ def _end(side: Side, process: subprocess.Popen[str]) -> tuple[int, str]:
 
 def _plain(side: Side, output: str) -> str:
     """Without what differs between sides, and how wide columns get by that."""
-    text = _SHORT_ID.sub("<id>", plain_text(side, output))
-    text = _VERSION.sub("<version>", text)
+    text = _CREATED.sub("<time>", plain_text(side, output))
+    text = _VERSION.sub("<version>", _SHORT_ID.sub("<id>", text))
     text = _NUMBER.sub(r"\1N", text)
     return re.sub(r"[ \t]+", " ", text)

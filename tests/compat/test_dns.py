@@ -35,6 +35,11 @@ REGISTERED = (
         "Check": {"CheckID": "c", "Name": "c", "Status": "critical", "ServiceID": "db-3"},
     },
     {
+        "Node": "Mixed-Host",
+        "Address": "10.5.5.5",
+        "Service": {"ID": "mixed", "Service": "Mixed", "Tags": ["Blue"], "Port": 5},
+    },
+    {
         "Node": "six",
         "Address": "2001:db8::6",
         "Service": {"ID": "six", "Service": "six", "Port": 6},
@@ -56,6 +61,10 @@ QUERIES = {
     "six.service.consul AAAA": "",
     "six.service.consul A": "",
     "none.service.consul A": "",
+    "mixed.service.consul A": "",
+    "MIXED.service.consul SRV": "",
+    "blue.mixed.service.consul A": "",
+    "mixed-host.node.consul A": "",
     "db-host.node.consul A": "",
     "db-host.node.dc1.consul A": "",
     "db-host.node.consul TXT": "",

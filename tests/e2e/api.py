@@ -157,7 +157,9 @@ class Api:
         query = dns.message.make_query(name, kind, use_edns=True)
         api = dns.asyncquery.tcp if tcp else dns.asyncquery.udp
         try:
-            return await api(query, member.address, port=DNS_PORT, timeout=_DNS_S_MAX)
+            # dnspython's own timeout can lose a cancellation on Python 3.11.
+            async with asyncio.timeout(_DNS_S_MAX):
+                return await api(query, member.address, port=DNS_PORT)
         except dns.exception.DNSException as error:
             raise ConnectionError(f"{member.name}: {error!r}") from error
 

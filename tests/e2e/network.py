@@ -11,11 +11,13 @@ import asyncio
 import contextlib
 import re
 import socket
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 from tests.e2e.cluster import RAFT_PORT, Cluster, Member
+from tests.streams import stream_server
 
 _CHUNK_BYTES = 64 * 1024
 _CHUNKS_MAX = 10_000
@@ -33,7 +35,6 @@ class Network:
         self._servers = {server.name: server for server in cluster.servers}
         self._cut: set[str] = set()
         self._changed = asyncio.Condition()
-        self._tasks: set[asyncio.Task[None]] = set()
         self.held_bytes = 0
         self.relayed_bytes = 0
 
@@ -113,25 +114,6 @@ class Network:
                             return server.name
         return ""
 
-    def accept(
-        self, target: Member
-    ) -> Callable[[asyncio.StreamReader, asyncio.StreamWriter], None]:
-        """Return the callback for connections to a server."""
-
-        def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            loop = asyncio.get_running_loop()
-            task = loop.create_task(self.relay(target, reader, writer))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
-
-        return accepted
-
-    async def close(self) -> None:
-        """Close all connections."""
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-
 
 def _inode(address: tuple[str, int]) -> str:
     """Return the inode of the socket with this local address; "" if there is none.
@@ -155,14 +137,9 @@ def _inside(server: Member) -> str:
 async def relayed(cluster: Cluster) -> AsyncIterator[Network]:
     """Run relays for the servers of a cluster, which must not be started yet."""
     network = Network(cluster)
-    listeners = []
-    for server in cluster.servers:
-        server.flags = ["--bind", _inside(server), "--advertise", server.address]
-        accept = network.accept(server)
-        listeners.append(await asyncio.start_server(accept, server.address, RAFT_PORT))
-    try:
+    async with AsyncExitStack() as listening:
+        for server in cluster.servers:
+            server.flags = ["--bind", _inside(server), "--advertise", server.address]
+            relay = partial(network.relay, server)
+            await listening.enter_async_context(stream_server(relay, server.address, RAFT_PORT))
         yield network
-    finally:
-        for listener in listeners:
-            listener.close()
-        await network.close()

@@ -16,7 +16,7 @@ from tests.e2e.cluster import HTTP_PORT, Member, raftreg
 from tests.e2e.waiting import until
 
 PROXY_PORT, ADMIN_PORT, UPSTREAM_PORT, SERVICE_PORT = 18_000, 19_000, 9191, 8080
-_WORKERS = 4
+WORKERS = 4
 _REST_S = 0.01
 
 
@@ -46,7 +46,14 @@ class Hosts:
         self._services: dict[str, web.AppRunner] = {}
 
     async def service(
-        self, agent: Member, name: str, *, address: str = "", calls: str = "", brings: bool = False
+        self,
+        agent: Member,
+        name: str,
+        *,
+        address: str = "",
+        calls: str = "",
+        brings: bool = False,
+        version: str = "",
     ) -> str:
         """Start a service with its sidecar; return the sidecar's name.
 
@@ -56,6 +63,7 @@ class Hosts:
             address: Loopback address; "": that of the agent.
             calls: Service that it calls; "": none.
             brings: Register the service with a `SidecarService`, which the sidecar then uses.
+            version: Version in its metadata; "": none.
         """
         which = ("--service-id", f"{name}-{address}") if address else ()
         address = address or agent.address
@@ -63,6 +71,8 @@ class Hosts:
         await self.serve(id_, address)
         self._parts.push_async_callback(self.serve_no_more, id_)
         body: dict[str, Any] = {"Name": name, "ID": id_, "Address": address, "Port": SERVICE_PORT}
+        if version:
+            body["Meta"] = {"version": version}
         if brings:
             upstream = {
                 "DestinationName": calls,
@@ -153,7 +163,7 @@ class Hosts:
         url = f"http://{self.sidecars[name].address}:{UPSTREAM_PORT}/"
         calls = Calls(self._session, url)
         async with asyncio.TaskGroup() as tasks:
-            workers = [tasks.create_task(calls.run(at)) for at in range(_WORKERS)]
+            workers = [tasks.create_task(calls.run(at)) for at in range(WORKERS)]
             try:
                 yield calls
             finally:

@@ -87,7 +87,6 @@ def demo(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[D
                 os.kill(pid, signal.SIGKILL)
 
 
-@pytest.mark.timeout(300)
 async def test_once_checks_everything_and_cleans_up(demo: Demo) -> None:
     """Exit code 0, every step passed, those of the mesh too; no process and no file is left."""
     process = await demo.start("--once", "--output", "json")
@@ -97,6 +96,7 @@ async def test_once_checks_everything_and_cleans_up(demo: Demo) -> None:
     assert report["ok"] is True
     assert [step for step in report["steps"] if not step["ok"]] == []
     assert any("v2" in step["what"] for step in report["steps"]), "calls were moved"
+    assert any("chaos" in step["what"] for step in report["steps"]), "instances were killed"
     assert report["figures"]["leader_killed_to_next_write_s"] > 0
     assert demo.processes() == set()
     assert list(demo.directory.iterdir()) == []

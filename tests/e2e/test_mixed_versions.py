@@ -37,7 +37,7 @@ async def _state(api: Api, server: Member) -> bytes:
         return b"".join(snapshot(restore([member.read()])))
 
 
-async def _same_state(api: Api, cluster: Cluster) -> None:
+async def same_state(api: Api, cluster: Cluster) -> None:
     """Waits until every server holds the same bytes, hidden tables and indexes included."""
 
     async def equal() -> bool:
@@ -99,7 +99,7 @@ async def test_an_upgrade_keeps_all_states_equal(
             server.sources = None
             cluster.start()
             await api.leader(cluster)
-        await _same_state(api, cluster)
+        await same_state(api, cluster)
 
     async def raised() -> bool:
         return await _levels(api, cluster) == {str(levels.NEWEST)}
@@ -107,7 +107,7 @@ async def test_an_upgrade_keeps_all_states_equal(
     await until("the newest feature level on every server", raised)
     async with _load(api, cluster):
         await api.leader(cluster)
-    await _same_state(api, cluster)
+    await same_state(api, cluster)
 
     back = cluster.servers[0]
     await back.stop()
@@ -122,7 +122,7 @@ async def test_an_upgrade_keeps_all_states_equal(
     back.sources = None
     cluster.start()
     await api.leader(cluster)
-    await _same_state(api, cluster)
+    await same_state(api, cluster)
 
 
 @pytest.mark.parametrize("older", ["first", "second"])

@@ -31,7 +31,7 @@ class Resolver:
         self.going_on = True
 
     async def run(self, expected: set[str]) -> None:
-        """Asks until it is cancelled, by UDP and TCP in turns."""
+        """Ask while `going_on` is set, by UDP and TCP in turns."""
         name, tcp = f"{self._service}.service.consul", False
         while self.going_on:
             tcp = not tcp
@@ -68,7 +68,6 @@ async def resolving(
         try:
             yield resolver
         finally:
-            # Not by cancelling: asyncio.wait_for of Python 3.11, inside dnspython, may lose that.
             resolver.going_on = False
 
 

@@ -43,6 +43,11 @@ class Program:
         """True until the program ends."""
         return self._process.poll() is None
 
+    @property
+    def code(self) -> int | None:
+        """Exit code; None while the program runs."""
+        return self._process.poll()
+
     def ended_within(self, wait_s: float) -> bool:
         """Wait for the end; return False when the program still runs after that time."""
         with contextlib.suppress(subprocess.TimeoutExpired):

@@ -25,6 +25,7 @@ from typing import (
 import msgspec
 
 from raftreg.core.config.entries import resilience as blocks
+from raftreg.core.config.entries.chaos import ChaosSettings, ObjectiveSettings, ScheduleSettings
 from raftreg.core.config.entries.mesh_settings import (
     Abort,
     AdaptiveSettings,
@@ -85,6 +86,9 @@ _SETTINGS: Final[Mapping[Any, tuple[type[msgspec.Struct], ...]]] = MappingProxyT
         blocks.FaultBlackhole: (Blackhole,),
         blocks.FaultBlock: (FaultRule,),
         blocks.StickyBlock: (HashPolicy,),
+        blocks.ObjectiveBlock: (ObjectiveSettings,),
+        blocks.ChaosBlock: (ChaosSettings,),
+        blocks.ScheduleBlock: (ScheduleSettings,),
     }
 )
 _BY_HAND: Final[Mapping[tuple[Any, str], tuple[str, str]]] = MappingProxyType(
@@ -109,7 +113,7 @@ This page is made from the program (`python -m tests.packaging.mesh_settings`).
 def page() -> str:
     """The page as it must be."""
     parts = [_HEAD]
-    for name, hint in get_type_hints(blocks.Resilience, include_extras=True).items():
+    for name, hint in get_type_hints(blocks.ServiceResilience, include_extras=True).items():
         block, listed = _shape(hint)
         told = (inspect.getdoc(block) or "").partition("\n")[0]
         if name == "InstanceBreaker":

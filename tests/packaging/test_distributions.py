@@ -60,12 +60,16 @@ def only(directory: Path, pattern: str) -> Path:
 
 
 def test_the_wheel_has_exactly_three_packages(distributions: Path) -> None:
-    """site-packages gets raftreg, raftreg_agent and raftreg_cli, and nothing beside them."""
+    """site-packages gets raftreg, raftreg_agent and raftreg_cli. The only other file is the manual
+    page, which `man` finds beside the command.
+    """
     with zipfile.ZipFile(only(distributions, "*.whl")) as wheel:
         names = wheel.namelist()
     top = {name.split("/")[0] for name in names}
-    info = f"raftreg-{PROJECT['version']}.dist-info"
-    assert top == {"raftreg", "raftreg_agent", "raftreg_cli", info}
+    info, data = (f"raftreg-{PROJECT['version']}.{kind}" for kind in ("dist-info", "data"))
+    assert top == {"raftreg", "raftreg_agent", "raftreg_cli", info, data}
+    others = [name for name in names if name.startswith(data)]
+    assert others == [f"{data}/data/share/man/man1/raftreg.1"]
     assert "raftreg/py.typed" in names
     assert f"{info}/licenses/LICENSE" in names
     assert not [name for name in names if name.endswith((".pyc", "~"))]

@@ -11,12 +11,16 @@ import msgspec
 import pytest
 
 from raftreg.config import (
+    AccessSettings,
     AgentSettings,
+    ChaosHostSettings,
+    ConsulSettings,
     DnsSettings,
     ExternalCheckSettings,
     HttpLimits,
     ServerSettings,
 )
+from raftreg.config.tls import TlsSettings
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg_cli.main import cli
 from tests.packaging import mesh_settings
@@ -24,7 +28,7 @@ from tests.packaging import mesh_settings
 ROOT = Path(__file__).parents[2]
 CONFIGURATION = (ROOT / "docs" / "configuration.md").read_text()
 #: Set by the process itself, or another table's.
-INTERNAL = {"server", "dns", "http", "external_checks"}
+INTERNAL = {"server", "dns", "http", "tls", "acl", "tokens", "external_checks", "consul", "chaos"}
 #: The document tells these in words.
 IN_WORDS = {"node", "data_dir", "advertise", "bootstrap_expect", "datacenter", "recursors"}
 
@@ -49,7 +53,11 @@ def documented(kind: type[msgspec.Struct]) -> dict[str, str]:
         AgentSettings,
         DnsSettings,
         HttpLimits,
+        TlsSettings,
+        AccessSettings,
         ExternalCheckSettings,
+        ConsulSettings,
+        ChaosHostSettings,
         SidecarSettings,
     ],
 )

@@ -1,12 +1,38 @@
 """Status, operator, events, coordinates, snapshots, access control, and what is common to all."""
 
-from tests.compat.requests import STRICT, Request, delete, get, post, put
+from tests.compat.requests import NEWER, OWN, STRICT, Request, delete, get, post, put
 
 MIGRATION = {"body.DisableUpgradeMigration": "there is none"}
 UNSET = dict.fromkeys(
     ("body.LastContactThreshold", "body.MaxTrailingLogs"),
     "what a body leaves out gets its first value, not 0: with 0 no server would be healthy",
 )
+HEALTH = {
+    "body.Servers.0.Last*": "each cluster has its own log, and durations have a unit",
+    "body.Servers.0.StableSince": "not kept",
+    "body.Servers.0.Version": "the version of the API",
+}
+#: `DebugConfig` has no stable form. It has the fields that programs read, and no others.
+NO_SUCH_SETTING = """
+    ACL* AEInterval AutoConfig Autopilot* Cache Check* ConnectSidecar* Consul* DNSMaxStale
+    DNSNodeMetaTXT DNSRecursorTimeout DNSSOA DefaultQueryTime DevMode Disable* EnableUI Encrypt*
+    Expose* Gossip* HTTPMaxConnsPerClient HTTPSHandshakeTimeout HTTPUseCache KeyFile LeaveDrainTime
+    Logging MaxQueryTime PrimaryGatewaysInterval RPC* RetryJoin* Segment* Serf*WAN SkipLeaveOnInt
+    SyncCoordinate* TLSMinVersion Telemetry TxnMaxReqLen UIContentPath
+    """
+SELF = {
+    **{f"body.DebugConfig.{name}": "no such setting" for name in NO_SUCH_SETTING.split()},
+    **dict.fromkeys(("body.DebugConfig.DataDir", "body.DebugConfig.Enable[DL]*"), "of -dev"),
+    **dict.fromkeys(("body.DebugConfig.GRPC*", "body.xDS"), "Envoy is configured over HTTP"),
+    **dict.fromkeys(
+        ("body.*Version", "body.Member.Tags.build", "body.Config.BuildDate"),
+        "the newest version whose API is answered in full, and that of raftreg",
+    ),
+    "body.Config.PrimaryDatacenter": "newer than Consul 1.8",
+    "body.Member.Tags.ft_fs": "there is no federation",
+    "body.Member.Tags.wan_join_port": "there is no gossip",
+    "body.Stats.*": "figures of two programs",
+}
 
 CLUSTER = (
     get("/v1/status/leader"),
@@ -43,6 +69,19 @@ CLUSTER = (
     get("/v1/agent/monitor?loglevel=odd"),
     get("/v1/agent/metrics?format=odd", meant=STRICT),
     get("/v1/agent/leave"),
+    get("/v1/agent/self", meant=SELF),
+    get("/v1/agent/host", meant={"body.*": "of two moments, and as far as psutil knows"}),
+    get("/v1/agent/version", meant=NEWER),
+    get("/v1/coordinate/nodes?segment=none"),
+    get("/v1/operator/autopilot/health", meant=HEALTH),
+    get("/v1/operator/autopilot/state", meant=NEWER),
+    get("/v1/operator/usage", meant=NEWER),
+    put("/v1/operator/raft/add", meant=OWN),
+    put("/v1/operator/raft/transfer-leader", meant=NEWER),
+    post("/v1/operator/raft/transfer-leader", meant=NEWER),
+    get("/v1/snapshot", meant={"body": "Consul's archive, with the state of each program"}),
+    put("/v1/snapshot", "x"),
+    get("/v1/snapshot?dc=other"),
 )
 
 EVENTS = (
@@ -61,17 +100,24 @@ EVENTS = (
 
 #: Every endpoint says that there is no access control.
 ACCESS = tuple(
-    Request(method, f"/v1/acl/{path}", {} if method in {"PUT", "POST"} else None, exact=True)
+    Request(
+        method,
+        f"/v1/acl/{path}",
+        {} if method in {"PUT", "POST"} else None,
+        exact=True,
+        meant=NEWER if path.startswith(("authorize", "templated")) else {},
+    )
     for method, paths in {
         "GET": """
             auth-method/x auth-methods binding-rule/x binding-rules info/x list policies
-            policy/name/x policy/x replication role/name/x role/x roles token/self token/x tokens
+            policy/name/x policy/x replication role/name/x role/x roles rules/translate/x
+            templated-policies templated-policy/name/x token/self token/x tokens
             """,
         "PUT": """
             auth-method auth-method/x binding-rule binding-rule/x bootstrap clone/x create
             destroy/x policy policy/x role role/x token token/x token/x/clone update
             """,
-        "POST": "login logout rules/translate",
+        "POST": "authorize login logout rules/translate templated-policy/preview/x",
         "DELETE": "auth-method/x binding-rule/x policy/x role/x token/x",
     }.items()
     for path in paths.split()
@@ -110,4 +156,10 @@ COMMON = (
     get("/v1/internal/ui/node/one"),
     get("/v1/internal/ui/services"),
     get("/v1/internal/ui/services?filter=Name==consul"),
+    get("/v1/internal/ui/catalog-overview", meant=NEWER),
+    get("/v1/internal/ui/exported-services", meant=NEWER),
+    get("/v1/internal/ui/service-topology/consul", meant=NEWER),
+    get("/v1/internal/ui/gateway-services-nodes/none"),
+    get("/v1/internal/ui/gateway-intentions/none", meant=NEWER),
+    get("/v1/internal/ui/metrics-proxy/x"),
 )

@@ -1,8 +1,8 @@
 """Configuration entries, intentions, the certificate authority, prepared queries."""
 
-from tests.compat.requests import BAD_ID, delete, get, post, put
+from tests.compat.requests import BAD_ID, NEWER, delete, get, post, put
 
-NEWER = {"body.Chain.Nodes.splitter:*.Definition": "newer than Consul 1.8"}
+CHAIN = {"body.Chain.Nodes.splitter:*.Definition": "newer than Consul 1.8"}
 CERTIFICATES = {
     "header x-consul-knownleader": "known",
     "body.ActiveRootID": "a fingerprint",
@@ -77,13 +77,15 @@ ENTRIES = (
         },
     ),
     get("/v1/config/service-router/web"),
-    get("/v1/discovery-chain/web", meant=NEWER),
+    get("/v1/discovery-chain/web", meant=CHAIN),
     get("/v1/discovery-chain/none"),
+    get("/v1/discovery-chain/none?cached"),
+    get("/v1/discovery-chain/none?cached", exact=True),
     get("/v1/discovery-chain/", meant={"status": "no such path"}),
     post(
         "/v1/discovery-chain/web",
         {"OverrideConnectTimeout": "7s"},
-        meant=NEWER | {"body.Chain.CustomizationHash": "a hash"},
+        meant=CHAIN | {"body.Chain.CustomizationHash": "a hash"},
     ),
     put(
         "/v1/config",
@@ -171,12 +173,17 @@ INTENTIONS = (
     get("/v1/connect/intentions?filter=SourceName==a"),
     get("/v1/connect/intentions/match?by=destination&name=b"),
     get("/v1/connect/intentions/match?by=source&name=a"),
+    get("/v1/connect/intentions/match?by=source&name=a&cached"),
+    get("/v1/connect/intentions/match?by=source&name=a&cached", exact=True),
     get("/v1/connect/intentions/match?by=odd&name=a"),
     get("/v1/connect/intentions/match?by=source"),
     get("/v1/connect/intentions/match"),
     get("/v1/connect/intentions/check?source=a&destination=b"),
     get("/v1/connect/intentions/check?source=c&destination=b"),
     get("/v1/connect/intentions/check?source=c"),
+    get("/v1/connect/intentions/exact?source=a&destination=b", meant=NEWER),
+    put("/v1/connect/intentions/exact?source=a&destination=c", {"Action": "allow"}, meant=NEWER),
+    delete("/v1/connect/intentions/exact?source=a&destination=c", meant=NEWER),
     put(
         "/v1/connect/intentions/{first}",
         {"SourceName": "a", "DestinationName": "b", "Action": "deny"},

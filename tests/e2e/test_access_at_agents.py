@@ -1,0 +1,84 @@
+"""Agents under access control: upgraded before it is enforced, and restarted without servers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.e2e.api import Api
+from tests.e2e.cluster import Cluster, Member
+from tests.e2e.conftest import NewCluster
+from tests.e2e.released import unpack_released
+from tests.e2e.waiting import until
+
+MANAGEMENT = "11111111-1111-4111-8111-111111111111"
+BY_ADMIN = {"X-Consul-Token": MANAGEMENT}
+WEB = "/v1/health/service/web?cached"
+
+
+def give_tokens(cluster: Cluster) -> None:
+    """Turn access control on, and give all members the management token for themselves."""
+    for member in cluster.members:
+        member.directory.mkdir(parents=True, exist_ok=True)
+        settings = member.directory / "acl.toml"
+        own = (
+            "enabled = true\n"
+            if member.kind == "server"
+            else f'dns_token_file = "{settings}.dns"\n'
+        )
+        (member.directory / "acl.toml.dns").write_text(MANAGEMENT)
+        name = "initial_management" if member.kind == "server" else "agent"
+        settings.write_text(f'[acl]\n{own}[acl.tokens]\n{name} = "{MANAGEMENT}"\n')
+        member.flags = ["--config", str(settings)]
+
+
+async def test_agents_decide_as_before_without_servers(
+    api: Api, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    """Enforcement waits for an agent of the released version, which follows the new feed."""
+    cluster = new_cluster(servers=1, agents=2)
+    give_tokens(cluster)
+    (server,), (new, old) = cluster.servers, cluster.agents
+    flags, old.flags, old.sources = old.flags, [], unpack_released(tmp_path)
+    cluster.start()
+
+    async def register(agent: Member) -> bool:
+        body = {"Name": "web", "ID": agent.name}
+        path = "/v1/agent/service/register"
+        answer = await api.request("PUT", agent, path, body=body, headers=BY_ADMIN)
+        return answer.status == 200
+
+    async def sees_both(agent: Member) -> bool:
+        answer = await api.request("GET", agent, WEB, headers=BY_ADMIN)
+        return answer.status == 200 and len(answer.json()) == 2
+
+    for agent in (new, old):
+        await until(f"{agent.name} registers", lambda agent=agent: register(agent))
+    for agent in (new, old):
+        await until(f"{agent.name} follows", lambda agent=agent: sees_both(agent))
+
+    async def enforce() -> str:
+        mode = {"Mode": "enforce"}
+        answer = await api.request("PUT", server, "/v1/acl/mode", body=mode, headers=BY_ADMIN)
+        return "" if answer.status == 200 else answer.text
+
+    assert "is too old" in await enforce()
+    old.kill()
+    old.flags, old.sources = flags, None
+    cluster.start()
+
+    async def enforced() -> bool:
+        return await enforce() == ""
+
+    await until("access control is enforced", enforced)
+
+    async def hidden() -> bool:
+        return (await api.get(new, WEB)).text == "[]"
+
+    await until("the agent hides services from anonymous callers", hidden)
+    cluster.kill([server, old])
+    await new.stop()
+    cluster.start([new])
+    await until("the agent answers without servers", lambda: sees_both(new))
+    assert await hidden()
+    assert (await api.get(new, "/v1/agent/self")).status == 403
+    assert await api.addresses(new, "web") == {new.address, old.address}

@@ -1,0 +1,41 @@
+"""A server with data, and one browser for all tests of a process."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Iterator
+
+import aiohttp
+import pytest
+
+from raftreg.clock import SystemClock
+from raftreg.mesh import breaker_table
+from tests.server.conftest import Running, running
+from tests.ui.browser import Browser, chromium
+
+
+@pytest.fixture
+async def api(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Running]:
+    """A server on the system's clock. It keeps the states of breakers while a browser is slow."""
+    monkeypatch.setattr(breaker_table, "SILENT_S", math.inf)
+    async with running(SystemClock()) as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """Address of the session of a browser."""
+    with chromium(tmp_path_factory.mktemp("chromium")) as address:
+        yield address
+
+
+@pytest.fixture
+async def browser(session: str) -> AsyncIterator[Browser]:
+    """The browser. A test must not leave errors in the page's console."""
+    async with aiohttp.ClientSession() as http:
+        page = Browser(http, session)
+        await page.resize(1280)
+        yield page
+        errors = await page.errors()
+        await page.send("url", url="about:blank")
+        assert errors == []

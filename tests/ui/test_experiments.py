@@ -1,0 +1,67 @@
+"""The views of chaos experiments in a real browser."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import pytest
+
+from raftreg.clock import ManualClock
+from raftreg.config import ChaosHostSettings
+from tests.server.conftest import running
+from tests.server.test_chaos import Stage
+from tests.ui.browser import Browser
+
+
+@pytest.fixture
+async def stage() -> AsyncIterator[Stage]:
+    """The service `api` on hosts that agree to faults."""
+    settings = ChaosHostSettings(open=True)
+    async with running(ManualClock(), chaos=settings, lease_ttl_s=3600) as server:
+        found = Stage(server)
+        await found.set_up()
+        await found.second()
+        yield found
+
+
+async def test_a_fault_is_stopped(stage: Stage, browser: Browser) -> None:
+    """From the first view, which shows what callers notice."""
+    await browser.open(f"{stage.server.url}/ui/#/experiments")
+    await browser.shows("No experiment is running", "h1")
+    await browser.shows("This cluster has agreed to experiments", ".verdict")
+    await stage.running(For="60s", Instance="api-n2")
+    await browser.shows("1 experiment running", "h1")
+    assert "api-n2 on n2, taken out of discovery for 60 s" in await browser.text("h2")
+    await browser.click("button.danger")
+    await browser.shows("No experiment is running", "h1")
+    await browser.shows("stopped by tester", "tbody")
+    assert await stage.renew() == {}
+
+
+async def test_a_stop_does_not_wait_for_a_name(stage: Stage, browser: Browser) -> None:
+    """The page asks for it before other writes."""
+    await browser.open(f"{stage.server.url}/ui/#/experiments")
+    await browser.js("localStorage.removeItem('raftreg-author')")
+    await stage.running(For="60s")
+    await browser.click("button.danger")
+    await browser.shows("No experiment is running", "h1")
+    await browser.shows("stopped", "tbody")
+
+
+async def test_a_report(stage: Stage, browser: Browser) -> None:
+    """Calls before, during and after the fault, as a table too, and by caller."""
+    await stage.running(For="20s")
+    await stage.second(85)
+    await browser.open(f"{stage.server.url}/ui/#/experiments")
+    await browser.click("tbody a")
+    await browser.shows("held", ".verdict")
+    assert "web" in await browser.text("section > table")
+    await browser.click("summary")
+    await browser.shows("Failed calls", ".figures table")
+    assert await browser.js("document.querySelectorAll('.figures tbody tr').length") > 10
+
+
+async def test_an_unknown_experiment(stage: Stage, browser: Browser) -> None:
+    """The page says how many are kept."""
+    await browser.open(f"{stage.server.url}/ui/#/experiments/99")
+    await browser.shows("The registry keeps the last 500", "main")

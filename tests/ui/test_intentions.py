@@ -1,0 +1,34 @@
+"""The view of intentions in a real browser."""
+
+from __future__ import annotations
+
+from tests.server.conftest import Running
+from tests.ui.browser import ENTER, TAB, Browser
+
+
+async def test_may_web_call_api(api: Running, browser: Browser) -> None:
+    """The answer and the list follow a change at once. Other rules of the called service stay."""
+    other = {"Name": "shop", "Action": "allow", "Description": "for orders"}
+    entry = {"Kind": "service-intentions", "Name": "api", "Sources": [other]}
+    assert await api.json("PUT", "/v1/config", json=entry) is True
+    await browser.open(f"{api.url}/ui/#/intentions")
+    await browser.shows("for orders", "tbody")
+    await browser.click("input[name=source]")
+    await browser.type("we")
+    entry["Sources"] = [other | {"Description": "for carts"}]
+    assert await api.json("PUT", "/v1/config", json=entry) is True
+    await browser.shows("for carts", "tbody")  # what was typed stays
+    await browser.type("b" + TAB + "api" + ENTER)
+    await browser.shows("web may call api", ".answer")
+    await browser.click(".answer + .row button")
+    await browser.shows("web may not call api", ".answer")
+    await browser.shows("denied", "tbody")
+    found = await api.json("GET", "/v1/config/service-intentions/api")
+    assert {one["Name"]: one["Action"] for one in found["Sources"]} == {
+        "shop": "allow",
+        "web": "deny",
+    }
+    await browser.click(".answer + .row button:last-child")
+    await browser.shows("web may call api", ".answer")
+    found = await api.json("GET", "/v1/config/service-intentions/api")
+    assert [one["Description"] for one in found["Sources"]] == ["for carts"]

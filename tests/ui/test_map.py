@@ -1,0 +1,85 @@
+"""The map of calls: its layout under Node.js, and its views in a real browser."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from raftreg.http.ui import routes
+from raftreg.mesh.types import Outcome
+from tests.mesh.report_stand import BAD, OK, Proxy
+from tests.server.conftest import Running
+from tests.tools import find
+from tests.ui.browser import ENTER, TAB, Browser
+from tests.ui.test_services import MARKUP, register
+
+_LAYOUT = Path(routes.__file__).parent / "static" / "layout.js"
+_TEST = Path(__file__).with_name("layout_test.mjs")
+
+
+async def report(api: Running, caller: str, calls: Mapping[str, Sequence[Outcome]]) -> None:
+    """Report calls of a service, as its proxy does."""
+    body = Proxy(f"life of {caller}", caller).report(calls)
+    await api.json("PUT", "/v1/internal/mesh/report", data=body.encode())
+
+
+def test_the_layout_of_any_graph(tmp_path: Path) -> None:
+    """No box is over another one, and the order of the edges does not matter."""
+    shutil.copy(_LAYOUT, tmp_path / "layout.mjs")  # a module for every version of Node.js
+    shutil.copy(_TEST, tmp_path)
+    command = [find("node"), _TEST.name]
+    ran = subprocess.run(
+        command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
+    )
+    assert (ran.returncode, ran.stderr) == (0, "")
+
+
+async def test_what_depends_on_a_service(api: Running, browser: Browser) -> None:
+    """Callers are on the left, called services on the right. A click makes another the centre."""
+    await register(api, "billing", "n1", "critical")
+    await report(api, "web", {"api": [OK] * 30})
+    await report(api, MARKUP, {"api": [OK] * 9 + [BAD]})
+    await report(api, "api", {"billing": [BAD]})
+    await browser.open(f"{api.url}/ui/#/services/api")
+    await browser.shows("web", ".numbers")
+    await browser.click("a[href='#/map/api']")
+    text = await browser.shows("billing", ".map")
+    assert text.index("Called by") < text.index("web") < text.index("api") < text.index("billing")
+    assert "10 % errors" in text
+    assert "/s" in text
+    assert "critical" in await browser.js("document.querySelector('.map').textContent")
+    assert MARKUP in text
+    assert await browser.js("document.querySelector('main img')") is None
+    assert "billing" in await browser.text("#calls")
+    while await browser.js("document.activeElement.title") != "billing":
+        await browser.type(TAB)
+    await browser.type(ENTER)
+    await browser.shows("billing", "h1")
+    assert "api" in await browser.shows("Called by", ".map")
+
+
+async def test_the_map_of_all_services_keeps_its_places(api: Running, browser: Browser) -> None:
+    """A new service waits for the user, since it would move the others."""
+    await report(api, "web", {"api": [OK]})
+    await browser.open(f"{api.url}/ui/#/map")
+    await browser.shows("api", ".map")
+    await report(api, "api", {"db": [OK], "cart": [OK]})
+    await browser.shows("2 new services: redraw", "main")
+    assert "db" not in await browser.text(".map")
+    assert "db" in await browser.text("#calls")
+    await browser.click(".after button")
+    await browser.shows("db", ".map")
+    await browser.js("document.querySelector('.map a[title=db]').focus()")
+    faded = "document.querySelectorAll('.map path.off').length"
+    while await browser.js(faded) != 2:  # `db` has one caller
+        pass
+
+
+async def test_a_map_without_calls(api: Running, browser: Browser) -> None:
+    """The page says what is missing."""
+    await browser.open(f"{api.url}/ui/#/map/api")
+    await browser.shows("raftreg proxy --service api", "main")
+    await report(api, "web", {"api": [OK]})
+    await browser.shows("web", ".map")

@@ -1,0 +1,60 @@
+"""The views for operators in a real browser: nodes, and the servers of the cluster."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftreg.server.disks import DiskReport
+from tests.server.conftest import Running
+from tests.ui.browser import Browser
+from tests.ui.test_services import register
+
+
+async def test_what_runs_on_a_host(api: Running, browser: Browser) -> None:
+    """Two clicks from the first screen."""
+    await register(api, "api", "n1", "critical")
+    await register(api, "web", "n1", "passing")
+    await register(api, "web", "n2", "passing")
+    await browser.open(f"{api.url}/ui/")
+    await browser.shows("Nodes", "header nav")
+    await browser.click("a[href='#/nodes']")
+    await browser.shows("1 node with failing checks", "h1")
+    await browser.click("tbody a")
+    rows = await browser.shows("no database", "table.checks")
+    assert rows.index("api") < rows.index("web")
+
+
+async def test_a_host_without_contact(api: Running, browser: Browser) -> None:
+    """It counts as down, and the page names the command that removes it."""
+    silent = {"Name": "Serf Health Status", "CheckID": "serfHealth", "Status": "critical"}
+    await api.register("n1; ls", Checks=[silent])
+    await browser.open(f"{api.url}/ui/#/nodes")
+    await browser.shows("1 node down", "h1")
+    await browser.click("tbody a")
+    await browser.shows("raftreg forget 'n1; ls'", "main")
+
+
+async def test_a_disk_is_nearly_full(
+    api: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first line names the server."""
+    own = DiskReport(server="6a3f", free_bytes=2 * 10**9, total_bytes=50 * 10**9, fsync_ms=5.0)
+
+    async def known(**_: object) -> dict[str, DiskReport]:
+        return {"6a3f": own}
+
+    monkeypatch.setattr(api.server._disks, "known", known)
+    await browser.open(f"{api.url}/ui/#/cluster")
+    await browser.shows("The disk of s1 is nearly full", "h1")
+    text = await browser.text("tbody")
+    assert "2 GB of 50 GB" in text
+    assert "≤ 5 ms" in text
+
+
+async def test_may_a_server_stop(api: Running, browser: Browser) -> None:
+    """The first line says whether the registry is healthy, the second what it can bear."""
+    await browser.open(f"{api.url}/ui/#/cluster")
+    await browser.shows("The registry is healthy", "h1")
+    text = await browser.text("main")
+    assert "the registry stops with it" in text
+    assert "0 entries" in text
