@@ -14,6 +14,7 @@ from rich.console import Console
 
 from bench import machine
 from bench.consul import Consul, find
+from bench.earlier import Earlier, checked_out
 from bench.failure import BenchFailure
 from bench.measurement import RunSettings
 from bench.report import Report, Row, markdown, put_into, show
@@ -52,6 +53,12 @@ FILE_COLUMNS = 200  #: width of the table if the output is not a terminal
     help="Consul binary to measure in alternation with raftreg. Default: the one on the search "
     "path; without it, published results are shown.",
 )
+@click.option(
+    "--against",
+    "commit",
+    metavar="COMMIT",
+    help="Measure this commit of raftreg in alternation, instead of Consul, and print the changes.",
+)
 @click.option("--markdown", "as_markdown", is_flag=True, help="Print the table as Markdown.")
 @click.option(
     "--into",
@@ -61,27 +68,29 @@ FILE_COLUMNS = 200  #: width of the table if the output is not a terminal
 )
 @click.option(
     "--from",
-    "earlier",
+    "results",
     type=click.Path(dir_okay=False, exists=True, path_type=Path),
     help="Measure nothing; print the results that an earlier run wrote with --json.",
 )
-def main(  # click passes one argument per option
+def main(  # noqa: PLR0913, PLR0917 - click passes one argument per option
     only: tuple[str, ...],
     quick: bool,
     json_file: Path | None,
     directory: Path | None,
     consul_binary: Path | None,
+    commit: str | None,
     as_markdown: bool,
     document: Path | None,
-    earlier: Path | None,
+    results: Path | None,
 ) -> None:
     """Measure three real servers on loopback, with fsync on."""
     notes = Console(stderr=True, highlight=False)
-    if earlier is not None:
-        report = msgspec.json.decode(earlier.read_bytes(), type=Report)
+    if results is not None:
+        report = msgspec.json.decode(results.read_bytes(), type=Report)
         _print(report, document, as_markdown=as_markdown)
         sys.exit(0)
-    consul = _consul(consul_binary, notes)
+    earlier = None if commit is None else _earlier(commit)
+    consul = None if earlier else _consul(consul_binary, notes)
     names = [name for name in SCENARIOS if not only or name in only]
     before = os.getloadavg()[0]
     run = _Run(notes)
@@ -89,7 +98,8 @@ def main(  # click passes one argument per option
         directory=directory,
         quick=quick,
         say=run.say,
-        beside=() if consul is None else (consul,),
+        consul=consul,
+        earlier=earlier,
     )
     raise_descriptor_limit()  # for the processes that are started, too
     try:
@@ -103,6 +113,7 @@ def main(  # click passes one argument per option
         load_after=os.getloadavg()[0],
         rows=run.rows,
         consul="" if consul is None else consul.name,
+        earlier="" if earlier is None else earlier.name,
     )
     if json_file is not None:
         text = msgspec.json.format(msgspec.json.encode(report), indent=2)
@@ -143,6 +154,14 @@ class _Run:
                     f"error: {name}: {error.message}", style="red", markup=False, soft_wrap=True
                 )
                 self.exit_code = 1
+
+
+def _earlier(commit: str) -> Earlier:
+    """Return the commit to compare with. Its files are removed when the command ends."""
+    try:
+        return click.get_current_context().with_resource(checked_out(commit))
+    except BenchFailure as error:
+        raise click.BadParameter(error.message, param_hint="--against") from error
 
 
 def _consul(binary: Path | None, notes: Console) -> Consul | None:

@@ -24,23 +24,33 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
         directory: Parent of the data directories, whose disk is measured; None: the temporary one.
         quick: Fewer and shorter measurements, as a smoke test.
         say: Prints a line about the progress.
-        beside: Other systems to measure in alternation with raftreg.
+        consul: Consul, to measure in alternation with raftreg; None leaves it out.
+        earlier: An earlier commit of raftreg, likewise. Then there are more and shorter turns,
+            because small differences only show if neighbouring turns find the machine alike.
     """
 
     directory: Path | None
     quick: bool
     say: Callable[[str], None]
-    beside: tuple[System, ...] = ()
+    consul: System | None = None
+    earlier: Raftreg | None = None
+
+    @property
+    def beside(self) -> tuple[System, ...]:
+        """Other systems to measure in alternation with raftreg."""
+        return tuple(filter(None, (self.consul, self.earlier)))
 
     @property
     def repeats(self) -> int:
         """Number of measurements of a rate."""
-        return 1 if self.quick else 3
+        if self.quick:
+            return 1
+        return 9 if self.earlier else 3
 
     @property
     def seconds(self) -> float:
         """Length of one measurement of a rate, in seconds."""
-        return 1.0 if self.quick else 3.0
+        return 1.0 if self.quick or self.earlier else 3.0
 
 
 Scenario = Callable[[RunSettings], Awaitable[list[Row]]]
@@ -100,7 +110,7 @@ async def side_by_side(
         system: Another form of raftreg to measure.
 
     Raises:
-        BenchFailure: It failed on raftreg. A failure of another system is only noted in the row.
+        BenchFailure: It failed on raftreg. A failure of Consul is only noted in the row.
     """
     rows: list[Row] = []
     async with contextlib.AsyncExitStack() as stack:
@@ -114,7 +124,7 @@ async def side_by_side(
                 if prepare is not None:
                     await prepare(made)
             except BenchFailure as error:
-                if not clusters:
+                if each is not settings.consul:
                     raise
                 settings.say(f"{each.name} failed: {error.message}")
             else:
@@ -133,14 +143,14 @@ async def alone_in_turn(
     """Measure systems in alternation when each turn starts its own cluster.
 
     Raises:
-        BenchFailure: It failed on raftreg. A failure of another system is only noted in the row.
+        BenchFailure: It failed on raftreg. A failure of Consul is only noted in the row.
     """
-    taken = _Taken((Raftreg(), *settings.beside))
+    taken = _Taken(settings, (Raftreg(), *settings.beside))
     load_average = os.getloadavg()[0]
     for turn in range(turns):
         for system in taken.systems:
             settings.say(f"{line.name}: {system.name}, {turn + 1} of {turns}")
-            await taken.take(settings, system, _one(one_turn(settings, system)))
+            await taken.take(system, _one(one_turn(settings, system)))
     return taken.rows((line,), load_average, None)
 
 
@@ -154,11 +164,11 @@ async def _measure(
     """Measure all systems in turns, so that a change of the machine's load affects them alike."""
     turns = measurement.repeats or settings.repeats
     watch = OtherLoad(lambda: sum(one.all_cpu_s() for one in clusters))
-    taken = _Taken(tuple(one.system for one in clusters))
+    taken = _Taken(settings, tuple(one.system for one in clusters))
     for turn in range(turns):
-        for one in clusters:
+        for one in reversed(clusters) if turn % 2 else clusters:  # no system is always first
             settings.say(f"{measurement.lines[0].name}: {one.system.name}, {turn + 1} of {turns}")
-            await taken.take(settings, one.system, measurement.turn(one, turn))
+            await taken.take(one.system, measurement.turn(one, turn))
     others = None if measurement.restarts else watch.share()
     return taken.rows(measurement.lines, watch.load_average, others)
 
@@ -166,44 +176,39 @@ async def _measure(
 class _Taken:
     """Results of all turns, by system; the first system is raftreg."""
 
-    def __init__(self, systems: tuple[System, ...]) -> None:
+    def __init__(self, settings: RunSettings, systems: tuple[System, ...]) -> None:
+        self._settings = settings
         self.systems = systems
         self._turns: dict[str, list[Sequence[Figures]]] = {one.name: [] for one in systems}
         self._troubles: dict[str, str] = {}
 
-    async def take(
-        self, settings: RunSettings, system: System, turn: Awaitable[Sequence[Figures]]
-    ) -> None:
-        """Await a turn and store its result. A failure of another system than raftreg is noted
-        only.
-        """
+    async def take(self, system: System, turn: Awaitable[Sequence[Figures]]) -> None:
+        """Await a turn and store its result. A failure of Consul is only noted."""
         try:
             self._turns[system.name].append(await turn)
         except BenchFailure as error:
-            if system is self.systems[0]:
+            if system is not self._settings.consul:
                 raise
             self._troubles[system.name] = error.message.partition("\n")[0]
-            settings.say(f"{system.name} failed: {error.message}")
+            self._settings.say(f"{system.name} failed: {error.message}")
 
     def rows(self, lines: tuple[Line, ...], load_average: float, others: float | None) -> list[Row]:
         """Return a row for each line."""
-        ours, *beside = self._turns.values()
-        return [
-            self._row(line, _joined(ours, i), [_joined(one, i) for one in beside]).under(
-                load_average, others
-            )
-            for i, line in enumerate(lines)
-        ]
+        return [self._row(line, i).under(load_average, others) for i, line in enumerate(lines)]
 
-    def _row(self, line: Line, ours: Figures, beside: list[Figures]) -> Row:
-        """Return the row of a line: our figures beside those of Consul, if it was measured."""
-        theirs = beside[0] if beside else Figures([])
+    def _row(self, line: Line, position: int) -> Row:
+        """Return the row of a line: our figures beside those of the other measured systems."""
+        ours, theirs, earlier = (
+            _joined(self._turns.get(system.name, []) if system else [], position)
+            for system in (self.systems[0], self._settings.consul, self._settings.earlier)
+        )
         return Row(
             name=line.name,
             unit=line.unit,
             samples=ours.values,
             more_is_better=line.more_is_better,
             consul_samples=theirs.values,
+            earlier_samples=earlier.values,
             consul=line.consul,
             etcd=line.etcd,
             goal=line.goal,

@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import contextlib
 import signal
-import sys
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ import aiohttp
 import orjson
 
 from bench.failure import BenchFailure
+from bench.systems import Raftreg
 from bench.targets import HOST, Target, files, free_address, until_answers
 from raftreg.config import split_host_port
 from raftreg_cli.demo.cluster import Process
@@ -27,9 +27,17 @@ class Mesh:
         agent: host:port of its HTTP API.
         directory: For logs.
         session: For requests.
+        system: The raftreg whose sidecars run; None: the installed one.
     """
 
-    def __init__(self, agent: str, directory: Path, session: aiohttp.ClientSession) -> None:
+    def __init__(
+        self,
+        agent: str,
+        directory: Path,
+        session: aiohttp.ClientSession,
+        system: Raftreg | None = None,
+    ) -> None:
+        self._system = system or Raftreg()
         self._agent = agent
         self._directory = directory
         self._session = session
@@ -86,7 +94,7 @@ class Mesh:
         given = ("--upstream", f"{upstream}:{port}", *options)
         async with self._sidecar(name, *given, command=command) as process:
             await until_answers(address, process)
-            yield Target(name="raftreg", address=address, pid=process.pid)
+            yield Target(name=self._system.name, address=address, pid=process.pid)
 
     @contextlib.asynccontextmanager
     async def called(self, name: str, address: str) -> AsyncIterator[None]:
@@ -108,7 +116,7 @@ class Mesh:
     ) -> AsyncIterator[Process]:
         """Run the sidecar of a service while a block runs."""
         arguments = [
-            *(sys.executable, "-m", "raftreg_cli.main", command, "--service", service),
+            *(*self._system.python, "-m", "raftreg_cli.main", command, "--service", service),
             *("--http-addr", self._agent, "--client", HOST, *options),
         ]
         log = self._directory / f"{service}-sidecar.log"
@@ -121,19 +129,21 @@ class Mesh:
 
 
 @contextlib.asynccontextmanager
-async def alone(parent: Path | None) -> AsyncIterator[Mesh]:
+async def alone(parent: Path | None, system: Raftreg | None = None) -> AsyncIterator[Mesh]:
     """Run a mesh with one server in memory.
 
     Args:
         parent: Parent of the directory for its files; None: that of temporary files.
+        system: The raftreg to run; None: the installed one.
 
     Raises:
         BenchFailure: It does not respond.
     """
+    system = system or Raftreg()
     address = free_address()
     port = address.rpartition(":")[2]
     command = [
-        *(sys.executable, "-m", "raftreg_cli.main", "dev", "--bind", HOST, "--client", HOST),
+        *(*system.python, "-m", "raftreg_cli.main", "dev", "--bind", HOST, "--client", HOST),
         *("--http-port", port, "--dns-port", "-1"),
     ]
     with files(parent) as directory:
@@ -142,7 +152,7 @@ async def alone(parent: Path | None) -> AsyncIterator[Mesh]:
             await process.start()
             await until_answers(f"{address}/v1/status/leader", process)
             async with aiohttp.ClientSession() as session:
-                yield Mesh(address, directory, session)
+                yield Mesh(address, directory, session, system)
         finally:
             await _end(process)
 

@@ -79,6 +79,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
         samples: Result of each repetition.
         more_is_better: True for rates, False for times and sizes.
         consul_samples: Results of Consul, measured in alternation.
+        earlier_samples: Results of an earlier commit of raftreg, one for each of `samples`.
         consul, etcd: Published results of Consul 1.8 and etcd 3.5 with three servers on loopback of
             a two-core machine, fsync on.
         goal: The goal; None without one.
@@ -93,6 +94,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     samples: list[float]
     more_is_better: bool = False
     consul_samples: list[float] = []
+    earlier_samples: list[float] = []
     consul: Published | None = None
     etcd: Published | None = None
     goal: Goal | Times | None = None
@@ -149,6 +151,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     load_after: float
     rows: list[Row]
     consul: str = ""
+    earlier: str = ""
 
 
 def number(value: float) -> str:
@@ -211,6 +214,15 @@ _COLUMNS = (
     ("load, others", "right"),
     ("", "left"),
 )
+_CHANGE_COLUMNS = (
+    ("what", "left"),
+    ("now", "right"),
+    ("earlier", "right"),
+    ("unit", "left"),
+    ("better is", "left"),
+    ("change", "right"),
+    ("middle half of the turns", "right"),
+)
 
 
 def _cells(row: Row) -> tuple[str, ...]:
@@ -229,13 +241,45 @@ def _cells(row: Row) -> tuple[str, ...]:
     )
 
 
+def change_cells(row: Row) -> tuple[str, ...]:
+    """Return the cells of a row that was also measured with an earlier commit.
+
+    The change is the median of the ratios of neighbouring turns, since the speed of a machine
+    drifts. It is left out if an earlier sample is not positive.
+    """
+    pairs = list(zip(row.samples, row.earlier_samples, strict=True))
+    change = middle_half = ""
+    if all(before > 0 for _, before in pairs):
+        changes = sorted(now / before - 1 for now, before in pairs)
+        change = f"{statistics.median(changes):+.1%}"
+        if quarter := len(changes) // 4:
+            middle_half = f"{changes[quarter]:+.1%} to {changes[-1 - quarter]:+.1%}"
+    earlier = number(statistics.median(row.earlier_samples))
+    better = "more" if row.more_is_better else "less"
+    return row.name, number(row.median), earlier, row.unit, better, change, middle_half
+
+
+def _table(report: Report) -> tuple[Sequence[tuple[str, str]], list[tuple[Row, list[str]]]]:
+    """Return the columns, and the rows with their cells.
+
+    A run beside an earlier commit shows only the rows that both commits have.
+    """
+    if not report.earlier:
+        return _COLUMNS, [(row, list(_cells(row))) for row in report.rows]
+    compared = [msgspec.structs.replace(row, goal=None) for row in report.rows]
+    return _CHANGE_COLUMNS, [
+        (row, list(change_cells(row))) for row in compared if row.earlier_samples
+    ]
+
+
 def heading(report: Report) -> str:
-    """Return the text above the table: machine, Consul's version, load."""
+    """Return the text above the table: machine, the other system, load."""
     machine = ", ".join(f"{key} {value}" for key, value in report.machine.items())
-    beside = report.consul or "none; figures marked 'published' are of Consul 1.8"
+    consul = report.consul or "none; figures marked 'published' are of Consul 1.8"
+    beside = f"earlier: {report.earlier}" if report.earlier else f"Consul beside us: {consul}"
     return (
         f"{machine}\n"
-        f"Consul beside us: {beside}\n"
+        f"{beside}\n"
         f"load average before {report.load_before:.1f}, after {report.load_after:.1f}; "
         "figures of a machine that others use too are too low"
     )
@@ -245,10 +289,11 @@ def show(report: Report, console: Console) -> None:
     """Print the table on a terminal."""
     console.print(heading(report), markup=False)
     table = Table(title="three servers on loopback, fsync on, load from another process")
-    for name, justify in _COLUMNS:
+    columns, rows = _table(report)
+    for name, justify in columns:
         table.add_column(name, justify="right" if justify == "right" else "left")
-    for row in report.rows:
-        cells = [escape(cell) for cell in _cells(row)]
+    for row, plain in rows:
+        cells = [escape(cell) for cell in plain]
         cells[1] = f"[{_style(row)}]{cells[1]}[/]"
         table.add_row(*cells)
     console.print(table)
@@ -256,12 +301,13 @@ def show(report: Report, console: Console) -> None:
 
 def markdown(report: Report) -> str:
     """Return the table as Markdown for `docs/performance.md`."""
+    columns, rows = _table(report)
     lines = [
-        "| " + " | ".join(name or "notes" for name, _ in _COLUMNS) + " |",
-        "|" + "|".join("---:" if justify == "right" else "---" for _, justify in _COLUMNS) + "|",
+        "| " + " | ".join(name or "notes" for name, _ in columns) + " |",
+        "|" + "|".join("---:" if justify == "right" else "---" for _, justify in columns) + "|",
     ]
-    for row in report.rows:
-        cells = [cell.replace("|", "\\|") for cell in _cells(row)]
+    for row, plain in rows:
+        cells = [cell.replace("|", "\\|") for cell in plain]
         if row.reached is False:
             cells[4] += " (missed)"
         lines.append("| " + " | ".join(cells) + " |")

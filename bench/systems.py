@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Protocol
 from uuid import NAMESPACE_OID, uuid5
 
@@ -32,9 +33,14 @@ class System(Protocol):
 
 
 class Raftreg:
-    """raftreg, as installed on this machine."""
+    """raftreg, as installed on this machine.
+
+    Attributes:
+        python: Command line of the interpreter that runs it.
+    """
 
     name = "raftreg"
+    python: tuple[str, ...] = (sys.executable,)
 
     def write_files(self, layout: Plan) -> None:
         """Write the key that the servers share."""
@@ -42,11 +48,11 @@ class Raftreg:
 
     def server_command(self, layout: Plan, host: Host) -> list[str]:
         """Return the command line `raftreg server …`."""
-        return plans.server_command(layout, host)
+        return [*self.python, *plans.server_command(layout, host)[1:]]
 
     def agent_command(self, layout: Plan, host: Host) -> list[str]:
         """Return the command line `raftreg agent …`."""
-        return plans.agent_command(layout, host)
+        return [*self.python, *plans.agent_command(layout, host)[1:]]
 
 
 class RaftregWithAccess(Raftreg):

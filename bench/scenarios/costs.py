@@ -22,31 +22,28 @@ CONNECTIONS = 16
 INSTANCES = (10_000, 100_000)
 SERVICE = "web-100"
 SERVICE_INSTANCES = 100
+_HEALTH = f"/v1/health/service/{SERVICE}?passing"
+#: Name of the row, process under load, kind of the job, its path.
+HTTP_LOADS = (
+    ("KV gets, default, leader", at_leader, "get", ""),
+    ("KV gets, stale, leader", at_leader, "get-stale", ""),
+    ("KV puts, leader", at_leader, "put", ""),
+    ("health of 100 instances, leader", at_leader, "path", _HEALTH),
+    ("health of 100 instances, agent, cached", at_agent, "path", f"{_HEALTH}&cached"),
+    ("TTL heartbeats, agent", at_agent, "heartbeat", ""),
+)
 TOKENS = 1000
-READERS = """
-key_prefix "" { policy = "read" }
+RULES = """
+key_prefix "fill/" { policy = "read" }
+key_prefix "bench/" { policy = "write" }
 service_prefix "" { policy = "read" }
+service_prefix "beat-" { policy = "write" }
 node_prefix "" { policy = "read" }
 """
 
 
 async def processor(settings: RunSettings) -> list[Row]:
     """Measure the processor seconds for a million responses under load."""
-
-    async def prepare(servers: Cluster) -> None:
-        await fill_keys(servers)
-        await register_ttl(servers)
-        await fill(servers, SERVICE, SERVICE_INSTANCES)
-
-    def http(kind: str, path: str = "") -> Callable[[Host], Job]:
-        return lambda host: Job(
-            kind=kind,
-            address=host.http,
-            connections=CONNECTIONS,
-            seconds=settings.seconds,
-            keys=KEYS,
-            path=path,
-        )
 
     def dns(host: Host) -> DnsJob:
         return DnsJob(
@@ -56,34 +53,53 @@ async def processor(settings: RunSettings) -> list[Row]:
             seconds=settings.seconds,
         )
 
-    path = f"/v1/health/service/{SERVICE}?passing"
     measurements = [
-        _cost(what, where, job)
-        for what, where, job in (
-            ("KV gets, default, leader", at_leader, http("get")),
-            ("KV gets, stale, leader", at_leader, http("get-stale")),
-            ("KV puts, leader", at_leader, http("put")),
-            ("health of 100 instances, leader", at_leader, http("path", path)),
-            ("health of 100 instances, agent, cached", at_agent, http("path", f"{path}&cached")),
-            ("TTL heartbeats, agent", at_agent, http("heartbeat")),
-            ("DNS A of 100 instances, leader", at_leader, dns),
-            ("DNS A of 100 instances, agent", at_agent, dns),
-        )
+        *(
+            _cost(what, where, _http(settings, kind, path))
+            for what, where, kind, path in HTTP_LOADS
+        ),
+        _cost("DNS A of 100 instances, leader", at_leader, dns),
+        _cost("DNS A of 100 instances, agent", at_agent, dns),
     ]
-    return await side_by_side(settings, measurements, agents=1, prepare=prepare)
+    return await side_by_side(settings, measurements, agents=1, prepare=_fill)
+
+
+async def _fill(servers: Cluster) -> None:
+    """Write the keys, checks and instances that the loads need."""
+    await fill_keys(servers)
+    await register_ttl(servers)
+    await fill(servers, SERVICE, SERVICE_INSTANCES)
+
+
+def _http(settings: RunSettings, kind: str, path: str) -> Callable[[Host], Job]:
+    return lambda host: Job(
+        kind=kind,
+        address=host.http,
+        connections=CONNECTIONS,
+        seconds=settings.seconds,
+        keys=KEYS,
+        path=path,
+    )
 
 
 def _cost(
     what: str,
     where: Callable[[Cluster], Awaitable[str]],
     job_for: Callable[[Host], Job | DnsJob],
+    secrets: tuple[str, ...] = (),
 ) -> Measurement:
-    """Measure the processor time per response of the server or agent that `where` chooses."""
+    """Measure the processor time per response of the server or agent that `where` chooses.
+
+    Requests have the tokens `secrets` in turn, but only at a cluster with access control.
+    """
 
     async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
         del number  # all turns are equal
         name = await where(servers)
-        tally, cpu_s = await timed(servers, name, job_for(servers.host(name)))
+        job = job_for(servers.host(name))
+        if isinstance(servers.system, RaftregWithAccess):
+            job = msgspec.structs.replace(job, tokens=secrets)
+        tally, cpu_s = await timed(servers, name, job)
         return [Figures([cpu_s / tally.answers_total * 1e6], f"at {tally.per_s:,.0f}/s")]
 
     line = Line(name=f"processor time a million answers: {what}", unit="s", more_is_better=False)
@@ -91,47 +107,35 @@ def _cost(
 
 
 async def tokens(settings: RunSettings) -> list[Row]:
-    """Measure the same for reads with one token and with many, while access control is on."""
+    """Measure the same with one token and with many, while access control is on.
+
+    An earlier commit is measured without access control and without tokens.
+    """
     equal, different = _secrets("equal"), _secrets("different")
 
     async def prepare(servers: Cluster) -> None:
-        await fill_keys(servers)
-        await fill(servers, SERVICE, SERVICE_INSTANCES)
+        await _fill(servers)
+        if not isinstance(servers.system, RaftregWithAccess):
+            return
         leader = servers.servers[await servers.leader()]
-        await _put(servers, leader, "/v1/acl/policy", {"Name": "readers", "Rules": READERS})
+        await _put(servers, leader, "/v1/acl/policy", {"Name": "programs", "Rules": RULES})
         for number, secret in enumerate((*equal, *different)):
-            body: dict[str, object] = {"SecretID": secret, "Policies": [{"Name": "readers"}]}
+            body: dict[str, object] = {"SecretID": secret, "Policies": [{"Name": "programs"}]}
             if secret in different:
                 body["ServiceIdentities"] = [{"ServiceName": f"own-{number}"}]
             await _put(servers, leader, "/v1/acl/token", body)
 
-    def http(kind: str, secrets: tuple[str, ...], path: str = "") -> Callable[[Host], Job]:
-        return lambda host: Job(
-            kind=kind,
-            address=host.http,
-            connections=CONNECTIONS,
-            seconds=settings.seconds,
-            keys=KEYS,
-            path=path,
-            tokens=secrets,
-        )
-
-    path = f"/v1/health/service/{SERVICE}?passing"
     measurements = [
-        _cost(f"{what}, {whose}", where, http(kind, secrets, target))
-        for what, where, kind, target in (
-            ("KV gets, default, leader", at_leader, "get", ""),
-            ("health of 100 instances, leader", at_leader, "path", path),
-            ("health of 100 instances, agent, cached", at_agent, "path", f"{path}&cached"),
-        )
+        _cost(f"{what}, {whose}", where, _http(settings, kind, path), secrets)
+        for what, where, kind, path in HTTP_LOADS
         for whose, secrets in (
-            ("no token", ()),
+            ("default token", ()),
             ("one token", equal[:1]),
             ("1,000 tokens with equal rights", equal),
             ("1,000 tokens with different rights", different),
         )
     ]
-    alone = msgspec.structs.replace(settings, beside=())
+    alone = msgspec.structs.replace(settings, consul=None)
     return await side_by_side(
         alone, measurements, agents=1, prepare=prepare, system=RaftregWithAccess()
     )

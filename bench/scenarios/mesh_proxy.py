@@ -13,6 +13,7 @@ from bench.generator.jobs import Job, PacedJob
 from bench.measurement import RunSettings
 from bench.proxies import PROXIES
 from bench.report import Goal, Row
+from bench.systems import Raftreg
 from bench.targets import Target, backend, proxied
 from bench.turns import in_turn, turn_s
 
@@ -27,9 +28,11 @@ async def run(settings: RunSettings) -> list[Row]:
     """Measure at full load, then at a rate without a queue."""
     async with _fronts(settings) as targets:
         alike = await _under_load(settings, targets, "path")
-        two = [target for target in targets if OURS in target.name or RIVAL in target.name]
-        traced = await _under_load(settings, two, "traced", ", each in a trace of its own")
-        return [*alike, *traced, *await _at_a_pace(settings, targets)]
+        names = (OURS, RIVAL, settings.earlier.name if settings.earlier else OURS)
+        rivals = [target for target in targets if target.name.startswith(names)]
+        traced = await _under_load(settings, rivals, "traced", ", each in a trace of its own")
+        rows = [*alike, *traced, *await _at_a_pace(settings, targets)]
+    return rows if settings.earlier is None else _with_earlier(rows, settings.earlier.name)
 
 
 @contextlib.asynccontextmanager
@@ -37,8 +40,11 @@ async def _fronts(settings: RunSettings) -> AsyncIterator[list[Target]]:
     """Run the backend and all installed proxies while a block runs."""
     async with contextlib.AsyncExitStack() as stack:
         behind = await stack.enter_async_context(backend(settings.directory))
-        settings.say("starting raftreg")
-        targets = [behind, await stack.enter_async_context(_sidecar(settings, behind.address))]
+        targets = [behind]
+        for system in filter(None, (Raftreg(), settings.earlier)):
+            settings.say(f"starting {system.name}")
+            sidecar = _sidecar(settings, system, behind.address)
+            targets.append(await stack.enter_async_context(sidecar))
         for proxy in PROXIES:
             if proxy.find() is None:
                 settings.say(f"{proxy.name} is not installed here, so it is left out")
@@ -53,11 +59,13 @@ async def _fronts(settings: RunSettings) -> AsyncIterator[list[Target]]:
 
 
 @contextlib.asynccontextmanager
-async def _sidecar(settings: RunSettings, backend_address: str) -> AsyncIterator[Target]:
+async def _sidecar(
+    settings: RunSettings, system: Raftreg, backend_address: str
+) -> AsyncIterator[Target]:
     """Run raftreg's sidecar with its defaults: routes, breaker, outlier detection, bulkhead,
     metrics.
     """
-    async with mesh.alone(settings.directory) as registry:
+    async with mesh.alone(settings.directory, system) as registry:
         await registry.speak_http("api")
         await registry.register("api", backend_address)
         async with registry.caller("web", "api") as target:
@@ -126,6 +134,16 @@ async def _at_a_pace(settings: RunSettings, targets: Sequence[Target]) -> list[R
         for one in through
     ]
     return [row.under(watch.load_average, watch.share()) for row in _with_goal(rows)]
+
+
+def _with_earlier(rows: list[Row], name: str) -> list[Row]:
+    """Move the samples of the earlier commit with this name into the rows of raftreg."""
+    earlier = {row.name.replace(name, OURS): row.samples for row in rows if row.name.endswith(name)}
+    return [
+        msgspec.structs.replace(row, earlier_samples=earlier.get(row.name, []))
+        for row in rows
+        if not row.name.endswith(name)
+    ]
 
 
 def _with_goal(rows: list[Row]) -> list[Row]:

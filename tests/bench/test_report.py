@@ -94,3 +94,14 @@ def test_published_table_has_its_place() -> None:
     """`make bench ARGS="--into docs/performance.md"` finds it."""
     document = Path(__file__).parents[2] / "docs" / "performance.md"
     assert "| new |" in put_into(document.read_text(encoding="utf-8"), "| new |\n")
+
+
+def test_a_change_is_the_median_of_neighbouring_turns() -> None:
+    """The machine slows down after the second turn; the medians alone would show +110 %."""
+    drifting = _row(samples=[11.0, 11.0, 21.0, 22.0, 22.0], earlier_samples=[10, 10, 10, 20, 20])
+    signed = _row(name="added", samples=[0.1], earlier_samples=[-0.1])
+    report = msgspec.structs.replace(_report(drifting, signed, _row(name="new")), earlier="0.1")
+    assert markdown(report).splitlines()[-2:] == [
+        "| gets | 21.0 | 10.0 | /s | less | +10.0% | +10.0% to +10.0% |",
+        "| added | 0.10 | -0.10 | /s | less |  |  |",
+    ]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,8 +13,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from bench.earlier import Earlier
 from bench.report import Report
 from tests.bench.conftest import program
+from tests.e2e.released import RELEASED, unpack_released
 
 ROOT = Path(__file__).parents[2]
 
@@ -60,6 +63,28 @@ async def test_both_systems_are_measured_in_one_run(
     assert (code, again) == (0, out)
 
 
+async def test_an_earlier_commit_is_measured_in_turn(tmp_path: Path, data: Path) -> None:
+    unpack_released(tmp_path / "released")  # skips the test without the git history
+    file = tmp_path / "figures.json"
+    code, out, err = await _bench(
+        "--quick", "--only", "heartbeats", "--markdown",
+        "--against", RELEASED, "--json", str(file), "--dir", str(data),
+    )  # fmt: skip
+    assert code == 0, err
+    (row,) = msgspec.json.decode(file.read_bytes(), type=Report).rows
+    assert row.consul_samples == []
+    assert f"earlier: commit {RELEASED}" in out
+    assert f"| more | {row.samples[0] / row.earlier_samples[0] - 1:+.1%} |" in out
+
+
+def test_an_earlier_commit_runs_its_own_sources(tmp_path: Path) -> None:
+    """Neither the working directory nor the installed packages come first."""
+    python = Earlier(RELEASED, unpack_released(tmp_path)).python
+    code = "import raftreg, raftreg_agent, raftreg_cli as c; print(*raftreg.__path__, *c.__path__)"
+    paths = subprocess.check_output([*python, "-c", code], cwd=ROOT, text=True).split()
+    assert paths == [str(tmp_path / "raftreg"), str(tmp_path / "cli" / "raftreg_cli")]
+
+
 async def test_a_missing_consul_is_replaced_by_published_results(tmp_path: Path) -> None:
     """The run continues, and its output names their source."""
     code, out, err = await _bench(
@@ -96,7 +121,9 @@ async def test_generator_is_measured_alone() -> None:
     assert "| the generator alone, DNS |" in out
 
 
-@pytest.mark.parametrize("arguments", [("--only", "nothing"), ("--from", "/nowhere")])
+@pytest.mark.parametrize(
+    "arguments", [("--only", "nothing"), ("--from", "/nowhere"), ("--against", "no-such-commit")]
+)
 async def test_wrong_arguments_are_refused(arguments: tuple[str, ...]) -> None:
     """A slip measures nothing."""
     code, _, err = await _bench(*arguments)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import io
-import subprocess
-import tarfile
 from pathlib import Path
 
-from tests.tools import extract, missing
+from bench.earlier import unpack
+from bench.failure import BenchFailure
+from tests.tools import missing
 
 #: Version 0.1, the last one without feature levels.
 RELEASED = "c154c9fe11fba9ed1d08c26c1dd997c0dc4d8c05"
@@ -22,14 +21,8 @@ def unpack_released(directory: Path) -> Path:
     """
     if not (_PROJECT / ".git").exists():
         missing("the git history, which holds the released version")
-    packages = ("raftreg", "agent", "cli")
-    archive = subprocess.run(
-        ["git", "-C", str(_PROJECT), "archive", RELEASED, *packages],
-        capture_output=True,
-        check=False,
-    )
-    if archive.returncode:
-        missing(f"the released version in the git history ({archive.stderr.decode().strip()})")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        extract(files, directory)
+    try:
+        unpack(RELEASED, directory)
+    except BenchFailure as error:
+        missing(f"the released version ({error.message})")
     return directory
