@@ -16,15 +16,12 @@ from raftreg.errors import RaftregError
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.catalog import catalog_endpoints
 from raftreg.http.fastpath.gate import Spawn
-from raftreg.http.fastpath.reads import ReadContext
-from raftreg.http.fastpath.responses import (
-    PreparedResponse,
-    error_response,
-    internal_error_response,
-)
+from raftreg.http.fastpath.reads import ReadContext, send_written
+from raftreg.http.fastpath.responses import INTERNAL_ERROR, PreparedResponse, prepared_error
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute, FastRouter
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import query_from
+from raftreg.model import Status
 from raftreg_agent.access import AgentAuthorizer
 from raftreg_agent.api.checks import CHECK_VERBS, check_update
 from raftreg_agent.api.permissions import may_change_check
@@ -101,16 +98,15 @@ def check_endpoints(local: LocalAgent) -> Callable[[ReadContext, Spawn], tuple[F
                 query = query_from(query_string)
                 if not {"note"}.issuperset(query):
                     return None
-                return CheckStatusRoute(
-                    local, context, spawn, check_id, verb, query.get("note", "")
-                )
+                result = (CHECK_VERBS[verb], query.get("note", ""))
+                return CheckStatusRoute(local, context, spawn, check_id, result)
 
             return make
 
         def update_route(check_id: str, query_string: str) -> FastRoute | None:
             if query_string or not _ID.fullmatch(check_id):
                 return None
-            return CheckStatusRoute(local, context, spawn, check_id, "", "")
+            return CheckStatusRoute(local, context, spawn, check_id, None)
 
         makers = {**{verb: status_route(verb) for verb in CHECK_VERBS}, "update": update_route}
         return tuple(
@@ -129,11 +125,10 @@ class CheckStatusRoute:
         context: Clock and metrics.
         spawn: Runs a coroutine in the process's task group.
         check_id: The check.
-        verb: Last part of the path but the id; "" for `update`, whose body has status and output.
-        note: Output of the check, if `verb` is set.
+        result: Status and output of the check; None for `update`, whose body has them.
     """
 
-    __slots__ = ("_check_id", "_context", "_local", "_note", "_spawn", "_verb")
+    __slots__ = ("_check_id", "_context", "_local", "_result", "_spawn")
 
     def __init__(
         self,
@@ -141,15 +136,13 @@ class CheckStatusRoute:
         context: ReadContext,
         spawn: Spawn,
         check_id: str,
-        verb: str,
-        note: str,
+        result: tuple[Status, str] | None,
     ) -> None:
         self._local = local
         self._context = context
         self._spawn = spawn
         self._check_id = check_id
-        self._verb = verb
-        self._note = note
+        self._result = result
 
     def serve(self, caller: Caller) -> bool:
         """See `FastRoute.serve`."""
@@ -157,44 +150,32 @@ class CheckStatusRoute:
         if access is None or not may_change_check(access, self._local.state, self._check_id):
             return False
         try:
-            change = self._take(caller.body)
+            status, note = self._result or check_update(caller.body)
+            change = self._local.start_check_status(self._check_id, status, note)
         except RaftregError as error:
-            self._respond(caller, error.http_status, error_response(error, self._date()))
+            self._respond(caller, prepared_error(error))
             return True
         if change is None:
-            self._respond(caller, 200, _EMPTY.at(self._date()))
+            self._respond(caller, _EMPTY)
         else:
             self._spawn(self._settle(caller, change))
         return True
-
-    def _take(self, body: bytes) -> Coroutine[Any, Any, None] | None:
-        """Set the status; see `LocalAgent.start_check_status` for result and errors."""
-        if self._verb:
-            status, note = CHECK_VERBS[self._verb], self._note
-        else:
-            status, note = check_update(body)
-        return self._local.start_check_status(self._check_id, status, note)
 
     async def _settle(self, caller: Caller, change: Coroutine[Any, Any, None]) -> None:
         """Respond once the change is in the catalog."""
         try:
             await change
         except RaftregError as error:
-            self._respond(caller, error.http_status, error_response(error, self._date()))
+            self._respond(caller, prepared_error(error))
         except Exception:  # noqa: BLE001 - a fault must not end the agent; it is logged in full
             _log.exception("request_failed", method="PUT", check=self._check_id)
-            self._respond(caller, 500, internal_error_response(self._date()))
+            self._respond(caller, INTERNAL_ERROR)
         else:
-            self._respond(caller, 200, _EMPTY.at(self._date()))
+            self._respond(caller, _EMPTY)
 
-    def _respond(self, caller: Caller, status: int, response: bytes) -> None:
-        context = self._context
-        route = _STATUS_ROUTE if self._verb else _UPDATE_ROUTE
-        context.meter.observe(route, "PUT", status, context.now() - caller.began_s)
-        caller.reply(response)
-
-    def _date(self) -> bytes:
-        return self._context.dates.at(self._context.now())
+    def _respond(self, caller: Caller, response: PreparedResponse) -> None:
+        route = _STATUS_ROUTE if self._result else _UPDATE_ROUTE
+        send_written(self._context, route, caller, response)
 
 
 _EMPTY = PreparedResponse(b"", 200, b"", b"")

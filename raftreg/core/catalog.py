@@ -73,12 +73,12 @@ class Catalog(CatalogRows):
         It is at least 1 and never decreases. Lower-case names, as `raftreg.core.reads` uses them,
         are found fastest.
         """
-        index = max(self.index_floor, 1)
+        index = self.index_floor or 1
         for topic in topics:
             changed = self._changed.get(topic)
             if changed is None:
-                changed = self._changed.get(_folded(topic))
-            index = max(index, self._removed.get(topic[0], 0) if changed is None else changed)
+                changed = self._changed.get(_folded(topic), self._removed.get(topic[0], 0))
+            index = changed if changed > index else index  # faster than `max`
         return index
 
     def commit(self, changes: Changes, index: int) -> None:

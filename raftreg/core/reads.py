@@ -88,7 +88,8 @@ def kv_get(state: State, key: str) -> Found[KVEntry | None]:
     """Return an entry; the value is None if the key does not exist."""
     entry = state.kv.rows.get(key)
     if entry is not None:
-        return Found(max(entry.modify_index, state.catalog.index_floor), entry)
+        index, floor = entry.modify_index, state.catalog.index_floor
+        return Found(index if index > floor else floor, entry)  # faster than `max`
     index = state.kv.tombstones.get(key, state.kv.floor)
     return Found(max(index, state.catalog.index_floor, 1), None)
 

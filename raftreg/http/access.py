@@ -118,6 +118,7 @@ class Authorization:
         source: See the argument.
         changed_index: Index of the last change of the caller's rights, which responses must not go
             below. 0 if rights do not matter now.
+        reads_catalog: The caller may read all services and nodes.
     """
 
     __slots__ = (
@@ -127,6 +128,7 @@ class Authorization:
         "_hidden",
         "changed_index",
         "principal",
+        "reads_catalog",
         "rights",
         "source",
     )
@@ -136,6 +138,7 @@ class Authorization:
     ) -> None:
         self.principal = principal
         self.source = source
+        self.reads_catalog = principal is None or principal.rights.reads_catalog
         self._denials = denials
         self._enforces = mode is Mode.ENFORCE and principal is not None
         self.rights: Rights = (
@@ -276,8 +279,7 @@ class Authorization:
 
         Callers with equal views share responses.
         """
-        key = self.key
-        return None if key is None or key.rights.reads_catalog else key
+        return None if self.reads_catalog else self.key
 
     def _note(self, missing: Missing) -> None:
         """Remember a hidden row. Several of a kind count as a missing right to their prefix."""

@@ -284,19 +284,28 @@ class RenderedCache:
             version: The index of the result, with all else that the response depends on.
             render: Makes the response. Its `len` is its size in bytes.
         """
+        response: Rendered | None = self.find(query, version)
+        if response is None:
+            response = render()
+            self.keep(query, version, response)
+        return response
+
+    def find(self, query: Hashable, version: Hashable) -> Any:
+        """Return the cached response to a query; None if the cache lacks this version."""
         entry = self._entries.get(query)
-        if entry is not None:
-            if entry[0] == version:
-                self._entries.move_to_end(query)
-                found: Rendered = entry[1]
-                return found
-            self._bytes -= len(self._entries.pop(query)[1])
-        response = render()
+        if entry is None or entry[0] != version:
+            return None
+        self._entries.move_to_end(query)
+        return entry[1]
+
+    def keep(self, query: Hashable, version: Hashable, response: Sized) -> None:
+        """Cache a response in place of the query's other version, unless it is too large."""
+        if (old := self._entries.pop(query, None)) is not None:
+            self._bytes -= len(old[1])
         if len(response) <= self._bytes_max // 2:
             self._entries[query] = (version, response)
             self._bytes += len(response)
             self._trim()
-        return response
 
     def clear(self) -> None:
         """Remove all entries. Call this when the state was replaced."""

@@ -20,12 +20,8 @@ from raftreg.http.discovery import ReadHead, source_lines
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.catalog import catalog_endpoints, fast_options
 from raftreg.http.fastpath.gate import ReadGate, Spawn
-from raftreg.http.fastpath.reads import ReadContext, ReadRoute
-from raftreg.http.fastpath.responses import (
-    PreparedResponse,
-    error_response,
-    internal_error_response,
-)
+from raftreg.http.fastpath.reads import ReadContext, ReadRoute, send_written
+from raftreg.http.fastpath.responses import INTERNAL_ERROR, PreparedResponse, prepared_error
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute, FastRouter
 from raftreg.http.json import dumps
 from raftreg.http.middleware import RequestMeter
@@ -147,7 +143,7 @@ class ReadKey(ReadRoute):
         principal = access.principal
         if principal is None or principal.rights is self._reader:
             return
-        if access.has(_KEYS, self._key, _READ):
+        if principal.rights.allows(_KEYS, self._key, _READ):
             self._reader = principal.rights
         else:
             access.require(_KEYS, self._key, _READ)  # counts the denial
@@ -162,9 +158,10 @@ class ReadKey(ReadRoute):
 
     def answer(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
         """Return the current response; see `ReadRoute.answer`."""
-        if ENTRY in self._context.machine.state.config:
+        state = self._context.machine.state
+        if ENTRY in state.config:
             raise NotProposed("keys are shared with Consul from now on: ask again")
-        found = core_reads.kv_get(self._context.machine.state, self._key)
+        found = core_reads.kv_get(state, self._key)
         head = self._context.reads.head(self._options)
         if (
             self._answer is not None
@@ -235,25 +232,21 @@ class WriteKey:
         access = self._shared.authorizer.find(caller.token)
         if access is None:
             raise AclNotFound
-        access.require(Resource.KEY, self._key, Level.WRITE)
+        access.require(_KEYS, self._key, _WRITE)
 
     async def _write(self, caller: Caller, value: bytes, *, is_checked: bool) -> None:
         """Propose the write, send the response and count the request."""
-        shared = self._shared
         op = KVOp(verb=KVVerb.SET, key=self._key, value=value)
-        status = 200
         try:
             if is_checked:
                 await self._check_again(caller)
             outcome = await self._context.writes.propose(op)
         except RaftregError as error:
-            status, answer = error.http_status, error_response(error, shared.dates.at(shared.now()))
+            response = prepared_error(error)
         except Exception:  # noqa: BLE001 - a bug must not end the connection's task
             _log.exception("request_failed", method="PUT", path=PREFIX + self._key)
-            status, answer = 500, internal_error_response(shared.dates.at(shared.now()))
+            response = INTERNAL_ERROR
         else:
             body = TRUE if outcome.result is True else FALSE
-            whole = PreparedResponse(body, 200, JSON, write_head(outcome))
-            answer = whole.at(shared.dates.at(shared.now()))
-        shared.meter.observe(ROUTE, "PUT", status, shared.now() - caller.began_s)
-        caller.reply(answer)
+            response = PreparedResponse(body, 200, JSON, write_head(outcome))
+        send_written(self._shared, ROUTE, caller, response)

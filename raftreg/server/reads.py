@@ -110,7 +110,7 @@ class Reads:
         Raises:
             NoLeader: The read is stale or cached, and the cluster has removed this server.
         """
-        if self._accepts_cached(options):
+        if options.cached and self._accepts_cached(options):
             return self._cached_head
         return _CONFIRMED_HEADS.get(options.consistency) or self._stale_head()
 

@@ -188,6 +188,8 @@ def test_decisions_agree_with_a_plain_search(rules, default, name, level):
     inside = {name, f"{name}z", *(r.name for r in rules if r.name.startswith(name))}
     inside |= {f"{r.name}z" for r in rules if r.name.startswith(name)}
     assert below is all(expected(key) >= level for key in inside)
+    anywhere = {"z", *(r.name for r in rules), *(f"{r.name}z" for r in rules)}
+    assert found.allows_any(Resource.KEY, level) is any(expected(key) >= level for key in anywhere)
 
 
 def test_principals_combine_policies_roles_and_identities():

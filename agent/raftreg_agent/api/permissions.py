@@ -20,6 +20,10 @@ from raftreg_agent.registration.state import LocalCheck, LocalState
 READ_AGENT: Final = Need(Resource.AGENT, Level.READ, _NODE)
 WRITE_AGENT: Final = Need(Resource.AGENT, Level.WRITE, _NODE)
 WRITE_NODE: Final = Need(Resource.NODE, Level.WRITE, _NODE)
+# For each heartbeat: attributes of an enum are slow in Python 3.11.
+_NODES: Final = Resource.NODE
+_SERVICES: Final = Resource.SERVICE
+_WRITE: Final = Level.WRITE
 
 
 def require_service(request: web.Request, name: str, level: Level) -> None:
@@ -92,8 +96,10 @@ def require_check(request: web.Request, state: LocalState, check: LocalCheck | N
 
 def may_change_check(access: Authorization, state: LocalState, check_id: str) -> bool:
     """Return whether `require_check` would pass, without counting a denial."""
-    check = state.checks.get(check_id)
-    if check is None or access.has(Resource.NODE, state.node.name, Level.WRITE):
+    if access.principal is None or (check := state.checks.get(check_id)) is None:
         return True
+    rights = access.principal.rights
     service = state.services.get(check.definition.service_id)
-    return service is not None and access.has(Resource.SERVICE, service.row.name, Level.WRITE)
+    if service is not None and rights.allows(_SERVICES, service.row.name, _WRITE):
+        return True
+    return rights.allows(_NODES, state.node.name, _WRITE)

@@ -76,25 +76,31 @@ class Rule(msgspec.Struct, frozen=True, order=False):
 
 
 class _Rules:
-    """The rules for one resource."""
+    """The rules for one resource.
 
-    __slots__ = ("default", "exact", "lengths", "prefixes")
+    Attributes:
+        lengths: Lengths of the prefixes, longest first.
+        least, most: No name has a lower level, or a higher one. They decide most requests.
+    """
+
+    __slots__ = ("default", "exact", "least", "lengths", "most", "prefixes")
 
     def __init__(self, default: Level) -> None:
-        self.default = default
+        self.default = self.least = self.most = default
         self.exact: dict[str, Level] = {}
         self.prefixes: dict[str, Level] = {}
         self.lengths: tuple[int, ...] = ()
 
-    def level(self, name: str) -> Level:
-        """Return the level for a name."""
-        found = self.exact.get(name)
-        return self.level_of_prefix(name) if found is None else found
+    def summarize(self) -> None:
+        """Set `lengths`, `least` and `most`, after all rules have been added."""
+        self.lengths = tuple(sorted(set(map(len, self.prefixes)), reverse=True))
+        levels = {self.level_of_prefix(""), *self.exact.values(), *self.prefixes.values()}
+        self.least, self.most = min(levels), max(levels)
 
     def level_of_prefix(self, name: str) -> Level:
         """Return the level by the longest prefix rule that covers a name."""
         for length in self.lengths:
-            found = self.prefixes.get(name[:length]) if length <= len(name) else None
+            found = self.prefixes.get(name[:length])  # all of a shorter name, which covers it too
             if found is not None:
                 return found
         return self.default
@@ -127,11 +133,11 @@ class Rights:
             table = of_resource.prefixes if rule.is_prefix else of_resource.exact
             name = fold(rule.name) if rule.resource in _FOLDED else rule.name
             table[name] = _stronger(table.get(name), rule.level)
-        for of_resource in self._rules.values():
-            of_resource.lengths = tuple(sorted(set(map(len, of_resource.prefixes)), reverse=True))
         mesh = self._rules[Resource.MESH]
         if not mesh.exact:  # as in Consul, the rule for the operator covers the mesh
             mesh.exact = self._rules[Resource.OPERATOR].exact
+        for of_resource in self._rules.values():
+            of_resource.summarize()
         self.reads_nodes = self.allows_below(Resource.NODE, "", Level.READ)
         self.reads_catalog = self.reads_nodes and self.allows_below(
             Resource.SERVICE, "", Level.READ
@@ -163,13 +169,19 @@ class Rights:
                 permission for all of them, and reading it for any.
             level: `READ` or `WRITE`.
         """
+        rules = self._rules[resource]
+        if rules.least >= level:
+            return True
+        if rules.most < level:
+            return False
         if name == "*" and resource is Resource.INTENTION:
             if level is Level.WRITE:
                 return self.allows_below(resource, "", level)
             return self.allows_any(resource, level)
         if resource in _FOLDED:
             name = fold(name)
-        return self._rules[resource].level(name) >= level
+        found = rules.exact.get(name)
+        return (rules.level_of_prefix(name) if found is None else found) >= level
 
     def allows_below(self, resource: Resource, prefix: str, level: Level) -> bool:
         """Return whether the rules allow access to all names with a prefix, existing or not.
@@ -190,10 +202,7 @@ class Rights:
 
     def allows_any(self, resource: Resource, level: Level) -> bool:
         """Return whether the rules allow access to at least one name."""
-        rules = self._rules[resource]
-        return rules.default >= level or any(
-            found >= level for table in (rules.exact, rules.prefixes) for found in table.values()
-        )
+        return self._rules[resource].most >= level
 
 
 def _stronger(old: Level | None, new: Level) -> Level:

@@ -70,7 +70,7 @@ class FastAuthorizer:
         Returns:
             None also if the tables may lack a change, see `Authorizer`: aiohttp then waits for it.
         """
-        access = self.find(sent)
+        access = sent.access if sent.version == self.version else self.find(sent)
         return None if access is not UNCHECKED and self._authorizer.lags() else access
 
     def stale(self, sent: SentToken) -> Authorization:

@@ -87,21 +87,21 @@ class CatalogRoute(ReadRoute):
         self._query = query
         self._source = source
         self._is_available = is_available
-        #: Keys of the cached responses, without and with gzip.
+        #: Keys of the cached responses, without and with gzip. Text, which keeps its hash.
         self._keys = tuple(
-            (query.key, options.consistency, options.cached, gzip) for gzip in (False, True)
+            repr((query.key, options.consistency, options.cached, gzip)) for gzip in (False, True)
         )
 
     def serve(self, caller: Caller) -> bool:
         """Answer now or later. Return False to leave the request to aiohttp."""
-        return self._is_available(self._options) and super().serve(caller)
+        return self._is_available(self._options) and ReadRoute.serve(self, caller)
 
     def require(self, access: Authorization) -> None:
         """Do nothing: rows are left out instead; see `ReadRoute.require`."""
 
     def index(self, access: Authorization) -> int:
         """Return the current index of the data; see `ReadRoute.index`."""
-        if self._is_complete_for(access):
+        if access.reads_catalog or self._reads_service(access):
             return self._source.catalog().last_change(self._query.topics)
         return version_for(self._source, self._query, access.anew())
 
@@ -111,23 +111,25 @@ class CatalogRoute(ReadRoute):
 
     def answer(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
         """Return the current response; see `ReadRoute.answer`."""
-        if not self._is_complete_for(access):
+        if not (access.reads_catalog or self._reads_service(access)):
             return self._filtered(access.anew(), gzip=gzip)
         source = self._source
         index, head = source.catalog().last_change(self._query.topics), source.head(self._options)
-        response = source.rendered.get(
-            self._keys[gzip], (index, head), lambda: self._make(UNCHECKED, index, head, gzip=gzip)
-        )
+        key, version = self._keys[gzip], (index, head)
+        response: PreparedResponse | None = source.rendered.find(key, version)
+        if response is None:
+            response = self._make(UNCHECKED, index, head, gzip=gzip)
+            source.rendered.keep(key, version, response)
         return response, index
 
-    def _is_complete_for(self, access: Authorization) -> bool:
-        """Return whether a caller sees the whole answer. All these callers share it."""
-        if access.principal is None:
-            return True
+    def _reads_service(self, access: Authorization) -> bool:
+        """Return whether a caller may read this service and all nodes.
+
+        Such callers share the whole answer with callers who may read the whole catalog.
+        """
+        assert access.principal is not None
         rights = access.principal.rights
-        return rights.reads_catalog or (
-            rights.reads_nodes and rights.allows(_SERVICES, self._service, _READ)
-        )
+        return rights.reads_nodes and rights.allows(_SERVICES, self._service, _READ)
 
     def _filtered(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
         """Return the response with the rows that a caller may see. Count the others as denials."""

@@ -15,7 +15,7 @@ from raftreg.http.authorizer import TOKEN_FROM_HEADER, index_min
 from raftreg.http.discovery import blocking_index
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.gate import ReadGate
-from raftreg.http.fastpath.responses import DateLine, PreparedResponse, error_response
+from raftreg.http.fastpath.responses import DateLine, PreparedResponse, prepared_error
 from raftreg.http.fastpath.router import Caller
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import Consistency, ReadOptions
@@ -152,15 +152,14 @@ class ReadRoute(ABC):
             self.send_error(caller, error)
             return
         access = caller.token.access
-        if access is not UNCHECKED or caller.token.version != self._reads.authorizer.version:
-            try:
-                if access is None or caller.token.looked_up != self._reads.authorizer.version:
-                    access = self.admit(caller)
-                else:  # `serve` has looked at default tokens and at the time
-                    self.require(access)
-            except RaftregError as refusal:
-                self.send_error(caller, refusal)
-                return
+        try:
+            if access is None or caller.token.looked_up != self._reads.authorizer.version:
+                access = self.admit(caller)
+            elif access is not UNCHECKED:  # `serve` has looked at default tokens and at the time
+                self.require(access)
+        except RaftregError as refusal:
+            self.send_error(caller, refusal)
+            return
         index = self._options.index
         if index:
             index = blocking_index(index, self.newest(), self._options)
@@ -253,12 +252,17 @@ def send_error(
 
     See `send_response` for the arguments.
     """
-    now_s = reads.now()
     head = b""
     if isinstance(error, AclNotFound | PermissionDenied):
         head = header(TOKEN_FROM_HEADER, caller.token.used.source)
-    caller.reply(error_response(error, reads.dates.at(now_s), head))
-    reads.meter.observe(label, "GET", error.http_status, now_s - caller.began_s if timed else 0.0)
+    send_response(reads, label, caller, prepared_error(error, head), None, timed=timed)
+
+
+def send_written(reads: ReadContext, label: str, caller: Caller, answer: PreparedResponse) -> None:
+    """Send the response to a PUT, and count it. See `send_response` for the arguments."""
+    now_s = reads.now()
+    reads.meter.observe(label, "PUT", answer.status, now_s - caller.began_s)
+    caller.reply(answer.at(reads.dates.at(now_s)), answer.tail)
 
 
 class _Blocked:

@@ -95,19 +95,16 @@ class PreparedResponse:
         return self._whole
 
 
-def error_response(error: RaftregError, date: bytes, head: bytes = b"") -> bytes:
+def prepared_error(error: RaftregError, head: bytes = b"") -> PreparedResponse:
     """Return the response for an error, with the same text as `raftreg.http.problems.problem`.
 
     Args:
         error: The error.
-        date: The result of `DateLine.at`.
         head: Further header lines, each ended by CRLF.
     """
     head += b"X-Raftreg-Error: %b\r\n" % error.code.encode("ascii")
-    body = problem_text(error).encode()
-    return PreparedResponse(body, error.http_status, TEXT, head).at(date)
+    return PreparedResponse(problem_text(error).encode(), error.http_status, TEXT, head)
 
 
-def internal_error_response(date: bytes) -> bytes:
-    """Return the response to an unexpected exception. The caller logs the exception."""
-    return PreparedResponse(INTERNAL_ERROR_TEXT.encode(), 500, TEXT, b"").at(date)
+#: Response to an unexpected exception, which the route logs.
+INTERNAL_ERROR: Final = PreparedResponse(INTERNAL_ERROR_TEXT.encode(), 500, TEXT, b"")
