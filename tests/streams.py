@@ -11,6 +11,8 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 
+from raftreg.listening import stop_accepting
+
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
@@ -33,16 +35,10 @@ async def stream_server(
         connections[task] = writer
 
     server = await asyncio.start_server(accepted, host, port, ssl=tls)
-    listeners = server.sockets
     try:
-        yield listeners[0].getsockname()[1]
+        yield server.sockets[0].getsockname()[1]
     finally:
-        # Connections that were accepted in this moment still reach `accepted`; no new ones do.
-        for listener in listeners:
-            asyncio.get_running_loop().remove_reader(listener.fileno())
-        for _ in range(3):
-            await asyncio.sleep(0)
-        server.close()
+        await stop_accepting([server])
         for task, writer in connections.items():
             task.cancel()
             with suppress(AttributeError):  # Python 3.11.2, if TLS has ended

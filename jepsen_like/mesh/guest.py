@@ -21,6 +21,7 @@ from jepsen_like.mesh.content import BYTES_MAX
 from raftreg.dataplane.client import MeshClient
 from raftreg.dataplane.client.failures import MeshRefused, Unanswered
 from raftreg.errors import RaftregError
+from raftreg.listening import AppRunner
 
 REASON: Final = "X-Raftreg-Reason"
 UNANSWERED: Final = "unanswered"
@@ -65,7 +66,7 @@ async def serving(service: str, agent: str, address: str, port: int) -> AsyncIte
     async with MeshClient(service, agent=agent) as mesh:
         app = web.Application(client_max_size=BYTES_MAX)
         app.router.add_route("*", "/{path:.*}", Guest(mesh).handle)
-        runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
+        runner = AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
         await runner.setup()
         try:
             await web.TCPSite(runner, address, port, reuse_address=True).start()

@@ -17,6 +17,7 @@ from raftreg.dns import datagram
 from raftreg.dns.backends import Backends
 from raftreg.dns.responder import Responder
 from raftreg.dns.stream import QUERY_BYTES_MAX, Stream
+from raftreg.listening import stop_accepting
 
 PORT_TRIES = 20
 
@@ -108,7 +109,7 @@ class DnsServer:
             udp.close()
         self._udp = []
         if self._tcp is not None:
-            self._tcp.close()
+            await stop_accepting([self._tcp])
         for stream in list(self._streams):
             stream.abort()
         await self._responder.stop()

@@ -31,6 +31,7 @@ from raftreg.http.params import ReadOptions
 from raftreg.http.problems import problem, text_response
 from raftreg.http.view_frames import frame
 from raftreg.http.watch import RenderedCache, WatchHub
+from raftreg.listening import AppRunner
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.viewfeed import ViewFeed
 from raftreg_agent.app import AgentApp
@@ -45,16 +46,6 @@ def free_port(kind: socket.SocketKind = socket.SOCK_STREAM) -> int:
     with socket.socket(socket.AF_INET, kind) as sock:
         sock.bind(("127.0.0.1", 0))
         return int(sock.getsockname()[1])
-
-
-async def stop_accepting(listener: socket.socket) -> None:
-    """Accept no more connections, and wait until asyncio has set up those accepted before.
-
-    `asyncio.Server.close` would leave them open until they are garbage-collected (CPython 3.11).
-    """
-    asyncio.get_running_loop().remove_reader(listener.fileno())
-    for _ in range(3):
-        await asyncio.sleep(0)
 
 
 class Mood(enum.Enum):
@@ -112,8 +103,7 @@ class Server:
         self.datacenter = "dc1"
         self.hub = history.hub
         self.rendered = RenderedCache()
-        self._runner: web.AppRunner | None = None
-        self._listener: socket.socket | None = None
+        self._runner: AppRunner | None = None
 
     @property
     def address(self) -> str:
@@ -157,16 +147,15 @@ class Server:
         app.router.add_put("/v1/agent/force-leave/{node}", self._force_leave)
         app.router.add_put("/v1/kv/{key:.*}", self._put)
         app.router.add_get("/v1/kv/{key:.*}", self._get)
-        self._runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.01)
+        self._runner = AppRunner(app, handler_cancellation=True, shutdown_timeout=0.01)
         await self._runner.setup()
-        self._listener = socket.create_server(("127.0.0.1", self.port))
-        await web.SockSite(self._runner, self._listener).start()
-        self.port = int(self._listener.getsockname()[1])
+        listener = socket.create_server(("127.0.0.1", self.port))
+        await web.SockSite(self._runner, listener).start()
+        self.port = int(listener.getsockname()[1])
 
     async def stop(self) -> None:
         """Close all connections."""
-        if self._runner is not None and self._listener is not None:
-            await stop_accepting(self._listener)
+        if self._runner is not None:
             await self._runner.cleanup()
             self._runner = None
 

@@ -14,6 +14,7 @@ import aiohttp.web
 import pytest
 
 from raftreg.core.commands import NodeSync, SetLiveness
+from raftreg.listening import AppRunner
 from raftreg.model import Node
 from raftreg.version import CONSUL_API_VERSION
 from raftreg_agent.api.monitor import LogStreams, as_json, as_text
@@ -248,7 +249,7 @@ async def _somebody(*, server: bool) -> AsyncIterator[str]:
     app.router.add_get("/v1/catalog/datacenters", datacenters)
     if server:
         app.router.add_get("/v1/internal/ping", ping)
-    runner = aiohttp.web.AppRunner(app, shutdown_timeout=0.01)
+    runner = AppRunner(app, shutdown_timeout=0.01)
     await runner.setup()
     await aiohttp.web.TCPSite(runner, "127.0.0.1", 0).start()
     try:

@@ -18,6 +18,7 @@ from aiohttp import web
 from raftreg.clock import SystemClock
 from raftreg.dataplane.sidecar.app import Sidecar
 from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.listening import AppRunner
 from raftreg.mesh.report import ReportBuffer
 from tests.agent.mesh import free_port
 from tests.agent.registry import Registry, registry
@@ -172,7 +173,7 @@ async def test_sidecars_work_with_the_tokens_of_their_services(tmp_path: Path) -
 
     app = web.Application()
     app.router.add_get("/{path:.*}", hello)
-    runner, port, local = web.AppRunner(app), free_port(), free_port()
+    runner, port, local = AppRunner(app), free_port(), free_port()
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", port).start()
     async with _agent() as agent, aiohttp.ClientSession() as http:

@@ -18,6 +18,7 @@ from raftreg.clock import SystemClock
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.reporter import Reporter
 from raftreg.http.reply import AGENT_HEADER
+from raftreg.listening import AppRunner
 from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.proxy_config import ConfigRequest
 from raftreg.mesh.report import SERVICES_MAX, decode_report
@@ -154,7 +155,7 @@ async def test_one_page_has_the_figures_of_all_proxies() -> None:
     for name, text in pages.items():
         app = web.Application()
         app.router.add_get("/metrics", _answering(text))
-        runner = web.AppRunner(app)
+        runner = AppRunner(app)
         await runner.setup()
         await web.TCPSite(runner, "127.0.0.1", 0).start()
         admins[name] = "{}:{}".format(*runner.addresses[0][:2])

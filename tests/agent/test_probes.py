@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import NameOID
 
 from raftreg.http.checks import CheckKind
+from raftreg.listening import AppRunner
 from raftreg.model import Status
 from raftreg_agent.checks import h2ping
 from raftreg_agent.checks.docker import DockerRunner
@@ -376,7 +377,7 @@ async def docker(folder: Path, code: int) -> AsyncIterator[str]:
     app.router.add_post("/containers/{id}/exec", create)
     app.router.add_post("/exec/e1/start", start)
     app.router.add_get("/exec/e1/json", inspect)
-    runner = web.AppRunner(app)
+    runner = AppRunner(app)
     await runner.setup()
     path = folder / "docker.sock"
     await web.UnixSite(runner, str(path)).start()

@@ -11,6 +11,7 @@ import pytest
 from aiohttp import web
 
 from raftreg.config import HttpLimits
+from raftreg.listening import AppRunner
 from raftreg_agent.proxy import ServerProxy
 from tests.client.rigs import Handler, Server, client_of, drops, running, says
 
@@ -26,7 +27,7 @@ async def _agent(*script: Handler) -> AsyncIterator[tuple[str, Server, Server]]:
         proxy = ServerProxy(client, client, HttpLimits(), "host-1")
         app = web.Application()
         app.router.add_route("*", "/{path:.*}", proxy.handle)
-        runner = web.AppRunner(app)
+        runner = AppRunner(app)
         await runner.setup()
         await web.TCPSite(runner, "127.0.0.1", 0).start()
         try:

@@ -18,6 +18,7 @@ from aiohttp import web
 
 from raftreg.errors import InvalidRequest
 from raftreg.http.checks import CheckDefinition, CheckKind
+from raftreg.listening import AppRunner
 from raftreg.model import Check, Status
 from raftreg_agent.alias_checks import alias_result
 from raftreg_agent.checks.grpc import GrpcRunner, decode_response, encode_request, require_grpc
@@ -41,7 +42,9 @@ async def http_server(
     tls: ssl.SSLContext | None = None,
 ) -> AsyncIterator[str]:
     """Run an HTTP server; yield its address."""
-    runner = web.ServerRunner(web.Server(handler), shutdown_timeout=0.1)  # type: ignore[arg-type]
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", handler)
+    runner = AppRunner(app, shutdown_timeout=0.1)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls).start()
     try:

@@ -18,6 +18,7 @@ from aiohttp import web
 
 from raftreg.clock import SystemClock
 from raftreg.core.config.entries.chaos import Fault, FaultKind
+from raftreg.listening import AppRunner
 from raftreg.mesh.chaos.orders import Order
 from raftreg_cli.chaos_orders import OrderFollower, holds_raftreg
 from raftreg_cli.child import Child
@@ -41,7 +42,7 @@ class Agent:
         self.orders: list[dict[str, Any]] = []
         self.asked: list[dict[str, str]] = []
         self.http = ""
-        self.runner: web.AppRunner | None = None
+        self.runner: AppRunner | None = None
 
     async def stop(self) -> None:
         """Close the port."""
@@ -84,7 +85,7 @@ async def agent(behind: str = "") -> AsyncIterator[Agent]:
             )
 
     app.router.add_route("*", "/{path:.*}", accept)
-    runner = found.runner = web.AppRunner(app, shutdown_timeout=0.1)
+    runner = found.runner = AppRunner(app, shutdown_timeout=0.1)
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", 0)
     await site.start()

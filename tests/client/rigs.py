@@ -14,6 +14,7 @@ from typing import Any
 from aiohttp import web
 
 from raftreg.client import Backoff, RegistryClient
+from raftreg.listening import AppRunner
 
 HOST = "127.0.0.1"
 NOBODY = f"{HOST}:1"  # nothing listens there
@@ -112,7 +113,7 @@ async def listening(handler: Handler) -> AsyncIterator[str]:
     """Run an HTTP server while a block runs; give its address as "host:port"."""
     app = web.Application(client_max_size=1 << 24)
     app.router.add_route("*", "/{path:.*}", handler)
-    runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
+    runner = AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
     await runner.setup()
     site = web.TCPSite(runner, HOST, 0)
     await site.start()

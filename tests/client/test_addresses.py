@@ -11,6 +11,7 @@ from aiohttp import web
 from raftreg.client import RegistryClient
 from raftreg.client.http import default_tls
 from raftreg.errors import ConfigurationError, Unreachable
+from raftreg.listening import AppRunner
 from tests.client.rigs import Server, running, says
 
 
@@ -19,7 +20,7 @@ async def test_a_unix_socket(tmp_path: Path) -> None:
     server = Server(says(True))
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", server.handle)
-    runner = web.AppRunner(app)
+    runner = AppRunner(app)
     await runner.setup()
     path = tmp_path / "api.sock"
     await web.UnixSite(runner, str(path)).start()

@@ -18,6 +18,7 @@ from raftreg.client import BadAnswer, RegistryClient
 from raftreg.client.deltas import Event, EventReader, Table, deltas
 from raftreg.clock import SystemClock
 from raftreg.errors import InvalidRequest, RaftregError
+from raftreg.listening import AppRunner
 from tests.server.conftest import running
 
 _BYTES = (
@@ -131,7 +132,7 @@ async def _scripted(script: _Script) -> AsyncIterator[RegistryClient]:
     app = web.Application()
     app.router.add_get("/v1/x", script.handle)
     app.router.add_get("/v1/plain", _plain)
-    runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1, handler_cancellation=True)
+    runner = AppRunner(app, access_log=None, shutdown_timeout=0.1, handler_cancellation=True)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     try:

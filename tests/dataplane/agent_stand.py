@@ -12,6 +12,7 @@ from aiohttp import web
 
 from raftreg.core.config.chain import compile_chain
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.listening import AppRunner
 from raftreg.mesh.proxy_config import (
     ConfigRequest,
     Endpoint,
@@ -83,7 +84,7 @@ class AgentStand:
         self.ends = False
         self._document: ProxyConfig | bytes = document("r1")
         self._news = asyncio.Condition()
-        self._runner: web.AppRunner | None = None
+        self._runner: AppRunner | None = None
 
     @property
     def address(self) -> str:
@@ -111,7 +112,7 @@ class AgentStand:
         app = web.Application()
         app.router.add_post("/v1/agent/mesh/config", self._config)
         self.add_routes(app)
-        self._runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.01)
+        self._runner = AppRunner(app, handler_cancellation=True, shutdown_timeout=0.01)
         await self._runner.setup()
         await web.TCPSite(self._runner, "127.0.0.1", self.port, reuse_address=True).start()
         self.port = int(self._runner.addresses[0][1])

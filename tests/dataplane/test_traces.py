@@ -20,6 +20,7 @@ from raftreg.dataplane.telemetry.observer import CallObserver
 from raftreg.dataplane.telemetry.spans import SpanSender
 from raftreg.dataplane.telemetry.trace_context import TraceParent, child, parse
 from raftreg.errors import ConfigurationError
+from raftreg.listening import AppRunner
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 SAMPLED = f"00-{TRACE}-{SPAN}-01"
@@ -110,7 +111,7 @@ async def collector() -> AsyncIterator[Collector]:
     found = Collector()
     app = web.Application()
     app.router.add_post("/v1/traces", found.take)
-    runner = web.AppRunner(app)
+    runner = AppRunner(app)
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", 0)
     await site.start()

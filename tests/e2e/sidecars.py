@@ -11,6 +11,7 @@ from typing import Any
 import aiohttp
 from aiohttp import web
 
+from raftreg.listening import AppRunner
 from tests.e2e.api import Api
 from tests.e2e.cluster import HTTP_PORT, Member, raftreg
 from tests.e2e.waiting import until
@@ -43,7 +44,7 @@ class Hosts:
         self._parts = parts
         self.sidecars: dict[str, Member] = {}
         self.before: dict[str, Callable[[], Awaitable[object]]] = {}
-        self._services: dict[str, web.AppRunner] = {}
+        self._services: dict[str, AppRunner] = {}
 
     async def service(
         self,
@@ -114,7 +115,7 @@ class Hosts:
 
         app = web.Application()
         app.router.add_route("*", "/{path:.*}", answer)
-        runner = self._services[name] = web.AppRunner(app, shutdown_timeout=0.1)
+        runner = self._services[name] = AppRunner(app, shutdown_timeout=0.1)
         await runner.setup()
         await web.TCPSite(runner, address, SERVICE_PORT, reuse_address=True).start()
 

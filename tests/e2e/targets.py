@@ -8,6 +8,8 @@ from contextlib import asynccontextmanager
 
 from aiohttp import web
 
+from raftreg.listening import AppRunner
+
 
 class Target:
     """Target of a health check.
@@ -40,7 +42,7 @@ async def target() -> AsyncIterator[Target]:
     found = Target()
     app = web.Application()
     app.router.add_get("/", found.handle)
-    runner = web.AppRunner(app, access_log=None)
+    runner = AppRunner(app, access_log=None)
     await runner.setup()
     try:
         await web.TCPSite(runner, "127.0.0.1", 0).start()

@@ -18,10 +18,11 @@ from aiohttp import web
 from raftreg.clock import SystemClock
 from raftreg.dataplane.sidecar import app as dataplane
 from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.listening import AppRunner
 from raftreg_agent.app import AgentApp
 from raftreg_cli.envoy.bootstrap import Identity, arguments, bootstrap
 from raftreg_cli.envoy.sidecar import written
-from tests.agent.mesh import free_port, running, stop_accepting
+from tests.agent.mesh import free_port, running
 from tests.agent.registry import agent_of, registry
 
 ENVOY = Path(sys.executable).with_name("envoy")
@@ -130,12 +131,11 @@ class Environment:
         """Start the HTTP server of an instance."""
         app = web.Application()
         app.router.add_route("*", "/{path:.*}", instance.handle)
-        runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
+        runner = AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await runner.setup()
         self.parts.push_async_callback(runner.cleanup)
         listener = socket.create_server(("127.0.0.1", 0))
         await web.SockSite(runner, listener).start()
-        self.parts.push_async_callback(stop_accepting, listener)
         instance.port = listener.getsockname()[1]
         return instance
 

@@ -7,6 +7,8 @@ from contextlib import asynccontextmanager
 
 from aiohttp import web
 
+from raftreg.listening import AppRunner
+
 
 @asynccontextmanager
 async def backend(name: str, address: str, port: int) -> AsyncIterator[None]:
@@ -25,7 +27,7 @@ async def backend(name: str, address: str, port: int) -> AsyncIterator[None]:
 
     app = web.Application()
     app.router.add_get("/{path:.*}", answer)
-    runner = web.AppRunner(app, access_log=None)
+    runner = AppRunner(app, access_log=None)
     await runner.setup()
     try:
         await web.TCPSite(runner, address, port).start()

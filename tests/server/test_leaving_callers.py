@@ -9,6 +9,7 @@ import pytest
 from aiohttp import web
 
 from raftreg.http.middleware import answer_errors
+from raftreg.listening import AppRunner
 
 
 class _Meter:
@@ -36,7 +37,7 @@ async def test_a_client_that_leaves_before_a_stream_begins(
 
     app = web.Application(middlewares=[answer_errors(_Meter(), lambda: 0.0)])
     app.router.add_get("/", stream)
-    runner = web.AppRunner(app)
+    runner = AppRunner(app)
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", 0)
     await site.start()

@@ -19,6 +19,7 @@ from typing import Any
 
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.http.checks import CheckDefinition
+from raftreg.listening import stop_accepting
 from raftreg.model import Status
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import clipped, critical, hang_up, reason, timeout_s
@@ -166,17 +167,16 @@ async def tunnel(
 
     with tempfile.TemporaryDirectory(prefix="raftreg-") as folder:
         path = Path(folder) / "s"
-        server: asyncio.Server | None = None
         try:
             async with asyncio.TaskGroup() as tasks:
                 server = await asyncio.start_unix_server(joined, path)
-                yield path
+                try:
+                    yield path
+                finally:
+                    await stop_accepting([server])
                 for relay in relays:
                     relay.cancel()
         finally:
-            # Not `async with server`: since Python 3.12 it waits for the end of all connections.
-            if server is not None:
-                server.close()
             for end in ends:
                 await hang_up(end)
 

@@ -23,6 +23,7 @@ from prometheus_client import CONTENT_TYPE_LATEST
 from raftreg.dataplane.listener import Listener
 from raftreg.http.edge import ConnectionKind, connection_kind, host_names
 from raftreg.http.guard import SAFE_METHODS, Guard
+from raftreg.listening import AppRunner
 
 #: Time limit for open requests when the port closes.
 SHUTDOWN_S: Final = 1.0
@@ -83,7 +84,7 @@ class AdminPort:
                 web.post("/drain", self._drain),
             ]
         )
-        self._runner = web.AppRunner(
+        self._runner = AppRunner(
             app, handle_signals=False, access_log=None, shutdown_timeout=SHUTDOWN_S
         )
 

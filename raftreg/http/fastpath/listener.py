@@ -30,13 +30,12 @@ from raftreg.http.fastpath.limits import ConnectionLimits, RefusedConnection, la
 from raftreg.http.fastpath.router import FastRouter, HeaderCache
 from raftreg.http.fastpath.unix_socket import open_unix_socket, remove_unix_socket
 from raftreg.http.middleware import RequestMeter
+from raftreg.listening import AppRunner, stop_accepting
 
 REQUEST_LINE_BYTES_MAX: Final = 64 * 1024  #: a key of 8 KiB with every byte escaped, and a query
 FIELD_BYTES_MAX: Final = 32 * 1024  #: tokens and browsers' cookies can be long
 LISTEN_BACKLOG: Final = 4096
 SHUTDOWN_S: Final = 2.0
-#: Turns of the event loop in which asyncio sets up an accepted connection.
-_ACCEPT_TURNS: Final = 3
 #: Refused connections that may still read their response; further ones are closed at once.
 REFUSED_MAX: Final = 16
 #: Shortest time between two log lines about refused connections, or about failed handshakes.
@@ -153,7 +152,7 @@ class HttpListener:
         self._drained: asyncio.Event = asyncio.Event()
         if edge is not None and self._settings.allowed_origins:
             app.on_response_prepare.append(edge.share)
-        self._runner = web.AppRunner(
+        self._runner = AppRunner(
             app,
             access_log=None,
             # Cancel the blocking query of a client that disconnects.
@@ -259,7 +258,8 @@ class HttpListener:
 
     async def stop(self) -> None:
         """Finish the requests in progress, and close all connections."""
-        await self._stop_accepting()
+        await stop_accepting(self._listeners)
+        self._listeners.clear()
         if self._unix_socket:
             remove_unix_socket(self._unix_socket)
         for connection in list(self._connections):
@@ -278,19 +278,6 @@ class HttpListener:
         if self._sweeper is not None:
             self._sweeper.cancel()
             self._sweeper = None
-
-    async def _stop_accepting(self) -> None:
-        """Accept no more connections, and close the listening sockets. Open connections stay."""
-        loop = asyncio.get_running_loop()
-        for listener in self._listeners:
-            for sock in listener.sockets:
-                loop.remove_reader(sock.fileno())  # accept no more connections
-        # `close` before an accepted connection is set up would leave its socket open.
-        for _ in range(_ACCEPT_TURNS):
-            await asyncio.sleep(0)
-        for listener in self._listeners:
-            listener.close()
-        self._listeners.clear()
 
     async def _all_answered(self) -> None:
         """Wait until the fast path has no request in progress.

@@ -16,6 +16,7 @@ from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.client import MeshClient, MeshRefused, NoConfiguration, Reason
 from raftreg.errors import ConnectionLost, NotFound
+from raftreg.listening import AppRunner
 from raftreg.mesh.proxy_config import Endpoint
 from tests.client.rigs import hangs
 from tests.dataplane.agent_stand import AgentStand, agent_stand, document
@@ -207,7 +208,7 @@ async def proven(stand: AuthorityStand, service: str) -> AsyncIterator[Proven]:
         instance = Proven(identity)
         app = web.Application()
         app.router.add_route("*", "/{path:.*}", instance.answer)
-        runner = web.AppRunner(app, shutdown_timeout=0.1)
+        runner = AppRunner(app, shutdown_timeout=0.1)
         await runner.setup()
         await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=identity.incoming()).start()
         instance.address = f"127.0.0.1:{runner.addresses[0][1]}"

@@ -12,6 +12,7 @@ from aiohttp import web
 
 from raftreg.dataplane.client import BadAnswer, Body, MeshRefused, Reason, Unanswered
 from raftreg.dataplane.client.body import AT_ONCE_BYTES
+from raftreg.listening import AppRunner
 from tests.client.rigs import drops, fails
 from tests.dataplane.client.rigs import EAGER, NOBODY, at_rest, client, echoes, running, says
 
@@ -97,7 +98,7 @@ async def test_large_both_ways() -> None:
 
     app = web.Application(client_max_size=1)
     app.router.add_post("/", hashes)
-    runner = web.AppRunner(app, shutdown_timeout=0.1)
+    runner = AppRunner(app, shutdown_timeout=0.1)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     address = f"127.0.0.1:{runner.addresses[0][1]}"
