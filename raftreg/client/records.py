@@ -236,6 +236,8 @@ class _CatalogService(_Wire, frozen=True, kw_only=True):
     service_port: int = 0
     service_enable_tag_override: bool = False
     service_kind: str = ""
+    service_proxy: dict[str, Any] | None = None
+    service_connect: dict[str, Any] | None = None
     create_index: int = 0
     modify_index: int = 0
 
@@ -259,6 +261,8 @@ class _CatalogService(_Wire, frozen=True, kw_only=True):
             weights=self.service_weights,
             enable_tag_override=self.service_enable_tag_override,
             kind=self.service_kind,
+            proxy=self.service_proxy,
+            connect=self.service_connect,
             create_index=self.create_index,
             modify_index=self.modify_index,
         )
