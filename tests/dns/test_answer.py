@@ -207,6 +207,18 @@ def test_letter_case_is_kept() -> None:
     assert reply.answer[0].name.to_text() == "wEb.SerVice.conSUL."
 
 
+@pytest.mark.parametrize("name", ["shop", "Shop", "SHOP"])
+def test_instances_of_all_spellings_are_found(name: str) -> None:
+    """Names that differ only in letter case are one service."""
+    built = Builder()
+    for number, spelling in enumerate(("Shop", "shop"), start=1):
+        built.node(f"Host{number}", f"10.0.0.{number}")
+        built.service(f"Host{number}", spelling)
+    found = ask(built, f"{name}.service.consul.").answer
+    assert {record.address for records in found for record in records} == {"10.0.0.1", "10.0.0.2"}
+    assert ask(built, "host1.node.consul.").answer[0][0].address == "10.0.0.1"
+
+
 def test_other_domains_are_refused_or_forwarded() -> None:
     """Without recursors REFUSED; with them the query goes on, if recursion is desired."""
     assert ask(sample(), "example.org.").rcode() == dns.rcode.REFUSED

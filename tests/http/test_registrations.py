@@ -89,6 +89,18 @@ def test_kinds_of_checks(fields: dict[str, Any], kind: CheckKind, timeout_s: flo
     assert (check.kind, check.timeout_s) == (kind, timeout_s)
 
 
+def test_options_of_a_check_reach_its_definition() -> None:
+    """The runners read these attributes, so a field that is only accepted would have no effect."""
+    check = {"Name": "c", "Interval": "10s"}
+    assert check_definition({**check, "HTTP": "http://x/"}).follow_redirects
+    staying = check_definition({**check, "HTTP": "http://x/", "DisableRedirects": True})
+    assert not staying.follow_redirects
+    assert check_definition({**check, "TCP": "x:1", "TCPUseTLS": True}).tcp_tls
+    grpc = {**check, "GRPC": "x:1", "GRPCUseTLS": True}
+    assert not check_definition(grpc).tls_skip_verify
+    assert check_definition({**grpc, "TLSSkipVerify": True}).tls_skip_verify
+
+
 def test_an_h2_ping_uses_tls_by_default() -> None:
     """Clients in Go leave `false` out, so the field can only turn it off explicitly."""
     ping = {"Name": "c", "Interval": "10s", "H2PING": "x:1"}

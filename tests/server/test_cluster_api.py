@@ -42,6 +42,12 @@ async def test_a_transaction_applies_all_operations(api: Running) -> None:
     assert b64decode(second["Value"]) == b"1"
 
 
+async def test_a_transaction_takes_128_operations(api: Running) -> None:
+    """Consul has this limit since version 1.14."""
+    operations = [_kv("set", f"k{number}") for number in range(128)]
+    assert len((await api.json("PUT", "/v1/txn", json=operations))["Results"]) == 128
+
+
 async def test_a_failed_transaction_changes_nothing(api: Running) -> None:
     """409 with null results and the operation that failed."""
     body = [_kv("set", "a", b"1"), _kv("check-index", "a", Index=12345)]

@@ -124,6 +124,27 @@ async def test_cached_at_a_server(
         assert bool(asked) is (cache != "HIT"), path
 
 
+async def test_cached_reads_outside_the_catalog_are_hits(api: Running) -> None:
+    """Consul supports `?cached` on these routes, too."""
+    await api.json("POST", "/v1/query", json={"Name": "q", "Service": {"Service": "web"}})
+    for path in (
+        "/v1/catalog/datacenters?cached",
+        "/v1/discovery-chain/web?cached",
+        "/v1/connect/intentions/match?by=source&name=web&cached",
+        "/v1/query/q/execute?cached",
+    ):
+        status, _, answer = await api.ask("GET", path)
+        cache = (answer.headers.get("X-Cache"), answer.headers.get("Age"))
+        assert (status, cache) == (200, ("HIT", "0")), path
+
+
+async def test_namespaces_and_partitions_of_a_read_are_ignored(api: Running) -> None:
+    """There is only one namespace and one partition."""
+    await _web(api, "n1")
+    for path in ("/v1/health/service/web", "/v1/catalog/services"):
+        assert await api.json("GET", f"{path}?ns=eng&partition=eu") == await api.json("GET", path)
+
+
 async def test_cached_reads_of_earlier_agents_are_confirmed(api: Running) -> None:
     """Older agents forward a cached read without Cache-Control, if the client wants newer data."""
     for control, cache in ((None, "MISS"), ("max-stale", "HIT"), ("must-revalidate", "MISS")):

@@ -20,6 +20,7 @@ async def test_autopilots_rules_are_kept(api: Running) -> None:
     """All of them, in the form in which they were set; their index rises."""
     first = await api.json("GET", CONFIGURATION)
     assert (first["LastContactThreshold"], first["ModifyIndex"]) == ("200ms", 0)
+    assert first["CleanupDeadServers"] is False  # dead servers are not removed automatically
     body = {
         "CleanupDeadServers": True,
         "LastContactThreshold": "1.5s",
