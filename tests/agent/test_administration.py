@@ -16,7 +16,7 @@ import pytest
 from raftreg.core.commands import NodeSync, SetLiveness
 from raftreg.listening import AppRunner
 from raftreg.model import Node
-from raftreg.version import CONSUL_API_VERSION
+from raftreg.version import CONSUL_API_VERSION, build
 from raftreg_agent.api.monitor import LogStreams, as_json, as_text
 from raftreg_agent.app import AgentApp
 from tests.agent.mesh import Server, running, servers, settings_for
@@ -270,6 +270,8 @@ async def test_self_tells_what_tools_look_for(rig: Rig) -> None:
     body = await rig.get("self")
     assert (body["Config"]["Server"], body["xDS"]) == (False, None)
     assert body["Config"]["BuildDate"]
+    assert body["Config"]["Version"] == CONSUL_API_VERSION
+    assert body["Config"]["RaftregVersion"] == build()
     assert body["DebugConfig"]["ACLsEnabled"] is False
     assert body["Stats"]["build"]["version"] == CONSUL_API_VERSION
     assert body["Stats"]["serf_lan"]["members"] == "1"

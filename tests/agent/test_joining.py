@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import aiohttp
+from structlog.testing import capture_logs
 
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Changes
@@ -12,6 +13,8 @@ from raftreg.model import Node, Status
 from raftreg_agent.joining import is_member
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
+from tests.raft.transport_rig import Node as RaftPeer
+from tests.raft.transport_rig import running as listening
 
 
 async def test_an_agent_without_a_server_waits_to_be_told_one(eventually: Any) -> None:
@@ -28,6 +31,36 @@ async def test_an_agent_without_a_server_waits_to_be_told_one(eventually: Any) -
                 assert (answer.status, await answer.text()) == (200, "")
         await eventually(lambda: found.status("n1") is Status.PASSING)
         await eventually(lambda: "s1" in app.view.catalog.nodes)
+
+
+async def test_the_log_tells_when_the_lease_is_renewed_again(eventually: Any) -> None:
+    """Otherwise a failure would be the last line after a normal start of a cluster."""
+    with capture_logs() as logs:
+        async with (
+            registry() as found,
+            running(agent_of(found, join=())) as app,
+            aiohttp.ClientSession(f"http://{app.http_address}") as session,
+        ):
+            await eventually(lambda: app.local.lease.failing)
+            async with session.put(f"/v1/agent/join/{found.address}") as answer:
+                assert answer.status == 200
+            await eventually(lambda: not app.local.lease.failing)
+    events = [row["event"] for row in logs if row["event"].startswith("lease_")]
+    assert events == ["lease_not_renewed", "lease_renewed_again"]
+
+
+async def test_an_agent_that_joins_a_raft_port_is_told(eventually: Any) -> None:
+    """Servers join each other at that port, so the mistake is likely."""
+    peer = RaftPeer("a")
+    with capture_logs() as logs:
+        async with (
+            registry() as found,
+            listening(peer),
+            running(agent_of(found, join=(str(peer.address),))) as app,
+        ):
+            await eventually(lambda: app.local.lease.failing)
+    (told,) = [row for row in logs if row["event"] == "lease_not_renewed"]
+    assert "this is the Raft port" in told["reason"]
 
 
 async def test_joining_a_member_is_a_success_at_a_server(eventually: Any) -> None:

@@ -318,6 +318,7 @@ def test_the_last_definition_of_an_id_counts(tmp_path: Path) -> None:
         ('{"services": [{"name": "a"}, {"name": "b", "port": "x"}]}', r"services\[1\]: .*Port"),
         ('{"check": {"name": "c", "http": "http://x"}}', "check: .*Interval"),
         ('{"service": {"name": "a", "prot": 1}}', "prot"),
+        ('{"check": {"name": "c", "tpc": "x:1"}}', 'did you mean "TCP"'),
     ],
 )
 def test_a_bad_definition_names_file_and_field(tmp_path: Path, text: str, says: str) -> None:
