@@ -56,8 +56,11 @@ async def test_a_removed_server_knows_it(tmp_path: Path) -> None:
         await other.remove_server(cluster.id_of(gone))
         await until(lambda: status().removed, STEP_S)
         await cluster.stop(gone)
-        await cluster.start(gone, expect=3)
-        await until(lambda: status().removed, STEP_S)
+        with structlog.testing.capture_logs() as logged:
+            await cluster.start(gone, expect=3)
+            await until(lambda: status().removed, STEP_S)
+        told = next(row for row in logged if row["event"] == "server_removed")
+        assert "start it with --join" in told["remedy"]
         with pytest.raises(NoLeader, match=r"No cluster leader: this server was removed .* away"):
             await cluster.replicas[gone].read_index(0.1)
         await cluster.stop(gone)
@@ -87,6 +90,17 @@ async def test_new_servers_find_each_other_by_the_first(tmp_path: Path) -> None:
             await cluster.start(name, expect=3, seeds=(f"{host}:{port}",))
         await cluster.leader()
         assert cluster.voters("c") == {"a", "b", "c"}
+
+
+async def test_a_first_server_says_how_many_are_expected(tmp_path: Path) -> None:
+    """The error for a missing leader has the reason why no cluster exists yet."""
+    async with cluster_in(tmp_path, seeds=()) as cluster:
+        cluster.place("a")
+        with structlog.testing.capture_logs() as logged:
+            replica = await cluster.start("a", expect=3)
+            await until(lambda: any("1 of 3" in row.get("reason", "") for row in logged), STEP_S)
+        with pytest.raises(NoLeader, match="No cluster leader: 1 of 3 expected servers"):
+            await replica.read_index(0.05)
 
 
 async def test_a_cluster_of_one_does_not_ignore_the_one_to_join(tmp_path: Path) -> None:
