@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from unittest import mock
 
 from click.testing import CliRunner
 
 from raftreg.client import failures  # noqa: F401  # its errors belong to the tree too
-from raftreg.errors import RaftregError
+from raftreg.errors import ConfigurationError, NoLeader, RaftregError, UnknownOutcome
+from raftreg.raft.errors import DirectoryInUse
 from raftreg_cli.main import COMMANDS, EXIT_CODES, cli, exit_code
 
 
@@ -30,6 +32,33 @@ def test_only_unknown_outcomes_exit_with_7() -> None:
         assert (exit_code(error) == 7) is (not kind.definite), kind.__name__
         error.of_read = True
         assert exit_code(error) != 7, kind.__name__
+
+
+def _printed(error: RaftregError, *words: str) -> str:
+    """Return stderr of a command whose first request fails with this error."""
+    with mock.patch("raftreg_cli.call.check_listener", side_effect=error):
+        return CliRunner().invoke(cli, [*words, "--http-addr", "127.0.0.1:1"]).stderr
+
+
+def test_only_a_change_may_have_taken_effect() -> None:
+    """A failed read gets no such hint."""
+    error = UnknownOutcome("no answer")
+    assert "may have taken effect" in _printed(error, "kv", "put", "a", "1")
+    error.of_read = True
+    assert _printed(error, "kv", "get", "a") == "Error: no answer\n"
+
+
+def test_without_a_leader_reads_are_told_of_stale() -> None:
+    """Commands without that option only get the hint to `raftreg status`."""
+    assert "With --stale" in _printed(NoLeader(), "kv", "get", "a")
+    written = _printed(NoLeader(), "kv", "put", "a", "1")
+    assert "--stale" not in written
+    assert "`raftreg status`" in written
+
+
+def test_a_data_directory_in_use_is_a_mistake_of_the_settings() -> None:
+    """A server exits with the same code as an agent does."""
+    assert exit_code(DirectoryInUse("in use")) == exit_code(ConfigurationError("in use")) == 2
 
 
 def test_help_lists_all_commands_and_codes() -> None:

@@ -7,12 +7,16 @@ import socket
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from raftreg.client.tls import TlsFailed, TlsOptions, client_tls
+from raftreg.clock import SystemClock
 from raftreg.errors import NotHttp, Unreachable
 from raftreg_cli.listener import check_listener
+from raftreg_cli.main import cli
 from tests.cli.conftest import free_address
 from tests.http.tls_rig import Authority, listening
+from tests.server.conftest import running
 from tests.streams import stream_server
 
 
@@ -61,3 +65,13 @@ async def test_faults_of_tls_are_told_at_once(tmp_path: Path) -> None:
         ):
             with pytest.raises(TlsFailed, match=fault):
                 await check_listener([address], 5.0, client_tls(options))
+
+
+async def test_consuls_variable_may_name_a_unix_socket(tmp_path: Path) -> None:
+    """Commands send their requests to the socket in CONSUL_HTTP_ADDR."""
+    path = tmp_path / "api.sock"
+    env = {"RAFTREG_HTTP_ADDR": None, "CONSUL_HTTP_ADDR": f"unix://{path}"}
+    async with running(SystemClock(), unix_socket=str(path)) as api:
+        await api.json("PUT", "/v1/kv/k", data=b"by socket")
+        ran = await asyncio.to_thread(CliRunner().invoke, cli, ["kv", "get", "k"], env=env)
+    assert (ran.exit_code, ran.stdout) == (0, "by socket")

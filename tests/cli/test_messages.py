@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from raftreg.clock import SystemClock
 from raftreg.config import DevSettings
+from raftreg_cli.main import cli
 from raftreg_cli.processes.run_dev import welcome
 from tests.cli.conftest import Dev, Ran, command_line
+from tests.server.conftest import running
 
 Raftreg = Callable[..., Ran]
 
@@ -60,6 +65,29 @@ def test_checks_are_shown_by_their_name(raftreg_here: Raftreg) -> None:
     """The ID is for programs, in JSON."""
     assert "Serf Health Status" in raftreg_here("health", "--node", "dev-1").out
     assert "8301" not in raftreg_here("members").out
+
+
+async def test_a_failing_check_is_shown_with_its_name_and_reason() -> None:
+    """`health` shows the name and not the ID. `lookup` gives the reason for its empty result."""
+    check = {"CheckID": "c1", "Name": "web answers", "ServiceID": "web", "Output": "refused"}
+    async with running(SystemClock()) as api:
+        await api.register("n1", "web", Check={**check, "Status": "critical"})
+
+        async def run(*words: str) -> str:
+            arguments = [*words, "--http-addr", api.url]
+            return (await asyncio.to_thread(CliRunner().invoke, cli, arguments)).output
+
+        assert "web answers" in await run("health", "--service", "web")
+        assert "'web' has 1 instance, none healthy: refused" in await run("lookup", "web")
+
+
+def test_durations_of_options_have_units(raftreg_here: Raftreg) -> None:
+    """A key's TTL takes a unit like all others. An interval without one gets the right spelling."""
+    assert raftreg_here("kv", "put", "brief", "1", "--ttl", "60s").code == 0
+    assert raftreg_here("kv", "delete", "brief").code == 0
+    options = ("--name", "x", "--port", "1", "--check-tcp", "--interval", "10")
+    ran = raftreg_here("services", "register", *options)
+    assert (ran.code, "write 10s" in ran.err) == (2, True), ran.err
 
 
 @pytest.mark.parametrize(("answer", "code"), [(b"n\n", 1), (b"y\n", 0)])

@@ -17,6 +17,7 @@ from structlog.testing import capture_logs
 from raftreg import config
 from raftreg.client.api import RegistryClient
 from raftreg.config import ServerSettings
+from raftreg.errors import ConfigurationError
 from raftreg_cli import die_with_parent
 from raftreg_cli.processes import run_server, serve
 from tests.cli.conftest import Dev, command_line, free_address
@@ -186,5 +187,20 @@ async def test_a_taken_port_is_one_sentence(dev: Dev) -> None:
     )
     _, err = await process.communicate()
     assert process.returncode == 2
+    assert err.decode().splitlines()[-1].count(dev.address) == 1, err
     assert f"{dev.address}:8500" in err.decode()
     assert b"Traceback" not in err
+
+
+@pytest.mark.parametrize("port", [8500, 8600])
+async def test_a_start_that_fails_at_a_port_founds_no_cluster(tmp_path: Path, port: int) -> None:
+    """A cluster of one would stay in the data directory, and prevent a later --join."""
+    host = free_address()
+    settings = _settings(data_dir=str(tmp_path), node="a", bind=host, client=host)
+    with (
+        socket.create_server((host, port)),
+        capture_logs() as logs,
+        pytest.RaisesGroup(ConfigurationError, flatten_subgroups=True, allow_unwrapped=True),
+    ):
+        await run_server.run_server(settings)
+    assert "cluster_begins" not in {row["event"] for row in logs}

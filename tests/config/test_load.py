@@ -127,6 +127,14 @@ def test_a_file_that_is_not_there(tmp_path: Path) -> None:
         server(file=tmp_path / "nothing.toml")
 
 
+def test_a_settings_file_in_yaml_is_named_as_such(tmp_path: Path) -> None:
+    """The error says which formats are read."""
+    file = tmp_path / "raftreg.yaml"
+    file.write_text("node: a\n")
+    with pytest.raises(ConfigurationError, match=r"raftreg\.yaml: YAML is not supported; use"):
+        server(file=file)
+
+
 def test_what_a_process_can_not_do_without() -> None:
     """Servers and agents need a directory; an agent can be told its servers later."""
     with pytest.raises(ConfigurationError, match="--data-dir"):
