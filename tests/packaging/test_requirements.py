@@ -60,3 +60,17 @@ def test_every_dependency_is_locked() -> None:
     assert asked <= set(locked)
     assert "pysyncobj==0.3.17" in project["dependencies"]
     assert locked["pysyncobj"] == "0.3.17"
+
+
+def test_the_oldest_dependencies_are_tested() -> None:
+    """The lower bounds are only true if CI installs them. aiohttp 3.13 can't start raftreg."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    (bound,) = [each for each in project["dependencies"] if each.startswith("aiohttp>=")]
+    assert tuple(map(int, bound.removeprefix("aiohttp>=").split("."))) >= (3, 14)
+    assert "make test-lowest" in (ROOT / ".ci" / "run").read_text().splitlines()
+
+
+def test_a_plain_installation_has_uvloop() -> None:
+    """The published speeds are measured with it, so it belongs to no extra."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert any(each.startswith("uvloop>=") for each in project["dependencies"])
