@@ -201,7 +201,7 @@ class MeshCertificates:
                 if leaf is None or leaf.ends_s <= now_s:
                     raise
                 if service not in self._not_renewed:
-                    log.warning("leaf not renewed", service=service, error=error.message)
+                    log.warning("leaf_not_renewed", service=service, error=error.message)
                 self._not_renewed.add(service)
                 return leaf
 

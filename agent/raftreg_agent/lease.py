@@ -197,11 +197,11 @@ class ClockWatch:
             is_off = abs(ahead_s) >= OFF_S
             if is_off and not self._is_off:
                 log.error(
-                    "clock is off",
+                    "clock_is_off",
                     clock=offset_text(ahead_s),
                     remedy="certificates fail because of it: set the clock, and check NTP (chronyc "
                     "tracking)",
                 )
             elif self._is_off and not is_off:
-                log.info("clock is right again")
+                log.info("clock_is_right_again")
             self._is_off = is_off

@@ -335,7 +335,7 @@ class CatalogView:
             self._behind_since_s = now_s
         if now_s - self._behind_since_s < BEHIND_MAX_S:
             raise ConnectionLost(f"{address}: index {frame.index} is behind {self.catalog.index}")
-        log.warning("the registry was set back", index=frame.index, before=self.catalog.index)
+        log.warning("registry_index_went_back", index=frame.index, before=self.catalog.index)
 
     async def _leave_if_lagging(self, frame: Frame, stream: Stream) -> None:
         """Leave a server that has lost the leader if another server has not.

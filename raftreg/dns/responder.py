@@ -183,7 +183,7 @@ class Responder:
 
     def internal_error(self, query: bytes, transport: Transport) -> bytes | None:
         """Log the exception that is being handled, and return a SERVFAIL reply, or None."""
-        _log.exception("dns query failed", transport=transport.value, bytes=len(query))
+        _log.exception("dns_query_failed", transport=transport.value, bytes=len(query))
         return _servfail(query)
 
     # -- freshness -----------------------------------------------------------------------------
@@ -273,7 +273,7 @@ class Responder:
             async with asyncio.timeout(QUERY_DEADLINE_S):
                 return await lookup(key.name, source_address)
         except (RaftregError, TimeoutError) as error:
-            _log.info("dns name could not be looked up", name=key.name, error=str(error))
+            _log.info("dns_name_not_resolved", name=key.name, error=str(error))
             return FAILED
 
 

@@ -55,7 +55,7 @@ class Stream:
         except (OSError, asyncio.IncompleteReadError):
             pass  # the client disconnected or was idle (TimeoutError)
         except Exception:  # noqa: BLE001 (a bug must not stop the DNS server)
-            _log.exception("dns connection failed")
+            _log.exception("dns_connection_failed")
         finally:
             for task in self._waiting:
                 task.cancel()

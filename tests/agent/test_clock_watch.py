@@ -20,6 +20,6 @@ def test_a_clock_that_is_off_is_told_once_and_so_is_its_repair() -> None:
             for nothing in ({}, {"Date": "yesterday"}):
                 watch.compare(nothing)
     assert [(line["event"], line.get("clock")) for line in logs] == [
-        ("clock is off", "4 days ahead of the registry's"),
-        ("clock is right again", None),
+        ("clock_is_off", "4 days ahead of the registry's"),
+        ("clock_is_right_again", None),
     ]

@@ -125,7 +125,7 @@ async def test_a_renewal_that_failed_is_tried_again_while_somebody_waits(
             RegistryClient([app.http_address]) as client,
         ):
             await _renewed_late(app, client)
-    assert [log["event"] for log in logs].count("leaf not renewed") == 1
+    assert [log["event"] for log in logs].count("leaf_not_renewed") == 1
 
 
 async def _renewed_late(app: AgentApp, client: RegistryClient) -> None:

@@ -32,7 +32,7 @@ async def _reload_is_logged(api: Api, member: Member) -> None:
         async for line in stream.content:
             assert b"s3cret" not in line
             entry = json.loads(line)
-            if entry["@message"] == "definitions reloaded":
+            if entry["@message"] == "definitions_reloaded":
                 assert (entry["@level"], entry["services"]) == ("info", 1)
                 return
     raise AssertionError("the log ended before the line came")

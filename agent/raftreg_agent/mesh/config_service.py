@@ -246,7 +246,7 @@ class ProxyConfigService:
             found = list(ignored_settings(row, self._local.settings.datacenter))
             if found:
                 named = "; ".join(found)
-                _log.warning("settings of a sidecar have no effect", sidecar=row.id, settings=named)
+                _log.warning("sidecar_settings_ignored", sidecar=row.id, settings=named)
 
     def _log_errors(self, errors: Mapping[str, str]) -> None:
         """Log each error once."""

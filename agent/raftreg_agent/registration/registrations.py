@@ -202,7 +202,7 @@ class Registrations:
         for check_id in before.checks.keys() - fresh.checks.keys():
             self.remove_check(check_id)
         self._adopt_files(fresh)
-        log.info("definitions reloaded", services=len(fresh.services), checks=len(fresh.checks))
+        log.info("definitions_reloaded", services=len(fresh.services), checks=len(fresh.checks))
 
     async def _load_files(self) -> definitions.Definitions:
         """Read the definition files.

@@ -45,8 +45,8 @@ _BROKEN = frozenset(
         "transport_fault",
         "fault_callback_failed",
         "undecodable_command",
-        "dns query failed",
-        "dns connection failed",
+        "dns_query_failed",
+        "dns_connection_failed",
         "snapshot_failed",
     }
 )
