@@ -35,9 +35,9 @@ class Others:
 def others() -> Iterator[Others]:
     """A process that may have few descriptors more than it has."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
-    probe = os.open(os.devnull, os.O_RDONLY)
-    os.close(probe)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (probe + 40, before[1]))
+    # The limit is one on numbers, and earlier tests may have left gaps below the highest.
+    highest = max(int(each.name) for each in Path("/dev/fd").iterdir())
+    resource.setrlimit(resource.RLIMIT_NOFILE, (highest + 40, before[1]))
     found = Others()
     try:
         yield found
