@@ -25,7 +25,7 @@ EXAMPLES ?= 200
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help env demo test test-tools test-lowest check fmt bench fuzz sim jepsen jepsen-full jepsen-prove lock clean
+.PHONY: help env demo test test-slow test-tools test-lowest check fmt bench fuzz sim jepsen jepsen-full jepsen-prove lock clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -61,9 +61,13 @@ env: $(VENV)/.dev ## build .venv from the pinned, hashed requirements
 demo: $(VENV)/.run ## three servers, three agents, sample services (ARGS=--once: check and exit)
 	@$(BIN)/raftreg demo $(ARGS)
 
-test: $(VENV)/.dev ## the whole test suite (ARGS= goes to pytest, JOBS= processes)
+test: $(VENV)/.dev ## the tests (ARGS= goes to pytest, JOBS= processes)
 	@echo "==> running the tests in $(JOBS) processes"
-	@$(BIN)/python -m pytest -q -n $(JOBS) $(ARGS)
+	@$(BIN)/python -m pytest -q -n $(JOBS) -m "not slow" $(ARGS)
+
+test-slow: $(VENV)/.dev ## the other tests: of harness and benchmarks, random requests, Patroni
+	@echo "==> running the slow tests in $(JOBS) processes"
+	@$(BIN)/python -m pytest -q -n $(JOBS) -m slow $(ARGS)
 
 test-tools: ## install the programs that some tests run, on Debian or Ubuntu (dig, nginx, ...)
 	@tests/install-tools.sh

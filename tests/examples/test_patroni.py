@@ -22,6 +22,8 @@ from tests.e2e.waiting import until
 from tests.examples.programs import Program, Programs, demoted, install
 from tests.tools import find, missing
 
+pytestmark = pytest.mark.slow
+
 USER = "postgres"
 PASSWORD = "change-me-1"  # as in the example
 _WAIT_S_MAX = 60.0

@@ -28,7 +28,7 @@ from jepsen_like.nemeses.disk import (
 from jepsen_like.nemeses.membership import TransferLeader, WipeOne
 from tests.e2e.waiting import until
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 KEYS = 30
 

@@ -22,6 +22,8 @@ from jepsen_like.nemeses import network
 from tests.e2e.waiting import until
 from tests.jepsen.test_environment_sandbox import ENTER, is_refused
 
+pytestmark = pytest.mark.slow
+
 SLOW_S = 90.0
 
 

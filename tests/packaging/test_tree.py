@@ -176,4 +176,4 @@ def test_ci_runs_the_same_commands() -> None:
     """`.ci/run` can be started, and ends with the checks and tests that people run."""
     script = ROOT / ".ci" / "run"
     assert script.stat().st_mode & 0o111
-    assert script.read_text().rstrip().endswith("make check\nmake test")
+    assert script.read_text().rstrip().endswith("make test-slow\nmake check\nmake test")
