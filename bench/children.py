@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import sys
 from collections.abc import AsyncIterator
 from typing import TypeVar
@@ -19,12 +20,13 @@ _ERROR_CHARS = 2000
 START_S_MAX = 20.0
 
 
-async def generate(job: AnyJob, tally: type[_T]) -> _T:
+async def generate(job: AnyJob, tally: type[_T], cores: list[int] | None = None) -> _T:
     """Run a job in the load generator; return its result.
 
     Args:
         job: The job.
         tally: Type of its result.
+        cores: Cores on which the generator may run; None: all.
 
     Raises:
         BenchFailure: The generator failed; the text has its error output.
@@ -37,6 +39,8 @@ async def generate(job: AnyJob, tally: type[_T]) -> _T:
         start_new_session=True,
     )
     try:
+        if cores is not None:
+            os.sched_setaffinity(process.pid, cores)
         output, errors = await process.communicate(msgspec.json.encode(job))
     finally:
         if process.returncode is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import shutil
 import signal
 import tempfile
@@ -49,6 +50,7 @@ class Cluster:
         self.session = session
         self.servers = {host.name: host for host in layout.servers}
         self.agents = {host.name: host for host in layout.agents}
+        self._load_cores: list[int] | None = None
         self.processes: dict[str, Process] = {}
         for host in layout.servers:
             self._add(host, system.server_command(layout, host))
@@ -94,6 +96,13 @@ class Cluster:
                 # The data is not needed any more, so an orderly stop would only take time.
                 one.signal(signal.SIGKILL)
             await asyncio.gather(*(one.wait() for one in group))
+
+    def isolate(self, name: str) -> None:
+        """Give a process the first core, and the other processes and the load all others."""
+        first, *others = sorted(os.sched_getaffinity(0))
+        self._load_cores = others or [first]
+        for each, process in self.processes.items():
+            psutil.Process(process.pid).cpu_affinity([first] if each == name else self._load_cores)
 
     def rss_bytes(self, name: str) -> int:
         """Return the resident memory of a process."""
@@ -253,7 +262,7 @@ class Cluster:
 
     async def _generate(self, job: AnyJob, tally: type[_T]) -> _T:
         try:
-            return await generate(job, tally)
+            return await generate(job, tally, self._load_cores)
         except BenchFailure as error:
             raise BenchFailure(f"{self.system.name}: {error.message}{self._tails()}") from error
 

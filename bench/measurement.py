@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 from collections.abc import Awaitable, Callable, Sequence
@@ -82,12 +83,14 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
         turn: Measures once, given the cluster and the number of the turn; returns figures by line.
         repeats: Number of turns; None: that of the settings.
         restarts: It ends processes, so the processor time of the clusters is unknown.
+        together: The turns of all systems run at the same time.
     """
 
     lines: tuple[Line, ...]
     turn: Callable[[Cluster, int], Awaitable[Sequence[Figures]]]
     repeats: int | None = None
     restarts: bool = False
+    together: bool = False
 
 
 async def side_by_side(
@@ -100,7 +103,7 @@ async def side_by_side(
 ) -> list[Row]:
     """Measure raftreg and the other systems in alternation, within the same minutes.
 
-    All clusters run all the time; only one at a time is under load.
+    All clusters run all the time. Only one at a time is under load, but see `Measurement.together`.
 
     Args:
         settings: Settings of the run.
@@ -166,9 +169,13 @@ async def _measure(
     watch = OtherLoad(lambda: sum(one.all_cpu_s() for one in clusters))
     taken = _Taken(settings, tuple(one.system for one in clusters))
     for turn in range(turns):
-        for one in reversed(clusters) if turn % 2 else clusters:  # no system is always first
-            settings.say(f"{measurement.lines[0].name}: {one.system.name}, {turn + 1} of {turns}")
-            await taken.take(one.system, measurement.turn(one, turn))
+        ordered = clusters[::-1] if turn % 2 else clusters  # no system is always first
+        for group in [ordered] if measurement.together else [[one] for one in ordered]:
+            names = " and ".join(one.system.name for one in group)
+            settings.say(f"{measurement.lines[0].name}: {names}, {turn + 1} of {turns}")
+            await asyncio.gather(
+                *(taken.take(one.system, measurement.turn(one, turn)) for one in group)
+            )
     others = None if measurement.restarts else watch.share()
     return taken.rows(measurement.lines, watch.load_average, others)
 

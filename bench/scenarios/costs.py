@@ -55,11 +55,11 @@ async def processor(settings: RunSettings) -> list[Row]:
 
     measurements = [
         *(
-            _cost(what, where, _http(settings, kind, path))
+            _cost(settings, what, where, _http(settings, kind, path))
             for what, where, kind, path in HTTP_LOADS
         ),
-        _cost("DNS A of 100 instances, leader", at_leader, dns),
-        _cost("DNS A of 100 instances, agent", at_agent, dns),
+        _cost(settings, "DNS A of 100 instances, leader", at_leader, dns),
+        _cost(settings, "DNS A of 100 instances, agent", at_agent, dns),
     ]
     return await side_by_side(settings, measurements, agents=1, prepare=_fill)
 
@@ -83,6 +83,7 @@ def _http(settings: RunSettings, kind: str, path: str) -> Callable[[Host], Job]:
 
 
 def _cost(
+    settings: RunSettings,
     what: str,
     where: Callable[[Cluster], Awaitable[str]],
     job_for: Callable[[Host], Job | DnsJob],
@@ -91,7 +92,11 @@ def _cost(
     """Measure the processor time per response of the server or agent that `where` chooses.
 
     Requests have the tokens `secrets` in turn, but only at a cluster with access control.
+
+    Beside an earlier commit, both processes are under load at the same time and share one core. The
+    speed of a core may vary by 20 % from one second to the next; so it is the same for both.
     """
+    together = settings.earlier is not None
 
     async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
         del number  # all turns are equal
@@ -99,11 +104,13 @@ def _cost(
         job = job_for(servers.host(name))
         if isinstance(servers.system, RaftregWithAccess):
             job = msgspec.structs.replace(job, tokens=secrets)
+        if together:
+            servers.isolate(name)
         tally, cpu_s = await timed(servers, name, job)
         return [Figures([cpu_s / tally.answers_total * 1e6], f"at {tally.per_s:,.0f}/s")]
 
     line = Line(name=f"processor time a million answers: {what}", unit="s", more_is_better=False)
-    return Measurement(lines=(line,), turn=turn)
+    return Measurement(lines=(line,), turn=turn, together=together)
 
 
 async def tokens(settings: RunSettings) -> list[Row]:
@@ -126,7 +133,7 @@ async def tokens(settings: RunSettings) -> list[Row]:
             await _put(servers, leader, "/v1/acl/token", body)
 
     measurements = [
-        _cost(f"{what}, {whose}", where, _http(settings, kind, path), secrets)
+        _cost(settings, f"{what}, {whose}", where, _http(settings, kind, path), secrets)
         for what, where, kind, path in HTTP_LOADS
         for whose, secrets in (
             ("default token", ()),
