@@ -172,7 +172,7 @@ class AgentApp:
             return self.access.forwarded(self.local.tokens.dns)
 
         return DnsServer(
-            self._dns_view,
+            self._dns_view.catalog,
             settings.dns,
             host=settings.client,
             port=max(settings.dns_port, 0),

@@ -24,9 +24,9 @@ class DnsRights(msgspec.Struct, frozen=True):
 
 
 class VisibleView:
-    """Returns the part of the catalog that DNS may show.
+    """The part of the catalog that DNS may show.
 
-    The result is the same object until the rights change or the catalog is replaced. The packet
+    `catalog` returns one object until the rights change or the catalog is replaced. The packet
     cache is cleared when it gets another object, so it never answers by earlier rights.
 
     Args:
@@ -50,7 +50,7 @@ class VisibleView:
         if found != self._rights:
             self._rights, self._complete = found, None
 
-    def __call__(self) -> Catalog:
+    def catalog(self) -> Catalog:
         """Return the present catalog."""
         catalog = self._catalog()
         if self._rights is None:

@@ -240,7 +240,7 @@ async def test_a_saved_view_from_before_enforcement_opens_nothing(
     async with agent(found, "", data_dir=str(tmp_path)) as (app, http):
         await eventually(lambda: app.view.refusal)
         assert (await http("GET", path))[0] == 403
-        assert not app._dns_view().instances("consul")
+        assert not app._dns_view.catalog().instances("consul")
 
 
 async def test_only_agents_that_ignore_access_control_count_as_old(found: Registry) -> None:

@@ -27,7 +27,9 @@ class Dns:
         self.built = sample()
         self.rights: DnsRights | None = None
         self.view = VisibleView(lambda: self.built.catalog, lambda: self.rights)
-        responder = Responder(self.view, DnsSettings(), Backends(), SystemClock(), Random(1))
+        responder = Responder(
+            self.view.catalog, DnsSettings(), Backends(), SystemClock(), Random(1)
+        )
         self.responder = responder.for_transport(Transport.UDP)
 
     def allow(self, rights: DnsRights | None) -> None:
@@ -65,7 +67,7 @@ def test_changes_of_the_catalog_are_seen() -> None:
     assert asked.answers("web") == 3
     asked.built.remove_service("n3", "web")
     assert asked.answers("web") == 2
-    assert asked.view() is asked.view()
+    assert asked.view.catalog() is asked.view.catalog()
 
 
 def test_in_audit_mode_denials_are_told_once() -> None:

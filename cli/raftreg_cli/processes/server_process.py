@@ -192,7 +192,7 @@ async def _start(
         stack.callback(tasks.create_task(identity.keep_fresh(view)).cancel)
         server.queries.dns_token = lambda: tokens.dns
         dns = DnsServer(
-            view,
+            view.catalog,
             settings.dns,
             host=settings.client,
             port=settings.dns_port,
@@ -201,7 +201,7 @@ async def _start(
             registry=server.metrics,
             backends=Backends(
                 queries=server.queries.answer,
-                ingress=ingress_lookup(machine, view),
+                ingress=ingress_lookup(machine, view.catalog),
                 freshness=StateFreshness(replica, settings.http.read_timeout_s),
             ),
         )

@@ -48,7 +48,7 @@ FRESH_BYTES = 64
 #: Above that, answers reuse the 2 ** RING_BITS packets of the ring. The oldest packet is replaced
 #: after `USES` answers, plus `USES` for every `USES_BYTES` of its size.
 RING_BITS = 3
-USES = 16
+USES = 64
 USES_BYTES = 256
 
 _RD = 0x01
