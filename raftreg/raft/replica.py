@@ -353,10 +353,11 @@ class Replica:
 
     def _start_timeouts(
         self, key: Key, done: ProposalDone, timeout_s: float
-    ) -> tuple[asyncio.TimerHandle, ...]:
+    ) -> list[asyncio.TimerHandle]:
         """Start the timers that give up a proposal; the caller cancels them.
 
-        Without a leader this happens after `_LEADER_WAIT_S`, otherwise after `timeout_s`.
+        Without a leader this happens after `_LEADER_WAIT_S`, otherwise after `timeout_s`. The
+        second timer joins the list when the first one ends: nearly all proposals end before.
         """
 
         def give_up() -> None:
@@ -366,13 +367,16 @@ class Replica:
             else:
                 done(None, self._cluster.no_leader())
 
-        def give_up_unproposed() -> None:
+        def look() -> None:
             # An early NoLeader tells the client that it can safely try another server.
-            if self.node.lacks_leader(key):
+            if timeout_s <= _LEADER_WAIT_S or self.node.lacks_leader(key):
                 give_up()
+            else:
+                timers.append(call_later(timeout_s - _LEADER_WAIT_S, give_up))
 
         call_later = asyncio.get_running_loop().call_later
-        return call_later(timeout_s, give_up), call_later(_LEADER_WAIT_S, give_up_unproposed)
+        timers = [call_later(min(timeout_s, _LEADER_WAIT_S), look)]
+        return timers
 
     async def read_index(self, timeout_s: float = 5.0) -> int:
         """See `ReplicaAPI.read_index`."""
