@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import structlog
 
+from raftreg.core.access.rights import Rights
 from raftreg.errors import RaftregError
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.catalog import catalog_endpoints
@@ -128,7 +129,16 @@ class CheckStatusRoute:
         result: Status and output of the check; None for `update`, whose body has them.
     """
 
-    __slots__ = ("_check_id", "_context", "_local", "_result", "_spawn")
+    __slots__ = (
+        "_check_id",
+        "_context",
+        "_label",
+        "_local",
+        "_result",
+        "_spawn",
+        "_writer",
+        "_writer_at",
+    )
 
     def __init__(
         self,
@@ -143,39 +153,46 @@ class CheckStatusRoute:
         self._spawn = spawn
         self._check_id = check_id
         self._result = result
+        self._label = _STATUS_ROUTE if result else _UPDATE_ROUTE
+        # The last rights that allowed an update, and `LocalState.changes_total` at that time.
+        self._writer: Rights | None = None
+        self._writer_at = 0
 
     def serve(self, caller: Caller) -> bool:
         """See `FastRoute.serve`."""
         access = self._context.authorizer.find_for_change(caller.token)
-        if access is None or not may_change_check(access, self._local.state, self._check_id):
+        if access is None:
             return False
+        state, principal = self._local.state, access.principal
+        if principal is not None and (
+            principal.rights is not self._writer or state.changes_total != self._writer_at
+        ):
+            if not may_change_check(principal.rights, state, self._check_id):
+                return False
+            self._writer, self._writer_at = principal.rights, state.changes_total
         try:
             status, note = self._result or check_update(caller.body)
             change = self._local.start_check_status(self._check_id, status, note)
         except RaftregError as error:
-            self._respond(caller, prepared_error(error))
+            send_written(self._context, self._label, caller, prepared_error(error))
             return True
         if change is None:
-            self._respond(caller, _EMPTY)
+            send_written(self._context, self._label, caller, _EMPTY)
         else:
             self._spawn(self._settle(caller, change))
         return True
 
     async def _settle(self, caller: Caller, change: Coroutine[Any, Any, None]) -> None:
         """Respond once the change is in the catalog."""
+        response = _EMPTY
         try:
             await change
         except RaftregError as error:
-            self._respond(caller, prepared_error(error))
+            response = prepared_error(error)
         except Exception:  # noqa: BLE001 - a fault must not end the agent; it is logged in full
             _log.exception("request_failed", method="PUT", check=self._check_id)
-            self._respond(caller, INTERNAL_ERROR)
-        else:
-            self._respond(caller, _EMPTY)
-
-    def _respond(self, caller: Caller, response: PreparedResponse) -> None:
-        route = _STATUS_ROUTE if self._result else _UPDATE_ROUTE
-        send_written(self._context, route, caller, response)
+            response = INTERNAL_ERROR
+        send_written(self._context, self._label, caller, response)
 
 
 _EMPTY = PreparedResponse(b"", 200, b"", b"")

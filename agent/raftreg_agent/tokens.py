@@ -46,6 +46,9 @@ class TokenKind(enum.Enum):
     RECOVERY = "agent_recovery"  #: administers this agent, also if it knows no other token
     REPLICATION = "replication"
 
+    #: Members are unique. The hash of `Enum` is a Python function, which each request would call.
+    __hash__ = object.__hash__
+
 
 #: Kinds in the API, also by their earlier names.
 KINDS: Final[Mapping[str, TokenKind]] = {

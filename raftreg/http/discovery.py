@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable
 from functools import lru_cache
-from typing import Protocol
+from typing import Final, Protocol
 
 import msgspec
 from aiohttp import web
@@ -64,6 +64,8 @@ from raftreg.http.reply import (
 )
 from raftreg.http.watch import RenderedCache, WatchHub, block
 
+INDEX_LINE: Final = b"X-Consul-Index: %d\r\n"
+
 
 class ReadHead(msgspec.Struct, frozen=True):
     """Information about the source of a response, sent in its header fields.
@@ -118,13 +120,9 @@ def read_head_bytes(index: int, head: ReadHead) -> bytes:
     return index_line(index) + source_lines(head)
 
 
-@lru_cache(maxsize=4096)
 def index_line(index: int) -> bytes:
-    """Return the header line with the index of a read.
-
-    The lines are cached for clients with different tokens, whose indexes differ.
-    """
-    return b"X-Consul-Index: %d\r\n" % max(index, 1)
+    """Return the header line with the index of a read, which is at least 1."""
+    return INDEX_LINE % (index or 1)
 
 
 def read_head_fields(

@@ -165,3 +165,36 @@ async def test_a_request_succeeds_with_exactly_its_permission(eventually: Any) -
                 if status in {401, 403} or each.shows not in text:
                     wrong.append(f"{method} {each.path} with permission: {status} {text}")
     assert wrong == []
+
+
+async def test_a_heartbeat_is_judged_by_the_present_service_of_its_check() -> None:
+    """The fast path remembers who may update a check, but not beyond a change of the check."""
+    acl = AccessSettings(tokens=AclTokens(agent=MANAGEMENT))
+    async with registry() as found:
+        await turn_on(found)
+        web = await token(found, WRITE_WEB, "web")
+        other = await token(found, rule("service", "other", "write"), "other")
+        async with (
+            running(agent_of(found, acl=acl)) as app,
+            aiohttp.ClientSession(f"http://{app.http_address}") as session,
+        ):
+
+            async def register(name: str, **more: Any) -> None:
+                body = {"ID": "one", "Name": name, **more}
+                options = {"json": body, **by(MANAGEMENT)}
+                async with session.put("/v1/agent/service/register", **options) as answer:
+                    assert answer.status == 200
+
+            async def beats(*secrets: str) -> list[int]:
+                statuses = []
+                for secret in secrets:
+                    async with session.put("/v1/agent/check/pass/ttl", **by(secret)) as answer:
+                        statuses.append(answer.status)
+                return statuses
+
+            await app.view.ready.wait()
+            assert await beats(other) == [500], "an unknown check needs no permission"
+            await register("web", Check={"CheckID": "ttl", "TTL": "1h", "Status": "passing"})
+            assert await beats(other, web, web, other, web) == [403, 200, 200, 403, 200]
+            await register("other")
+            assert await beats(web, other) == [403, 200]

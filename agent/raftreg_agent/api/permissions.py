@@ -10,9 +10,9 @@ from typing import Final
 
 from aiohttp import web
 
-from raftreg.core.access.rights import Level, Resource
+from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.http.access import OWN_NODE as _NODE
-from raftreg.http.access import Authorization, Need, authorization_of
+from raftreg.http.access import Need, authorization_of
 from raftreg.http.checks import CheckDefinition, CheckKind
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.state import LocalCheck, LocalState
@@ -94,11 +94,11 @@ def require_check(request: web.Request, state: LocalState, check: LocalCheck | N
         require_service_or_node(request, service.row.name, state.node.name)
 
 
-def may_change_check(access: Authorization, state: LocalState, check_id: str) -> bool:
+def may_change_check(rights: Rights, state: LocalState, check_id: str) -> bool:
     """Return whether `require_check` would pass, without counting a denial."""
-    if access.principal is None or (check := state.checks.get(check_id)) is None:
+    check = state.checks.get(check_id)
+    if check is None:
         return True
-    rights = access.principal.rights
     service = state.services.get(check.definition.service_id)
     if service is not None and rights.allows(_SERVICES, service.row.name, _WRITE):
         return True

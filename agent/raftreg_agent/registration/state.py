@@ -96,10 +96,15 @@ class LocalState:
         node: Catalog entry of this host.
         ledger: Records which rows changed.
         damping: Settings of flap damping for all checks; None: the defaults.
+
+    Attributes:
+        changes_total: Rises when a check is added or removed, or its definition, its status or its
+            instance changes.
     """
 
     def __init__(self, node: Node, ledger: SyncLedger, damping: Damping | None = None) -> None:
         self.node = node
+        self.changes_total = 0
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
         self._ledger = ledger
@@ -276,7 +281,8 @@ class LocalState:
         check = self.checks.get(check_id)
         if check is None:
             return False
-        return self._set_status(check, result.status, result.output, now_s)
+        edge = check.machine.set_status(result.status, result.output, now_s)
+        return self._after_result(check, edge=edge, now_s=now_s)
 
     def set_ttl_status(self, check_id: str, status: Status, output: str, now_s: float) -> bool:
         """Set the status of a TTL check and restart its TTL. Return True if the status changed.
@@ -287,7 +293,8 @@ class LocalState:
         check = self.checks.get(check_id)
         if check is None or check.definition.ttl_s <= 0:
             raise Rejected(f'CheckID "{check_id}" does not have associated TTL')
-        return self._set_status(check, status, _clipped(output), now_s)
+        edge = check.machine.set_status(status, output and _clipped(output), now_s)
+        return self._after_result(check, edge=edge, now_s=now_s)
 
     def expire(self, check_id: str, now_s: float) -> bool:
         """Make a TTL check critical if its TTL is over. Return True if the status changed."""
@@ -352,10 +359,6 @@ class LocalState:
         )
         return LocalCheck(definition, source, machine)
 
-    def _set_status(self, check: LocalCheck, status: Status, output: str, now_s: float) -> bool:
-        edge = check.machine.set_status(status, output, now_s)
-        return self._after_result(check, edge=edge, now_s=now_s)
-
     def _after_result(self, check: LocalCheck, *, edge: bool, now_s: float) -> bool:
         """Mark a check for the next sync if its status or reason changed. Return `edge`."""
         check_id, machine = check.definition.check_id, check.machine
@@ -376,6 +379,7 @@ class LocalState:
 
     def _changed(self, check_id: str) -> None:
         """Mark a check for the next sync and notify the callbacks of `on_edge`."""
+        self.changes_total += 1
         check = self.checks.get(check_id)
         if check is not None:
             check.row = None

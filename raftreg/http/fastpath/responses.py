@@ -13,7 +13,7 @@ from typing import Final
 from aiohttp.helpers import rfc822_formatted_time
 
 from raftreg.errors import RaftregError
-from raftreg.http.discovery import index_line
+from raftreg.http.discovery import INDEX_LINE
 from raftreg.http.problems import INTERNAL_ERROR_TEXT, problem_text
 from raftreg.http.reply import TEXT, head_bytes
 
@@ -90,7 +90,7 @@ class PreparedResponse:
         """
         if self._date is not date or self._index != index:
             self._date, self._index = date, index
-            line = b"" if index is None else index_line(index)
+            line = b"" if index is None else INDEX_LINE % (index or 1)
             self._whole = b"".join((self._before, line, date, self._after))
         return self._whole
 
