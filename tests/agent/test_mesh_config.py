@@ -8,6 +8,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+from structlog.testing import capture_logs
 
 from raftreg.core.commands import ConfigSet, Register
 from raftreg.mesh.proxy_config import (
@@ -269,3 +270,13 @@ async def test_a_sidecar_hears_where_the_service_behind_it_listens(
             inbound = waiting.result().inbound
             assert inbound is not None
             assert inbound.local_port == port
+
+
+async def test_ignored_settings_are_logged_once_for_each_registration(http: Any) -> None:
+    proxy = {"Expose": {"Paths": [{"Path": "/nowhere"}]}}
+    with capture_logs() as logs:
+        async with servers() as (server,), running(settings_for(server)) as app:
+            for port in (21000, 21000, 21001):
+                await register(app, http, Port=port, Proxy=proxy)
+    logged = [log["sidecar"] for log in logs if log["event"] == "sidecar_settings_ignored"]
+    assert logged == ["shop-sidecar-proxy"] * 2

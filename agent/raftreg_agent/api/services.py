@@ -11,7 +11,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.rows import written_services
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http import catalog_json, json
-from raftreg.http.access import BY_HANDLER, authorization_of
+from raftreg.http.access import BY_HANDLER, UNCHECKED, authorization_of
 from raftreg.http.authorizer import WaitingCaller, token_of
 from raftreg.http.catalog_json import AgentServiceHashJson, AgentServiceJson
 from raftreg.http.discovery import options_of, query_of
@@ -171,6 +171,8 @@ class ServiceRoutes:
         Raises:
             PermissionDenied: The caller may not.
         """
+        if authorization_of(request) is UNCHECKED:
+            return
         state = self._local.state
         for each in filter(None, (definition, definition.sidecar)):
             for name in written_services(each.service):

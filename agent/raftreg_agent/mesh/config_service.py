@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -79,11 +79,10 @@ class ProxyConfigService:
         self._roster = Roster()
         self._compiler = Compiler()
         self._errors: dict[str, str] = {}
-        #: Registrations of all sidecars whose ignored settings were logged.
-        self._named: dict[str, ServiceInstance] = {}
         #: Registrations of sidecars from which their proxies' configurations were compiled.
         self._rows: dict[str, ServiceInstance] = {}
         local.on_change(self._check_sidecars)
+        local.state.on_registered(self._log_ignored_settings)
         local.certificates.on_roots(lambda: registry.hub.publish([ROOTS]))
         local.on_stop(lambda: registry.hub.close(NotProposed("the agent is stopping")))
 
@@ -224,9 +223,8 @@ class ProxyConfigService:
         return found.row
 
     def _check_sidecars(self) -> None:
-        """Wake the proxies whose registration changed, and log ignored settings."""
+        """Wake the proxies whose registration changed."""
         services = self._local.state.services
-        self._log_ignored_settings([each.row for each in services.values()])
         changed = [
             key
             for key, row in self._rows.items()
@@ -236,17 +234,12 @@ class ProxyConfigService:
             del self._rows[key]
         self._registry.hub.publish([_sidecar_topic(key) for key in changed])
 
-    def _log_ignored_settings(self, rows: Iterable[ServiceInstance]) -> None:
-        """Log the ignored settings of each registration once."""
-        before = self._named
-        self._named = {row.id: row for row in rows if row.kind == CONNECT_PROXY}
-        for row in self._named.values():
-            if before.get(row.id) == row:
-                continue
-            found = list(ignored_settings(row, self._local.settings.datacenter))
-            if found:
-                named = "; ".join(found)
-                _log.warning("sidecar_settings_ignored", sidecar=row.id, settings=named)
+    def _log_ignored_settings(self, row: ServiceInstance) -> None:
+        """Log the settings of a sidecar that have no effect."""
+        if row.kind != CONNECT_PROXY:
+            return
+        if named := "; ".join(ignored_settings(row, self._local.settings.datacenter)):
+            _log.warning("sidecar_settings_ignored", sidecar=row.id, settings=named)
 
     def _log_errors(self, errors: Mapping[str, str]) -> None:
         """Log each error once."""

@@ -113,6 +113,7 @@ class LocalState:
         self._known: dict[str, KnownStatus] = {}
         self._on_edge: list[Callable[[str], None]] = []
         self._on_service: list[Callable[[], None]] = []
+        self._on_registered: list[Callable[[ServiceInstance], None]] = []
         self._on_output: list[Callable[[], None]] = []
 
     def on_edge(self, callback: Callable[[str], None]) -> None:
@@ -122,6 +123,12 @@ class LocalState:
     def on_service(self, callback: Callable[[], None]) -> None:
         """Add a callback for instances that were added, changed or removed."""
         self._on_service.append(callback)
+
+    def on_registered(self, callback: Callable[[ServiceInstance], None]) -> None:
+        """Add a callback for the rows of new or changed registrations, the present ones first."""
+        self._on_registered.append(callback)
+        for service in self.services.values():
+            callback(service.row)
 
     def on_output(self, callback: Callable[[], None]) -> None:
         """Add a callback for changed outputs that should be sent soon."""
@@ -212,6 +219,8 @@ class LocalState:
         self.services[row.id] = LocalService(row, registered, source, definition.sidecar_of)
         if before is None or before.row != row:
             self._service_changed(row.id)
+            for callback in self._on_registered:
+                callback(row)
         for check in definition.checks:
             self._put(check, source, now_s)
         if not replace_checks:
