@@ -97,7 +97,7 @@ class Fields:
             self._names[folded] = name
 
     def __contains__(self, name: str) -> bool:
-        return self._values.get(fold(name)) is not None
+        return self._values.get(_folded(name)) is not None
 
     def refuse_unknown(self, known: Mapping[str, str]) -> None:
         """Raise an error if the object has an unknown field.
@@ -122,7 +122,7 @@ class Fields:
         """
         zero = None
         for name in names:
-            value = self._values.get(fold(name))
+            value = self._values.get(_folded(name))
             if value:
                 return value
             if zero is None:
@@ -325,6 +325,8 @@ def key_ttl_ms_of(seconds: float, shown: str) -> int:
 def service_address_of(text: str) -> str:
     """Check an IP address or host name. Raise InvalidRequest for "any address" such as 0.0.0.0."""
     name_of(text, "service address")
+    if not text.startswith(("0", ":")):  # parsing takes long
+        return text
     try:
         unusable = ip_address(text).is_unspecified
     except ValueError:

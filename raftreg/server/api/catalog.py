@@ -12,6 +12,7 @@ from raftreg.errors import NotFound
 from raftreg.http.access import BY_HANDLER
 from raftreg.http.checks import OUTPUT_BYTES_MAX
 from raftreg.http.operation import DATACENTER, Param, operation
+from raftreg.http.params import DEFAULT_READ, Consistency, ReadOptions
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TRUE, Reply
 from raftreg.model import Check, Status
@@ -32,6 +33,7 @@ from raftreg.server.permissions import (
 from raftreg.server.spelling import as_stored
 from raftreg.server.writes import write_head
 
+_OWN_STATE = ReadOptions(consistency=Consistency.STALE)
 _STATUSES = {"pass": Status.PASSING, "warn": Status.WARNING, "fail": Status.CRITICAL}
 
 
@@ -67,7 +69,9 @@ class Catalog(Endpoints):
     async def register(self, request: web.Request) -> Reply:
         """Write a node, and the instance and checks in the body."""
         command = catalog_registration(await self._body(request), datacenter=self._datacenter)
-        command = await as_stored(self._context.reads, command)
+        # New nodes are common, and a certain leader knows all nodes without a confirmation.
+        options = DEFAULT_READ if self._context.authorizer.lags() else _OWN_STATE
+        command = await as_stored(self._context.reads, command, options)
         require_registration(await self._access(request), self._context.reads.catalog(), command)
         outcome = await self._context.writes.run(request, command)
         if command.service is not None:
