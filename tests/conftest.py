@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 
@@ -36,6 +37,12 @@ settings.register_profile("thorough", settings.get_profile("default"), max_examp
 settings.register_profile("ci", settings.get_profile("default"), derandomize=True)
 _default = "ci" if os.environ.get("CI") else "default"
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", _default))
+
+
+def pytest_collection_finish() -> None:
+    """Let the garbage collector skip all modules and tests, which stay until the end."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_terminal_summary(

@@ -35,7 +35,7 @@ def _taken_by_aiohttp(one: FastpathServer) -> int:
     return one.listener.server.requests_count
 
 
-async def test_a_connection_comes_back_to_the_short_way(fast: FastpathServer) -> None:
+async def test_a_connection_comes_back_to_the_fast_path(fast: FastpathServer) -> None:
     """After a request that aiohttp answered, hot ones are fast again."""
     client = fast.client()
     written = await client.send([HOT, PLAIN, HOT, HOT])

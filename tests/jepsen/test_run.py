@@ -91,7 +91,10 @@ def assert_nothing_left(folder: Path) -> None:
     assert list(folder.iterdir()) == []
 
 
-@pytest.mark.parametrize(("workload", "nemesis"), CELLS)
+@pytest.mark.parametrize(
+    ("workload", "nemesis"),
+    [*CELLS[:2], *(pytest.param(*cell, marks=pytest.mark.slow) for cell in CELLS[2:])],
+)
 def test_the_cluster_holds(tmp_path: Path, workload: str, nemesis: str) -> None:
     """No anomaly, nothing unknown, and the fault is proved to have acted."""
     code, said, folder = execute(
