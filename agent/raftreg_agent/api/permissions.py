@@ -20,7 +20,7 @@ from raftreg_agent.registration.state import LocalCheck, LocalState
 READ_AGENT: Final = Need(Resource.AGENT, Level.READ, _NODE)
 WRITE_AGENT: Final = Need(Resource.AGENT, Level.WRITE, _NODE)
 WRITE_NODE: Final = Need(Resource.NODE, Level.WRITE, _NODE)
-# For each heartbeat: attributes of an enum are slow in Python 3.11.
+# Attributes of an enum are slow in Python 3.11.
 _NODES: Final = Resource.NODE
 _SERVICES: Final = Resource.SERVICE
 _WRITE: Final = Level.WRITE
