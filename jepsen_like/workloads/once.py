@@ -6,7 +6,8 @@ the key names the kind of write:
 * `list`: an element of a list, by check-and-set. The response to a repetition must be that of the
   first attempt: if it were "the condition does not hold", the client would append again.
 * `rows`: a key of its own, written without a condition. A key whose ModifyIndex differs from its
-  CreateIndex was written twice; then `read` returns its id twice.
+  CreateIndex was written twice; then `read` returns its id twice. Each attempt has another value,
+  because a write of the present value changes no index.
 * `sessions`: a named session. A repetition that takes effect creates a second one.
 
 f `read` returns the ids under a key in the order of their indexes.
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from itertools import count
 from typing import Final
 
 import msgspec
@@ -94,7 +96,7 @@ class Once(Stepwise):
             case "list":
                 index = await keys.insist(context.rng, lambda: self._extend(context, identity))
             case "rows":
-                index = await self._until_known(context, _put(context, f"{ROWS}{identity}", b""))
+                index = await self._until_known(context, _row(context, identity))
             case _:
                 index = await self._until_known(context, _session(context, identity))
         return Completion(Type.OK, identity, raft_index=index)
@@ -174,6 +176,16 @@ def _put(
         node = context.rng.choice(context.servers)
         headers = {REQUEST_ID: request_id}
         return await keys.put(context.client, node, key, value, params=params, headers=headers)
+
+    return attempt
+
+
+def _row(context: Context, identity: int) -> Attempt:
+    """Return an attempt to write the key of an id, with the number of the attempt as its value."""
+    numbers = count()
+
+    async def attempt(request_id: str) -> int | None:
+        return await _put(context, f"{ROWS}{identity}", b"%d" % next(numbers))(request_id)
 
     return attempt
 

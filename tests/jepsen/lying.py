@@ -158,6 +158,7 @@ class WritesTwice(LyingClient):
         if call.writes and self.sometimes(0.1):
             self.lies += 1
             call.headers = {}
+            call.body += b" "  # a write of the present value would change nothing
             await call.through(self.client)
         return answer
 

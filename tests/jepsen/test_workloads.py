@@ -18,6 +18,7 @@ from jepsen_like.client import Response
 from jepsen_like.workloads import SIMULATED, WORKLOADS
 from jepsen_like.workloads.base import Workload
 from jepsen_like.workloads.mesh import Mesh
+from jepsen_like.workloads.once import ROWS
 from jepsen_like.workloads.watch import Watch
 from tests.jepsen import lying
 from tests.jepsen.lying import Call, LyingClient
@@ -55,6 +56,14 @@ async def test_a_correct_registry_is_valid(name: str, tmp_path: Path) -> None:
     """
     verdict = await verdict_of(_made(name), tmp_path)
     assert (verdict.valid, verdict.anomalies, verdict.why_unknown) == (Valid.TRUE, (), "")
+
+
+class ForgetsNamesOfRows(lying.ForgetsNames):
+    """Leaves all requests alone except writes of keys without a condition."""
+
+    async def answer(self, call: Call) -> Response:
+        """See `LyingClient.answer`."""
+        return await (super().answer(call) if ROWS in call.path else call.through(self.client))
 
 
 def _made(name: str) -> Workload:
@@ -160,6 +169,7 @@ _RepeatsFrames = lying.edits_frames(
         ("answers", Blind, "forgotten"),
         ("once", lying.WritesTwice, "applied-twice"),
         ("once", lying.ForgetsNames, "applied-twice"),
+        ("once", ForgetsNamesOfRows, "applied-twice"),
         ("once", lying.DropsWrites, "lost"),
         ("tokens", lying.AnswersLate, "not-linearizable"),
         ("mesh", CallsTwice, "executed-twice"),
