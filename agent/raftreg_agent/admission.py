@@ -146,7 +146,7 @@ class Admission:
     def _compare_address(self, node: Node, registered: Node) -> None:
         """Log once if somebody else has written another address for this host since it registered.
 
-        It may be a client of the catalog, so this host goes on: it writes its own address again.
+        The writer may be a client of the catalog, so this host writes its own address again.
         """
         if self.granted.is_set() and registered.address not in {node.address, self._overwritten}:
             self._overwritten = registered.address

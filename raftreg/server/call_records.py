@@ -87,7 +87,7 @@ class CallRecords:
     def on_legs(self, listener: LegsListener) -> None:
         """Set the listener for calls to services in a rollout; see `CallStatistics`.
 
-        It is called in the thread, while this server leads.
+        The listener is called in the thread, while this server leads.
         """
         self._on_legs = listener
 

@@ -241,7 +241,7 @@ def _builder(
 ) -> x509.CertificateBuilder:
     """Start a certificate.
 
-    It is valid a little earlier than asked, for hosts whose clock is behind.
+    The certificate is valid a little earlier than asked, for hosts whose clock is behind.
     """
     return (
         x509.CertificateBuilder()

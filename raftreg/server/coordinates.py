@@ -111,7 +111,7 @@ class NearSorter:
     ) -> CatalogQuery:
         """Return the query with a sorted answer.
 
-        It is unchanged if the source has no coordinate, or is a node that the caller may not see.
+        The query is unchanged if the source has no coordinate, or the caller may not see that node.
         """
         state = self._machine.state
         source = source_node(

@@ -140,7 +140,7 @@ class Maintenance:
     def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
         """Start again after a restored snapshot.
 
-        It may hold other tombstones, and no cluster id.
+        The snapshot may hold other tombstones, and no cluster id.
         """
         if ALL in topics:
             self._reaped_index = 0
