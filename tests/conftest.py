@@ -1,13 +1,17 @@
-"""Settings for all tests: how Hypothesis searches, and how a failure is replayed."""
+"""Settings for all tests: Hypothesis, logging, and how a failure is replayed."""
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import os
 import signal
+from collections.abc import Iterator
+from unittest import mock
 
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 
 # Before any test imports the engine by itself: see there what importing it does to `socket`.
@@ -37,6 +41,24 @@ settings.register_profile("thorough", settings.get_profile("default"), max_examp
 settings.register_profile("ci", settings.get_profile("default"), derandomize=True)
 _default = "ci" if os.environ.get("CI") else "default"
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", _default))
+
+
+@pytest.fixture(autouse=True)
+def _logging_restored() -> Iterator[None]:
+    """Undo what a test changes in the logging of the process; some commands configure it."""
+    configure, before = structlog.configure, structlog.get_config()
+    root = logging.getLogger()
+    handlers, level = root.handlers[:], root.level
+
+    def without_cache(**options: object) -> None:
+        # A cached logger would keep this configuration, and `capture_logs` would miss its lines.
+        configure(**options | {"cache_logger_on_first_use": False})
+
+    with mock.patch.object(structlog, "configure", without_cache):
+        yield
+    configure(**before)
+    root.handlers[:] = handlers
+    root.setLevel(level)
 
 
 def pytest_collection_finish() -> None:
