@@ -61,6 +61,14 @@ def _logging_restored() -> Iterator[None]:
     root.setLevel(level)
 
 
+@pytest.fixture
+def whole_log(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
+    """Return `caplog` with raftreg's own lines in it; by default structlog prints them."""
+    structlog.configure(logger_factory=structlog.stdlib.LoggerFactory())
+    caplog.set_level(logging.INFO)
+    return caplog
+
+
 def pytest_collection_finish() -> None:
     """Let the garbage collector skip all modules and tests, which stay until the end."""
     gc.collect()

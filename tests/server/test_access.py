@@ -118,19 +118,16 @@ async def test_the_wrong_token_is_named_by_its_source(api):
         assert (status, answer.headers["X-Raftreg-Token-From"]) == (403, source)
 
 
-async def test_tokens_in_urls_are_counted_and_logged_once_without_the_token(api, capsys):
+async def test_tokens_in_urls_are_counted_and_logged_once_without_the_token(api, whole_log):
     await turn_on(api)
     reader = await token(api, 'key "a" { policy = "read" }')
-    logging.getLogger("agent.http").setLevel(logging.DEBUG)
-    try:
+    with whole_log.at_level(logging.DEBUG, "agent.http"):
         for name in ("token", "%74oken"):
             url = URL(f"{api.url}/v1/kv/a?{name}={reader}", encoded=True)
             async with api.http.get(url) as answer:
                 assert answer.status == 404
-    finally:
-        logging.getLogger("agent.http").setLevel(logging.NOTSET)
     assert api.server.authorizer.url_tokens.counts == {"127.0.0.1": 2}
-    logged = capsys.readouterr().out
+    logged = whole_log.text
     assert logged.count("token_in_url") == 1
     assert "in the X-Consul-Token header" in logged
     assert reader not in logged

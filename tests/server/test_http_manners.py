@@ -68,13 +68,13 @@ async def test_options(api: Running, target: str, allowed: str) -> None:
 
 
 async def test_a_malformed_request_is_no_error_of_ours(
-    api: Running, caplog: pytest.LogCaptureFixture
+    api: Running, whole_log: pytest.LogCaptureFixture
 ) -> None:
     """Any client could fill the log."""
     assert b" 400 " in await _raw(api, b"GET ?x HTTP/1.1\r\nHost: a\r\n\r\n")
     chunked = _head("PUT /v1/kv/a", "Transfer-Encoding: chunked")
     assert b" 400 " in await _raw(api, chunked, b"zz\r\n\r\n")
-    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+    assert not [record for record in whole_log.records if record.levelname == "ERROR"]
 
 
 async def test_the_path_of_all_keys_without_its_slash(api: Running) -> None:

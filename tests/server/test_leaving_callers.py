@@ -20,7 +20,7 @@ class _Meter:
 
 
 async def test_a_client_that_leaves_before_a_stream_begins(
-    caplog: pytest.LogCaptureFixture,
+    whole_log: pytest.LogCaptureFixture,
 ) -> None:
     """The head of the response can't be written any more. The request ends without an error."""
     over = asyncio.Event()
@@ -42,10 +42,10 @@ async def test_a_client_that_leaves_before_a_stream_begins(
     site = web.TCPSite(runner, "127.0.0.1", 0)
     await site.start()
     host, port = runner.addresses[0][:2]
-    with caplog.at_level(logging.ERROR):
+    with whole_log.at_level(logging.ERROR):
         _, writer = await asyncio.open_connection(host, port)
         writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         await over.wait()
         writer.close()
         await runner.cleanup()
-    assert caplog.records == []
+    assert whole_log.records == []

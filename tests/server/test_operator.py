@@ -204,7 +204,7 @@ async def test_a_wrong_method_of_access_control(api: Running) -> None:
     assert (await api.ask("GET", "/v1/acl/nothing/of/this"))[0] == 404
 
 
-async def test_tokens_are_ignored(api: Running, caplog: pytest.LogCaptureFixture) -> None:
+async def test_tokens_are_ignored(api: Running, whole_log: pytest.LogCaptureFixture) -> None:
     """Requests with tokens succeed, and no token appears in the log."""
     for headers, query in (
         ({"X-Consul-Token": "s3cret"}, ""),
@@ -216,4 +216,4 @@ async def test_tokens_are_ignored(api: Running, caplog: pytest.LogCaptureFixture
     api.replica.read_index = None  # type: ignore[method-assign, assignment]
     answer = await api.ask("GET", "/v1/kv/k?token=s3cret", headers={"X-Consul-Token": "s3cret"})
     assert (answer[0], "s3cret" in answer[1]) == (500, False)
-    assert "s3cret" not in caplog.text
+    assert "s3cret" not in whole_log.text
