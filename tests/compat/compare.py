@@ -14,7 +14,7 @@ from tests.compat.sides import Answer, Side
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)")
 #: Output of a new check, which may have run or not.
-_PROBED = re.compile(r"^(dial tcp|Get) .*refused$")
+_PROBED = re.compile(r"^(dial tcp|GET|POST) .*refused( \(failure .*)?$", re.IGNORECASE)
 _MODIFIED = re.compile(r"modify index \d+")
 _INDEXES = {"CreateIndex", "ModifyIndex", "Index", "SessionIndex"}
 #: Headers of which the values are compared, and those of which only the presence is.
