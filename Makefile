@@ -65,7 +65,7 @@ test: $(VENV)/.dev ## the tests (ARGS= goes to pytest, JOBS= processes)
 	@echo "==> running the tests in $(JOBS) processes"
 	@$(BIN)/python -m pytest -q -n $(JOBS) -m "not slow" $(ARGS)
 
-test-slow: $(VENV)/.dev ## the other tests: harness, simulator, benchmarks, random requests, Patroni
+test-slow: $(VENV)/.dev ## the other tests: demo, harness, simulator, benchmarks, Patroni, ...
 	@echo "==> running the slow tests in $(JOBS) processes"
 	@$(BIN)/python -m pytest -q -n $(JOBS) -m slow $(ARGS)
 

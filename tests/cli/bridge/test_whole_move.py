@@ -26,6 +26,8 @@ from tests.e2e.addresses import AddressBlock
 from tests.e2e.waiting import until
 from tests.streams import stream_server
 
+pytestmark = pytest.mark.slow
+
 READ = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
 
 
