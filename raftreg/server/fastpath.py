@@ -215,11 +215,13 @@ class WriteKey:
 
     def serve(self, caller: Caller) -> bool:
         """Answer now or later. Return False to leave the request to aiohttp."""
-        access = self._shared.authorizer.find(caller.token)
+        authorizer = self._shared.authorizer
+        access = authorizer.find(caller.token)
         if access is None or not access.has(_KEYS, self._key, _WRITE):
             return False
+        checked_at = 0 if access is UNCHECKED else authorizer.version
         # The write may take effect even if the client disconnects.
-        self._spawn(self._write(caller, caller.body, is_checked=access is not UNCHECKED))
+        self._spawn(self._write(caller, caller.body, checked_at))
         return True
 
     async def _check_again(self, caller: Caller) -> None:
@@ -234,11 +236,20 @@ class WriteKey:
             raise AclNotFound
         access.require(_KEYS, self._key, _WRITE)
 
-    async def _write(self, caller: Caller, value: bytes, *, is_checked: bool) -> None:
-        """Propose the write, send the response and count the request."""
+    async def _write(self, caller: Caller, value: bytes, checked_at: int) -> None:
+        """Propose the write, send the response and count the request.
+
+        Args:
+            caller: The request.
+            value: The new value.
+            checked_at: `FastAuthorizer.version` when the permission was checked; 0 while access
+                control is off.
+        """
         op = KVOp(verb=KVVerb.SET, key=self._key, value=value)
         try:
-            if is_checked:
+            if checked_at and (
+                checked_at != self._shared.authorizer.version or self._context.authorizer.lags()
+            ):
                 await self._check_again(caller)
             outcome = await self._context.writes.propose(op)
         except RaftregError as error:
