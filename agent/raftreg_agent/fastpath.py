@@ -37,6 +37,8 @@ _UPDATE_ROUTE: Final = "/v1/agent/check/update/{id}"
 _ID = re.compile(r"[A-Za-z0-9._~:@/-]+")
 #: Only escapes of ASCII. The ordinary route reports errors in others.
 _QUERY = re.compile(r"(?:[A-Za-z0-9=&._~:/+-]|%[2-7][0-9A-Fa-f])*")
+#: Number of different rights that a route remembers.
+_WRITERS_MAX: Final = 32
 
 _log = structlog.get_logger(__name__)
 
@@ -136,8 +138,8 @@ class CheckStatusRoute:
         "_local",
         "_result",
         "_spawn",
-        "_writer",
-        "_writer_at",
+        "_writers",
+        "_writers_at",
     )
 
     def __init__(
@@ -154,22 +156,20 @@ class CheckStatusRoute:
         self._check_id = check_id
         self._result = result
         self._label = _STATUS_ROUTE if result else _UPDATE_ROUTE
-        # The last rights that allowed an update, and `LocalState.changes_total` at that time.
-        self._writer: Rights | None = None
-        self._writer_at = 0
+        # Rights that allow an update, as long as `LocalState.changes_total` is `_writers_at`.
+        self._writers: set[Rights] = set()
+        self._writers_at = 0
 
     def serve(self, caller: Caller) -> bool:
         """See `FastRoute.serve`."""
         access = self._context.authorizer.find_for_change(caller.token)
         if access is None:
             return False
-        state, principal = self._local.state, access.principal
-        if principal is not None and (
-            principal.rights is not self._writer or state.changes_total != self._writer_at
-        ):
-            if not may_change_check(principal.rights, state, self._check_id):
+        if (principal := access.principal) is not None:
+            is_current = self._writers_at == self._local.state.changes_total
+            is_known = is_current and principal.rights in self._writers
+            if not is_known and not self._admit(principal.rights):
                 return False
-            self._writer, self._writer_at = principal.rights, state.changes_total
         try:
             status, note = self._result or check_update(caller.body)
             change = self._local.start_check_status(self._check_id, status, note)
@@ -180,6 +180,16 @@ class CheckStatusRoute:
             send_written(self._context, self._label, caller, _EMPTY)
         else:
             self._spawn(self._settle(caller, change))
+        return True
+
+    def _admit(self, rights: Rights) -> bool:
+        """Return whether the rights allow an update of the check. Remember them if they do."""
+        state = self._local.state
+        if not may_change_check(rights, state, self._check_id):
+            return False
+        if self._writers_at != state.changes_total or len(self._writers) >= _WRITERS_MAX:
+            self._writers, self._writers_at = set(), state.changes_total
+        self._writers.add(rights)
         return True
 
     async def _settle(self, caller: Caller, change: Coroutine[Any, Any, None]) -> None:
