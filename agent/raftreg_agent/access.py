@@ -73,6 +73,7 @@ class AgentAuthorizer(Authorizer):
         self._view = view
         self._tokens = tokens
         self._confirming = Coalescer(freshness.confirm)
+        tokens.on_change(self.default_token_changed)
 
     @property
     def mode(self) -> Mode:

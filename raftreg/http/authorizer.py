@@ -102,7 +102,8 @@ class Authorizer:
         confirm: Returns when the tables contain every change that was acknowledged before the call.
             The function is awaited for unknown tokens, so that a new token works at once.
         now_ms: Returns milliseconds since the Unix epoch.
-        default_token: Returns the secret for requests without a token; "" for none.
+        default_token: Returns the secret for requests without a token; "" for none. Call
+            `default_token_changed` after each change.
         node: Name of the node of this process, for `OWN_NODE`.
         own: Returns the principal of a secret that only this process knows; None for others.
         lags: Returns whether the tables may lack acknowledged changes, such as the deletion of a
@@ -141,6 +142,16 @@ class Authorizer:
         self._own = own
         self.lags = lags
         self.awaits_tables = awaits_tables
+        self._on_default_token: list[Callable[[], None]] = []
+
+    def on_default_token(self, callback: Callable[[], None]) -> None:
+        """Add a callback that runs when the default token may have changed."""
+        self._on_default_token.append(callback)
+
+    def default_token_changed(self) -> None:
+        """Run the callbacks of `on_default_token`."""
+        for callback in self._on_default_token:
+            callback()
 
     @property
     def settings(self) -> AclSettings:

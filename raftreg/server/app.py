@@ -108,7 +108,8 @@ class RegistryServer:
         extra_routes: More routes for the same application: those of the agent inside the server.
         extra_endpoints: More endpoints for the fast path, likewise.
         own_token: Secret by which other parts of this process may do everything; "" for none.
-        default_token: Returns the secret for requests without a token; "" for none.
+        default_token: Returns the secret for requests without a token; "" for none. Call
+            `authorizer.default_token_changed` after each change.
         recovery: Returns the principal of the recovery token of this process; None for others.
 
     Attributes:

@@ -1,7 +1,8 @@
-"""Agents under access control: upgraded before it is enforced, and restarted without servers."""
+"""Agents under access control: upgrade, restart without servers, a new default token."""
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 from tests.e2e.api import Api
@@ -12,6 +13,7 @@ from tests.e2e.waiting import until
 
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 BY_ADMIN = {"X-Consul-Token": MANAGEMENT}
+ENFORCE = {"Mode": "enforce"}
 WEB = "/v1/health/service/web?cached"
 
 
@@ -57,8 +59,7 @@ async def test_agents_decide_as_before_without_servers(
         await until(f"{agent.name} follows", lambda agent=agent: sees_both(agent))
 
     async def enforce() -> str:
-        mode = {"Mode": "enforce"}
-        answer = await api.request("PUT", server, "/v1/acl/mode", body=mode, headers=BY_ADMIN)
+        answer = await api.request("PUT", server, "/v1/acl/mode", body=ENFORCE, headers=BY_ADMIN)
         return "" if answer.status == 200 else answer.text
 
     assert "is too old" in await enforce()
@@ -82,3 +83,28 @@ async def test_agents_decide_as_before_without_servers(
     assert await hidden()
     assert (await api.get(new, "/v1/agent/self")).status == 403
     assert await api.addresses(new, "web") == {new.address, old.address}
+
+
+async def test_a_new_default_token_counts_at_once(api: Api, new_cluster: NewCluster) -> None:
+    """The fast path keeps the rights of callers without a token, on servers and agents."""
+    cluster = new_cluster(servers=1, agents=1)
+    give_tokens(cluster)
+    cluster.start()
+
+    async def put(member: Member, path: str, body: object) -> bool:
+        return (await api.request("PUT", member, path, body=body, headers=BY_ADMIN)).status == 200
+
+    for member in cluster.members:
+        check = {"Name": "ttl", "TTL": "1h"}
+        await until("it has the check", partial(put, member, "/v1/agent/check/register", check))
+    await until("it is enforced", partial(put, cluster.servers[0], "/v1/acl/mode", ENFORCE))
+
+    async def refuses(member: Member) -> bool:
+        return (await api.get(member, "/v1/agent/self")).status == 403
+
+    for member in cluster.members:
+        await until("it refuses anonymous callers", partial(refuses, member))
+        # The token comes first: what the fast path does not allow, it leaves to aiohttp.
+        for secret, status in ((MANAGEMENT, 200), ("", 403)):
+            assert await put(member, "/v1/agent/token/default", {"Token": secret})
+            assert (await api.request("PUT", member, "/v1/agent/check/pass/ttl")).status == status

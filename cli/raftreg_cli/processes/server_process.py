@@ -174,6 +174,7 @@ async def _start(
         default_token=lambda: agent.tokens.default,
         recovery=agent.tokens.own_principal,
     )
+    agent.tokens.on_change(server.authorizer.default_token_changed)
     server.metrics.register(AgentCollector(agent))
     # `begin` forms or joins a cluster after all ports are open: a failed start changes no data.
     await _start_part(stack, partial(replica.start, begin=False), replica.stop)

@@ -1,7 +1,8 @@
 """Permissions on the fast path.
 
 A client sends the same header fields with each request, so its token is kept with them
-(`SentToken`), and so is the authorization of the token until the tables of access control change.
+(`SentToken`), and so is the authorization of the token until the tables of access control or
+the default token change.
 """
 
 from __future__ import annotations
@@ -41,13 +42,14 @@ class FastAuthorizer:
         authorizer: The authorizer of the process.
 
     Attributes:
-        version: Rises when the tables of access control change. Routes compare it with that of a
-            `SentToken` before they call `find`: this decides about most requests.
+        version: Rises when the tables of access control or the default token change. Routes compare
+            it with that of a `SentToken` before they call `find`: this decides about most requests.
     """
 
     def __init__(self, authorizer: Authorizer) -> None:
         self._authorizer = authorizer
         self.version = 1
+        authorizer.on_default_token(self.forget)
 
     def forget(self) -> None:
         """Forget all results. Call this whenever the tables of access control have changed."""
@@ -82,12 +84,9 @@ class FastAuthorizer:
         return self._authorizer.authorization(sent.used)
 
     def _holds(self, sent: SentToken) -> bool:
-        """Return whether the last result is also right at this time, with this default token."""
-        if sent.looked_up != self.version:
-            return False
-        if sent.expires_ms and self._authorizer.now_ms() >= sent.expires_ms:
-            return False
-        return bool(sent.token.secret) or (sent.used.secret == self._authorizer.default_token())
+        """Return whether the last result is also right at this time."""
+        has_expired = sent.expires_ms and self._authorizer.now_ms() >= sent.expires_ms
+        return sent.looked_up == self.version and not has_expired
 
     def _look_up(self, sent: SentToken) -> None:
         authorizer = self._authorizer
@@ -99,5 +98,4 @@ class FastAuthorizer:
         sent.access = authorizer.stored(sent.used)
         principal = None if sent.access is None else sent.access.principal
         sent.expires_ms = 0 if principal is None else principal.expires_ms
-        holds_always = principal is not None and sent.token.secret and not sent.expires_ms
-        sent.version = self.version if holds_always else 0
+        sent.version = 0 if principal is None or sent.expires_ms else self.version

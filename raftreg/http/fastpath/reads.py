@@ -155,7 +155,7 @@ class ReadRoute(ABC):
         try:
             if access is None or caller.token.looked_up != self._reads.authorizer.version:
                 access = self.admit(caller)
-            elif access is not UNCHECKED:  # `serve` has looked at default tokens and at the time
+            elif access is not UNCHECKED:  # `serve` has looked at the time
                 self.require(access)
         except RaftregError as refusal:
             self.send_error(caller, refusal)
