@@ -7,9 +7,11 @@ from typing import Any
 
 import aiohttp
 import msgspec
+import pytest
 
 from raftreg.core.commands import NodeSync
 from tests.agent.mesh import Server, running, servers, settings_for
+from tests.agent.registry import agent_of, registry
 from tests.agent.test_agent import Http
 
 DB = {"Name": "db", "Port": 5432, "Tags": ["replica"], "EnableTagOverride": True}
@@ -52,6 +54,29 @@ async def test_the_catalogs_tags_win(tmp_path: Path, eventually: Any) -> None:
             http = Http(app.http_address, session)
             await http("PUT", "/v1/agent/service/register", {**DB, "Tags": ["spare"]})
             assert tags(server) == ("spare",)
+
+
+@pytest.mark.parametrize("by_transaction", [False, True])
+async def test_tags_are_written_through_the_api(eventually: Any, by_transaction: bool) -> None:
+    """A catalog registration or a transaction at a real server sets them."""
+    service = {"ID": "db", "Service": "db", "Port": 5432, "Tags": ["primary"]}
+    async with (
+        registry() as found,
+        running(agent_of(found)) as app,
+        aiohttp.ClientSession() as session,
+    ):
+        http, catalog = Http(app.http_address, session), found.machine.state.catalog
+        await http("PUT", "/v1/agent/service/register", DB)
+        await eventually(lambda: catalog.service("n1", "db"))
+        if by_transaction:
+            operation = {"Verb": "set", "Node": "n1", "Service": service}
+            status, *_ = await http("PUT", "/v1/txn", [{"Service": operation}])
+        else:
+            body = {"Node": "n1", "SkipNodeUpdate": True, "Service": service}
+            status, *_ = await http("PUT", "/v1/catalog/register", body)
+        assert status == 200
+        await eventually(lambda: catalog.service("n1", "db").enable_tag_override)
+        assert catalog.service("n1", "db").tags == ("primary",)
 
 
 async def test_without_the_flag_the_agents_tags_win(eventually: Any) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -65,6 +66,17 @@ def test_experiments_can_kill_a_sample(tmp_path: Path) -> None:
             assert not holds_raftreg(sample.pid)
         finally:
             sample.kill()
+
+
+async def test_a_process_that_ends_is_reported_with_its_log(tmp_path: Path) -> None:
+    """The demo does not wait for its answer."""
+    processes = cluster.Cluster(plans.plan(tmp_path, 10, 8500))
+    server = processes.servers["server-1"]
+    server.command = [sys.executable, "-c", "raise SystemExit('too many open files')"]
+    await server.start()
+    await server.wait()
+    with pytest.raises(cluster.DemoFailure, match=r"server-1 has ended.*\ntoo many open files"):
+        processes.check()
 
 
 def test_only_the_owner_can_read_the_key(tmp_path: Path) -> None:
