@@ -290,11 +290,13 @@ class Collector:
     def _add_instances(self, draft: Draft, question: Question, rows: list[Row], ttl_s: int) -> None:
         """Answer with these instances, in this order. Without any, the name does not exist."""
         draft.exists = bool(rows)
-        aliases: list[dns.name.Name] = []
-        for row, target in _targets(question, rows):
-            if question.rdtype == SRV:
+        if question.rdtype == SRV:
+            for row, target in _srv_targets(question, rows):
                 self._add_srv(draft, question, row, target, ttl_s)
-            elif target.address is None:
+            return
+        aliases: list[dns.name.Name] = []
+        for target in _targets(question, rows):
+            if target.address is None:
                 aliases.append(target.name)
             else:
                 self._add_address(draft, question, target.address, ttl_s)
@@ -308,9 +310,8 @@ class Collector:
         self, draft: Draft, question: Question, row: Row, target: records.Target, ttl_s: int
     ) -> None:
         """Add an SRV record for an instance, with the addresses of its target."""
-        instance, node, status = row
-        weight = records.weight(instance, status)
-        answer = records.srv(question.name, ttl_s, weight, instance.port, target.name)
+        instance, node, _ = row
+        answer = records.srv(question.name, ttl_s, _weight(row), instance.port, target.name)
         draft.add(answer, *self._target_records(draft, question, target, node, ttl_s))
 
     def _choose_alias(self, question: Question, aliases: list[dns.name.Name]) -> dns.name.Name:
@@ -493,16 +494,32 @@ def _query_key(lookup: QueryName | IngressName) -> QueryKey:
     return QueryKey(lookup.name, kind)
 
 
-def _targets(question: Question, rows: Iterable[Row]) -> Iterator[tuple[Row, records.Target]]:
-    """Yield the instances with their locations, without those that would repeat a record."""
-    seen: set[tuple[object, ...]] = set()
+def _targets(question: Question, rows: Iterable[Row]) -> Iterator[records.Target]:
+    """Yield the locations of the instances, each address or host name once."""
+    seen: set[object] = set()
+    for instance, node, _ in rows:
+        target = question.zone.namer.target(instance, node, question.name)
+        if target is not None and (where := target.address or target.name) not in seen:
+            seen.add(where)
+            yield target
+
+
+def _srv_targets(question: Question, rows: Iterable[Row]) -> Iterable[tuple[Row, records.Target]]:
+    """Return the instances with their locations.
+
+    Of those with the same node, address and port, only the one with the highest weight counts.
+    """
+    found: dict[object, tuple[Row, records.Target]] = {}
     for row in rows:
         instance, node, _ = row
         target = question.zone.namer.target(instance, node, question.name)
-        if target is None:
-            continue
-        where = target.address or target.name
-        key = (where, instance.port, node.name) if question.rdtype == SRV else (where,)
-        if key not in seen:
-            seen.add(key)
-            yield row, target
+        if target is not None:
+            key = (target.address or target.name, instance.port, node.name)
+            if key not in found or _weight(row) > _weight(found[key][0]):
+                found[key] = (row, target)
+    return found.values()
+
+
+def _weight(row: Row) -> int:
+    instance, _, status = row
+    return records.weight(instance, status)

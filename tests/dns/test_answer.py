@@ -14,7 +14,7 @@ import pytest
 
 from raftreg.config import DnsSettings
 from raftreg.dns.answer import Answerer, Forward, Transport
-from raftreg.model import Status
+from raftreg.model import Status, Weights
 from tests.dns.catalogs import Builder, sample
 
 WALL_S = 1_700_000_000.0
@@ -347,3 +347,14 @@ def test_a_circle_of_names_ends() -> None:
     built.service("n", "a", address="b.service.consul")
     built.service("n", "b", address="a.service.consul")
     assert len(values(ask(built, "a.service.consul."))) <= 4
+
+
+def test_instances_at_one_address_and_port_have_the_highest_of_their_weights() -> None:
+    """They share an SRV record, whose weight must not depend on their random order."""
+    built, by = Builder(), answerer()
+    built.node("n1", "127.0.0.1")
+    for weight in (1, 7, 3):
+        built.service("n1", "web", id=f"w{weight}", port=80, weights=Weights(weight, 1))
+    for _ in range(20):
+        reply = ask(built, "web.service.consul.", "SRV", by=by)
+        assert values(reply) == ["1 7 80 n1.node.dc1.consul."]
