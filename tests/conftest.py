@@ -27,20 +27,19 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # No deadline: how long an example takes depends on the machine, and time belongs to the benchmarks.
-# A failing property prints the blob that replays it.
+# Each run has the same examples. A failing property prints the blob that replays it.
 settings.register_profile(
     "default",
     deadline=None,
+    derandomize=True,
     print_blob=True,
     suppress_health_check=[HealthCheck.too_slow],
 )
-# A longer search, for a night: HYPOTHESIS_PROFILE=thorough make test
-settings.register_profile("thorough", settings.get_profile("default"), max_examples=2000)
-# What gates a change must not depend on luck: the same examples each time. New ones are looked for
-# by everyone else's runs.
-settings.register_profile("ci", settings.get_profile("default"), derandomize=True)
-_default = "ci" if os.environ.get("CI") else "default"
-settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", _default))
+# A longer search with new examples, for a night: HYPOTHESIS_PROFILE=thorough make test
+settings.register_profile(
+    "thorough", settings.get_profile("default"), derandomize=False, max_examples=2000
+)
+settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 
 
 @pytest.fixture(autouse=True)
