@@ -49,7 +49,7 @@ _DIGEST_CHARS: Final = 16
 #: Resources as a whole, without names. Their rules have the name "".
 UNNAMED: Final = frozenset({Resource.ACL, Resource.KEYRING, Resource.MESH, Resource.OPERATOR})
 #: Resources whose names match in any letter case, as look-ups of these objects ignore it.
-_FOLDED: Final = frozenset(
+FOLDED: Final = frozenset(
     {
         Resource.AGENT,
         Resource.INTENTION,
@@ -131,7 +131,7 @@ class Rights:
         for rule in rules:
             of_resource = self._rules[rule.resource]
             table = of_resource.prefixes if rule.is_prefix else of_resource.exact
-            name = fold(rule.name) if rule.resource in _FOLDED else rule.name
+            name = fold(rule.name) if rule.resource in FOLDED else rule.name
             table[name] = _stronger(table.get(name), rule.level)
         mesh = self._rules[Resource.MESH]
         if not mesh.exact:  # as in Consul, the rule for the operator covers the mesh
@@ -178,7 +178,7 @@ class Rights:
             if level is Level.WRITE:
                 return self.allows_below(resource, "", level)
             return self.allows_any(resource, level)
-        if resource in _FOLDED:
+        if resource in FOLDED:
             name = fold(name)
         found = rules.exact.get(name)
         return (rules.level_of_prefix(name) if found is None else found) >= level
@@ -191,7 +191,7 @@ class Rights:
         if resource in UNNAMED:
             return self.allows(resource, "", level)
         rules = self._rules[resource]
-        if resource in _FOLDED:
+        if resource in FOLDED:
             prefix = fold(prefix)
         return rules.level_of_prefix(prefix) >= level and all(
             found >= level

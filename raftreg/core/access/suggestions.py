@@ -6,9 +6,10 @@ import json
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from raftreg.core.access.rights import UNNAMED, Level, Resource
+from raftreg.core.access.rights import FOLDED, UNNAMED, Level, Resource
+from raftreg.core.changes import fold
 
-_WORDS: Final = {Level.READ: "read", Level.WRITE: "write"}
+_WRITE: Final = "write"
 
 
 class Wanted(NamedTuple):
@@ -26,23 +27,51 @@ class Wanted(NamedTuple):
 
 def rules_for(wanted: Iterable[Wanted]) -> str:
     """Return rules in HCL that give these permissions, a line for each object, sorted."""
-    levels: dict[tuple[Resource, bool, str], Level] = {}
-    for each in wanted:
-        key = (each.resource, each.below and each.resource not in UNNAMED, each.name)
-        levels[key] = max(levels.get(key, Level.READ), each.level)
-    lines = []
-    for (resource, below, name), level in levels.items():
-        word = _WORDS[level]
+    needs = list(wanted)
+    writes = _Writes(needs)
+    lines = set()
+    for resource, name, below, _ in needs:
         if resource in UNNAMED:
-            lines.append(f'{resource.value} = "{word}"')
-        elif resource is Resource.INTENTION:
-            # They are part of the rule for the service, which needs a policy of its own.
-            own = levels.get((Resource.SERVICE, below, name), Level.READ)
-            policies = f'policy = "{_WORDS[own]}" intentions = "{word}"'
-            lines.append(_block(Resource.SERVICE, name, policies, below=below))
-        elif (Resource.INTENTION, below, name) not in levels or resource is not Resource.SERVICE:
-            lines.append(_block(resource, name, f'policy = "{word}"', below=below))
+            lines.add(f'{resource.value} = "{writes.word(resource, "", below=False)}"')
+            continue
+        # Intentions are part of the rule for their service, which allows reading them by default.
+        kind = Resource.SERVICE if resource is Resource.INTENTION else resource
+        policies = f'policy = "{writes.word(kind, name, below=below)}"'
+        if (
+            kind is Resource.SERVICE
+            and writes.word(Resource.INTENTION, name, below=below) == _WRITE
+        ):
+            policies += f' intentions = "{_WRITE}"'
+        lines.add(_block(kind, name, policies, below=below))
     return "\n".join(sorted(lines))
+
+
+class _Writes:
+    """The names and prefixes that must be writable.
+
+    The most specific rule decides. So a rule below such a prefix must allow writing, too.
+    """
+
+    def __init__(self, needs: Iterable[Wanted]) -> None:
+        self._found = {
+            (resource, below and resource not in UNNAMED, _compared(resource, name))
+            for resource, name, below, level in needs
+            if level is Level.WRITE
+        }
+
+    def word(self, resource: Resource, name: str, *, below: bool) -> str:
+        """Return the policy that the rule for a name or prefix needs: "read" or "write"."""
+        name = _compared(resource, name)
+        prefixes = ((resource, True, name[:end]) for end in range(len(name) + 1))
+        is_written = (resource, below, name) in self._found or not self._found.isdisjoint(prefixes)
+        return _WRITE if is_written else "read"
+
+
+def _compared(resource: Resource, name: str) -> str:
+    """Return a name in the form in which rules compare it."""
+    if resource in UNNAMED:
+        return ""
+    return fold(name) if resource in FOLDED else name
 
 
 def _block(resource: Resource, name: str, policies: str, *, below: bool) -> str:
