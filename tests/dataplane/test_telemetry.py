@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -182,6 +182,7 @@ def test_names_that_nobody_uses_make_room() -> None:
 
 
 @given(st.lists(st.floats(0, 3600), min_size=1, max_size=50))
+@example([2199.5323922224998])  # ends in half a nanosecond
 def test_durations_are_counted_as_histograms_do(durations: list[float]) -> None:
     """Buckets are the same as those of `Histogram`, and reports can be decoded."""
     tell, known = Telemetry(), Histogram()

@@ -133,7 +133,7 @@ def _histogram(buckets: dict[int, int], count: int, sum_s: float, max_s: float) 
     found = Histogram()
     found.counts = dict(buckets)
     found.count = count
-    found.max_ns = round(min(max_s, GREATEST_S) * _NS_PER_S)
+    found.max_ns = int(min(max_s, GREATEST_S) * _NS_PER_S + 0.5)  # as `Histogram.observe`
     # The registry checks these bounds, which rounding errors of the float sum can exceed.
     found.sum_ns = min(max(round(sum_s * _NS_PER_S), found.max_ns), found.max_ns * count)
     return found
