@@ -26,6 +26,7 @@ from raftreg_agent.checks.http import HttpRunner
 from raftreg_agent.checks.script import ScriptRunner
 from raftreg_agent.checks.tcp import TcpRunner, UdpRunner
 from tests.agent.mesh import free_port
+from tests.processes import runs
 from tests.streams import stream_server
 
 PASSING, WARNING, CRITICAL = Status.PASSING, Status.WARNING, Status.CRITICAL
@@ -279,15 +280,7 @@ async def test_a_script_that_takes_too_long_is_ended_with_its_children(
     assert result.status is CRITICAL
     assert result.output.startswith("Timed out (2s) running check.")
     leader, child = (int(pid) for pid in pids.read_text().split())
-    await eventually(lambda: not (_runs(leader) or _runs(child)))
-
-
-def _runs(pid: int) -> bool:
-    """Return whether a process runs; one that waits for its parent does not."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
-    except FileNotFoundError:
-        return False
+    await eventually(lambda: not (runs(leader) or runs(child)))
 
 
 async def test_a_script_that_is_not_there_is_critical() -> None:

@@ -11,6 +11,7 @@ import pytest
 
 from raftreg_cli.invoke import OUTPUT_BYTES_MAX, Ended, invoke
 from tests.e2e.waiting import until
+from tests.processes import runs
 
 
 @pytest.mark.parametrize("size_bytes", [0, 10, 3_000_000])
@@ -48,21 +49,13 @@ async def test_the_time_limit_ends_all_processes(tmp_path: Path) -> None:
     assert ended.timed_out
 
     async def gone() -> bool:
-        return not _runs(int(pid.read_text()))
+        return not runs(int(pid.read_text()))
 
     await until("the child is gone", gone)
     started = await invoke(["sh", "-c", f"sleep 600 & echo $! > {pid}"], capture=True)
     assert started == Ended(0)
-    assert _runs(int(pid.read_text())), "what it left behind on purpose is not ours to end"
+    assert runs(int(pid.read_text())), "what it left behind on purpose is not ours to end"
     os.kill(int(pid.read_text()), 9)
-
-
-def _runs(pid: int) -> bool:
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except FileNotFoundError:
-        return False
-    return state != "Z"
 
 
 async def test_a_call_that_is_cancelled_ends_its_program(tmp_path: Path) -> None:
@@ -76,4 +69,4 @@ async def test_a_call_that_is_cancelled_ends_its_program(tmp_path: Path) -> None
         call = group.create_task(invoke(["sh", "-c", f"echo $$ > {pid}; exec sleep 600"]))
         await until("the program runs", started)
         call.cancel()
-    assert not _runs(int(pid.read_text()))
+    assert not runs(int(pid.read_text()))

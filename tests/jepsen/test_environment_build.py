@@ -21,6 +21,7 @@ from jepsen_like.http import Endpoint, HttpClient
 from jepsen_like.nemeses import network
 from tests.e2e.waiting import until
 from tests.jepsen.test_environment_sandbox import ENTER, is_refused
+from tests.processes import runs
 
 pytestmark = pytest.mark.slow
 
@@ -170,7 +171,7 @@ async def test_processes_on_loopback_end_with_a_harness_that_is_killed(tmp_path:
     server = killed_after_its_first_line(command)
 
     async def gone() -> bool:
-        return not server.is_running() or server.status() == psutil.STATUS_ZOMBIE
+        return not runs(server.pid)
 
     await until("the server is gone", gone)
 

@@ -61,7 +61,7 @@ class IdleHost:
 
     def left(self) -> list[str]:
         """Return everything that is left of the sandbox; empty after a clean end."""
-        found = [f"process {p.pid} {p.status()}" for p in _living() if self.token in _words(p)]
+        found = [f"process {p.pid}" for p in _living() if self.token in _words(p)]
         found += [f"namespace of {p.pid}" for p in _living() if _namespace(p) in self.namespaces]
         found += [f"mount {line}" for line in _mounts() if "/run/netns" in line and "tmpfs" in line]
         found += [f"name {name}" for name in _names() if name == "n1"]
