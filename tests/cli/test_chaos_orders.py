@@ -23,6 +23,7 @@ from raftreg.mesh.chaos.orders import Order
 from raftreg_cli.chaos_orders import OrderFollower, holds_raftreg
 from raftreg_cli.child import Child
 from tests.cli.conftest import Dev, command_line
+from tests.processes import runs
 
 _WAIT_S_MAX = 30.0
 #: Starts a descendant, says both numbers, and waits.
@@ -239,7 +240,7 @@ async def test_a_program_is_killed_once_and_started_again() -> None:
         assert second != first
         asked = len(found.asked)
         await until(lambda: len(found.asked) > asked + 5)
-        assert psutil.Process(second).status() != psutil.STATUS_ZOMBIE
+        assert runs(second)
         assert found.asked[-1]["able"] == "kill,pause"
         assert found.asked.count({"instance": "w", "killed": "7"}) == 1
 

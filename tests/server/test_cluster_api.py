@@ -420,7 +420,7 @@ async def test_a_feed_that_fails_breaks_off(
     assert answer.startswith(b"HTTP/1.1 200")
     assert answer.count(b"HTTP/1.1") == 1
     assert not answer.endswith(b"0\r\n\r\n")  # nobody may take it for whole
-    assert not [record for record in whole_log.records if record.levelname == "ERROR"]
+    assert not [each for each in whole_log.records if each.exc_info or each.levelname == "ERROR"]
 
 
 async def test_a_view_of_another_history_starts_anew(api: Running) -> None:
