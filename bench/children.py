@@ -13,7 +13,7 @@ import msgspec
 
 from bench.failure import BenchFailure
 from bench.generator.jobs import AnyJob
-from raftreg_cli import die_with_parent
+from raftreg_cli.supervise import die_with_parent
 
 _T = TypeVar("_T")
 _ERROR_CHARS = 2000

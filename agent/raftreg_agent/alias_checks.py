@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable
 
 from raftreg.core.catalog import Catalog
 from raftreg.core.results import quoted
-from raftreg.http.checks import CheckDefinition, CheckKind
 from raftreg.model import Check, Status
+from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.registration.state import LocalState
 

@@ -23,17 +23,17 @@ from raftreg.dns.visible_view import VisibleView
 from raftreg.errors import ConfigurationError, NotProposed
 from raftreg.http.access import PUBLIC
 from raftreg.http.authorizer import AUTHORIZER, TOKEN_HEADER
-from raftreg.http.certificates import CertificateCollector
 from raftreg.http.exposure import warn_if_open
 from raftreg.http.fastpath.listener import HttpListener, http_listener
 from raftreg.http.fastpath.router import FastRouter
-from raftreg.http.meter import HttpMeter
-from raftreg.http.metrics_page import MetricsPage
+from raftreg.http.metrics.meter import HttpMeter
+from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.http.middleware import answer_errors
 from raftreg.http.operation import undocumented
 from raftreg.http.problems import path_not_found
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.ui.routes import page_routes
+from raftreg.tls.reloading import CertificateCollector
 from raftreg_agent.access import AgentAuthorizer, DnsIdentity, report_denials
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.discovery import ViewSource, agent_discovery_routes

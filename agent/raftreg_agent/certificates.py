@@ -26,11 +26,12 @@ from raftreg.client.options import Params
 from raftreg.client.retry import Backoff
 from raftreg.clock import Clock
 from raftreg.core.access.records import ANONYMOUS_SECRET
+from raftreg.core.changes import Topic
 from raftreg.core.spiffe import ServiceIdentity
 from raftreg.errors import RaftregError
-from raftreg.http.certificate_json import LeafJson, RootsJson
-from raftreg.http.watch import Topic, WatchHub
+from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.clock_offset import BACKDATED_S
+from raftreg.schema.certificate_json import LeafJson, RootsJson
 
 ROOTS_PATH = "/v1/connect/ca/roots"
 SIGN_PATH = "/v1/internal/connect/sign"

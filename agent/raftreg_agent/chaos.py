@@ -19,10 +19,10 @@ from raftreg.clock import Clock
 from raftreg.config.chaos import ChaosHostSettings
 from raftreg.core.config.entries.chaos import FaultKind
 from raftreg.errors import NotProposed, Rejected
-from raftreg.http.checks import CheckDefinition, CheckKind
 from raftreg.mesh.chaos.gates import OF_THE_AGENT, may_be_hit
 from raftreg.mesh.chaos.orders import HOST_ROWS_MAX, HostReport, Order, OrderTable
 from raftreg.model import Status
+from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg_agent.registration.registrations import Registrations
 from raftreg_agent.registration.state import LocalState, Source
 

@@ -27,8 +27,8 @@ from raftreg.clock import Clock
 from raftreg.core.catalog import Catalog
 from raftreg.core.vivaldi import Position
 from raftreg.errors import RaftregError
-from raftreg.http.coordinate_json import coord_json
 from raftreg.model import Coordinate
+from raftreg.schema.coordinate_json import coord_json
 
 PING_PATH = "/v1/internal/ping"
 UPDATE_PATH = "/v1/coordinate/update"

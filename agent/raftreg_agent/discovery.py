@@ -12,13 +12,13 @@ from raftreg.clock import Clock
 from raftreg.core.catalog import Catalog
 from raftreg.errors import NoLeader
 from raftreg.http.cache_control import NO_CONTROL, read_cache_control
-from raftreg.http.delta_queries import can_follow, catalog_follower
-from raftreg.http.delta_streams import DeltaStreams, Followed, wants_events
-from raftreg.http.discovery import ReadHead, discovery_routes, query_of
 from raftreg.http.operation import describe, operation_of
 from raftreg.http.params import Consistency, ReadOptions, read_options
-from raftreg.http.service_pages import service_pages_routes
-from raftreg.http.watch import RenderedCache, WatchHub
+from raftreg.http.reads.delta_queries import can_follow, catalog_follower
+from raftreg.http.reads.delta_streams import DeltaStreams, Followed, wants_events
+from raftreg.http.reads.discovery import ReadHead, discovery_routes, query_of
+from raftreg.http.reads.service_pages import service_pages_routes
+from raftreg.http.reads.watch import RenderedCache, WatchHub
 from raftreg_agent.view import CatalogView
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]

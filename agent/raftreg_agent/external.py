@@ -32,15 +32,15 @@ from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import CatalogVerb, CheckOp, Command, Deregister, ServiceOp, Txn
 from raftreg.core.delta import CatalogDelta
 from raftreg.errors import RaftregError
-from raftreg.http.checks import CheckDefinition, CheckKind
-from raftreg.http.external import (
+from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.external_checks import (
     HOST_CHECK,
     HOST_CHECK_NAME,
     external_definition,
     host_definition,
     is_external,
 )
-from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg_agent.checks.machine import CheckMachine, CheckResult, thresholds_of
 from raftreg_agent.checks.runners import Runner
 from raftreg_agent.checks.scheduler import CheckScheduler

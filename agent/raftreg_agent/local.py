@@ -24,10 +24,6 @@ from raftreg.config.tls import TlsSettings
 from raftreg.core.catalog import Catalog
 from raftreg.core.results import quoted
 from raftreg.errors import NotFound, NotProposed, RaftregError, Rejected
-from raftreg.http.certificates import certificate_files
-from raftreg.http.checks import CheckDefinition, CheckKind
-from raftreg.http.node_sync import check_key, service_key
-from raftreg.http.service_definition import ServiceDefinition
 from raftreg.model import (
     NODE_MAINTENANCE,
     SERVICE_MAINTENANCE_PREFIX,
@@ -35,6 +31,10 @@ from raftreg.model import (
     ServiceInstance,
     Status,
 )
+from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.node_sync import check_key, service_key
+from raftreg.schema.service_definition import ServiceDefinition
+from raftreg.tls.reloading import certificate_files
 from raftreg.version import CONSUL_API_VERSION
 from raftreg_agent.alias_checks import AliasChecks
 from raftreg_agent.background_tasks import BackgroundTasks

@@ -29,16 +29,14 @@ from raftreg.errors import (
     UnknownOutcome,
     Unreachable,
 )
-from raftreg.http import json
 from raftreg.http.access import PUBLIC
-from raftreg.http.author import AUTHOR_HEADER, MESSAGE_HEADER
 from raftreg.http.authorizer import TOKEN_FROM_HEADER, token_of
-from raftreg.http.delta_streams import BEAT_S, relay, wants_events
-from raftreg.http.discovery import query_of
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
 from raftreg.http.params import read_options
 from raftreg.http.problems import TooManyWatches
+from raftreg.http.reads.delta_streams import BEAT_S, relay, wants_events
+from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import (
     AGENT_HEADER,
     GZIP_BYTES_MIN,
@@ -50,6 +48,8 @@ from raftreg.http.reply import (
     wants_gzip,
 )
 from raftreg.http.request_origin import FORWARDED_HEADER, address_of
+from raftreg.schema import json
+from raftreg.schema.author import AUTHOR_HEADER, MESSAGE_HEADER
 
 KV_PREFIX = "/v1/kv/"
 SNAPSHOT_PATH = "/v1/snapshot"

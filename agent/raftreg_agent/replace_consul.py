@@ -28,10 +28,10 @@ from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
 from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
-from raftreg.http.checks import CheckDefinition, CheckKind, check_definition
-from raftreg.http.node_sync import check_key, service_key
-from raftreg.http.service_definition import ServiceDefinition, service_definition
 from raftreg.model import Status
+from raftreg.schema.checks import CheckDefinition, CheckKind, check_definition
+from raftreg.schema.node_sync import check_key, service_key
+from raftreg.schema.service_definition import ServiceDefinition, service_definition
 from raftreg_agent.local import LocalAgent, maintenance_check
 from raftreg_agent.registration.record_log import write_durably
 from raftreg_agent.registration.state import KnownStatus, LocalService, Source

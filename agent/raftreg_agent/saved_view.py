@@ -20,7 +20,7 @@ import structlog
 
 from raftreg.clock import Clock
 from raftreg.durable import sync_directory
-from raftreg.http.view_frames import content_frames, reset_frame
+from raftreg.schema.view_frames import content_frames, reset_frame
 from raftreg_agent.registration.record_log import open_private
 from raftreg_agent.view import CatalogView
 

@@ -6,7 +6,7 @@ import ssl
 
 from raftreg.client.tls import ClientTls
 from raftreg.config import AgentSettings
-from raftreg.http.certificates import certificate_files
+from raftreg.tls.reloading import certificate_files
 
 
 def server_tls(settings: AgentSettings) -> ClientTls:

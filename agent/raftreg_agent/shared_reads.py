@@ -26,15 +26,15 @@ from raftreg.client.http import INDEX_HEADER, Response
 from raftreg.client.options import ParamValue
 from raftreg.errors import RaftregError
 from raftreg.http.access import Authorization
-from raftreg.http.catalog_queries import CatalogQuery
-from raftreg.http.discovery import CatalogSource
 from raftreg.http.fastpath.gate import ReadGate, Spawn
 from raftreg.http.fastpath.reads import ReadContext, send_error, send_response
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import Caller, FastRoute
 from raftreg.http.params import ReadOptions, query_from
+from raftreg.http.reads.catalog_queries import CatalogQuery
+from raftreg.http.reads.discovery import CatalogSource
+from raftreg.http.reads.watch import ALL
 from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, gzip_bytes
-from raftreg.http.watch import ALL
 from raftreg_agent.proxy import forwarded_head
 
 READS_MAX: Final = 4096

@@ -29,8 +29,8 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.delta import decode_config, decode_deltas
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import ConnectionLost, RaftregError
-from raftreg.http.view_frames import DECIDES
-from raftreg.http.watch import WatchHub
+from raftreg.http.reads.watch import WatchHub
+from raftreg.schema.view_frames import DECIDES
 from raftreg_agent.tokens import lacks_permission
 
 VIEW_PATH = "/v1/internal/view"

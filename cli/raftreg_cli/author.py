@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import click
 
-from raftreg.http.author import (
+from raftreg.schema.author import (
     AUTHOR_CHARS_MAX,
     AUTHOR_HEADER,
     MESSAGE_CHARS_MAX,

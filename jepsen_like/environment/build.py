@@ -31,7 +31,7 @@ from jepsen_like.environment.api import DiskControl, Host, Need, Network
 from jepsen_like.environment.clock import Clock
 from jepsen_like.environment.hosts import HTTP_PORT, RAFT_PORT, Busy, ProcessHost
 from jepsen_like.mesh import layout
-from raftreg_cli import die_with_parent
+from raftreg_cli.supervise import die_with_parent
 
 SERVERS_MAX: Final = 15
 SPARES_MAX: Final = 15

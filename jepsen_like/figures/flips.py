@@ -37,7 +37,7 @@ from jepsen_like.figures.workspace import (
     until,
 )
 from jepsen_like.http import Endpoint, HttpClient
-from raftreg_cli import die_with_parent
+from raftreg_cli.supervise import die_with_parent
 
 WRITES: Final = 2_500
 SNAPSHOT_ENTRIES: Final = 300

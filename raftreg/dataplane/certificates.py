@@ -29,9 +29,9 @@ from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.clock_faults import clock_fault
 from raftreg.dataplane.log import get_logger
 from raftreg.errors import Forbidden, RaftregError, Unreachable
-from raftreg.http.certificate_json import LeafJson, RootsJson
 from raftreg.mesh.clock_offset import Validity, offset_text
 from raftreg.mesh.intention import source_of
+from raftreg.schema.certificate_json import LeafJson, RootsJson
 
 ROOTS_PATH: Final = "/v1/agent/connect/ca/roots"
 LEAF_PATH: Final = "/v1/agent/connect/ca/leaf/"

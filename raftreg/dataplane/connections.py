@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates
-from raftreg.http.tls_transport import TlsChannel, TlsTransport
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Instance
+from raftreg.tls.transport import TlsChannel, TlsTransport
 
 HANDSHAKE_S: Final = 10.0
 #: Limits on a DNS name and on its labels (RFC 1035, section 2.3.4).

@@ -13,9 +13,9 @@ from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.telemetry.telemetry import Window
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError, Unreachable
-from raftreg.mesh.breaker_rows import BreakerRow
-from raftreg.mesh.report import REPORT_PATH, ReportBuffer, decode_plans
 from raftreg.mesh.resilience.retry_planner import Plan
+from raftreg.mesh.stats.breaker_rows import BreakerRow
+from raftreg.mesh.stats.report import REPORT_PATH, ReportBuffer, decode_plans
 
 REPORT_EVERY_S: Final = 2.0
 LAST_S: Final = 2.0

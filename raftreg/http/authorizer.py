@@ -12,6 +12,7 @@ from raftreg.core.access.principals import Principal, Principals
 from raftreg.core.access.records import HASHED, AclSettings, Mode
 from raftreg.core.access.rights import Rights
 from raftreg.core.access.table import AclTable
+from raftreg.core.changes import Topic
 from raftreg.errors import RaftregError
 from raftreg.http.access import (
     AUTHORIZATION,
@@ -29,7 +30,6 @@ from raftreg.http.denials import Denials
 from raftreg.http.guard import SAFE_METHODS
 from raftreg.http.operation import needs_of
 from raftreg.http.url_tokens import UrlTokens
-from raftreg.http.watch import Topic
 
 TOKEN_HEADER: Final = "X-Consul-Token"
 #: Header of a refusal, and of requests that an agent forwards: source of the token, see `Token`.

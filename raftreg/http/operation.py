@@ -31,15 +31,6 @@ _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 _ATTRIBUTE = "__raftreg_operation__"
 _NEEDS = "__raftreg_needs__"
 
-#: A Go duration (`10s`, `1m30s`, `1.5h`), see `raftreg.durations.parse_duration`.
-Duration = Annotated[
-    str,
-    Meta(
-        pattern=r"^[0-9]{1,6}(\.[0-9]{1,3})?(ns|us|ms|s|m|h)$",
-        description="a duration as in Go: `10s`, `1m30s`, `500ms`",
-        examples=["10s", "1m"],
-    ),
-]
 #: An index or another unsigned 64-bit number.
 Unsigned = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 

@@ -9,14 +9,14 @@ from aiohttp import web
 from raftreg.core.config.entry_history import Stamp
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import authorization_of
-from raftreg.http.author import (
+from raftreg.http.operation import Param
+from raftreg.http.reply import AGENT_HEADER
+from raftreg.schema.author import (
     AUTHOR_CHARS_MAX,
     AUTHOR_HEADER,
     MESSAGE_CHARS_MAX,
     MESSAGE_HEADER,
 )
-from raftreg.http.operation import Param
-from raftreg.http.reply import AGENT_HEADER
 
 FORWARDED_HEADER = "X-Forwarded-For"
 ADDRESS_CHARS_MAX = 64

@@ -23,34 +23,31 @@ from raftreg.core.commands import Command
 from raftreg.core.results import Outcome
 from raftreg.errors import ConfigurationError, NotProposed
 from raftreg.http.authorizer import AUTHORIZER, Authorizer
-from raftreg.http.certificates import CertificateCollector
-from raftreg.http.delta_queries import catalog_follower
-from raftreg.http.delta_streams import DeltaStreams, Followed
-from raftreg.http.discovery import discovery_routes
 from raftreg.http.fastpath.listener import HttpListener, http_listener
-from raftreg.http.meter import HttpMeter
-from raftreg.http.metrics_page import MetricsPage
+from raftreg.http.metrics.meter import HttpMeter
+from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.http.middleware import answer_errors
-from raftreg.http.service_pages import service_pages_routes
+from raftreg.http.reads.delta_queries import catalog_follower
+from raftreg.http.reads.delta_streams import DeltaStreams, Followed
+from raftreg.http.reads.discovery import discovery_routes
+from raftreg.http.reads.service_pages import service_pages_routes
+from raftreg.http.reads.watch import WatchHub
 from raftreg.http.ui.routes import page_routes
-from raftreg.http.watch import WatchHub
 from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
 from raftreg.server.access_reports import AccessReports
-from raftreg.server.access_upkeep import AccessUpkeep
-from raftreg.server.api.acl import AccessControl
+from raftreg.server.acl.denials import AccessModes
+from raftreg.server.acl.routes import AccessControl
+from raftreg.server.acl.upkeep import AccessUpkeep
 from raftreg.server.api.autopilot import Autopilot
 from raftreg.server.api.base import Context
 from raftreg.server.api.catalog import Catalog
 from raftreg.server.api.chain import DiscoveryChains
-from raftreg.server.api.chaos import ChaosExperiments
 from raftreg.server.api.config_entry import ConfigEntries
 from raftreg.server.api.config_history import ConfigHistory
 from raftreg.server.api.connect import ConnectAuthority
 from raftreg.server.api.coordinate import CoordinateRoutes
-from raftreg.server.api.denials import AccessModes
 from raftreg.server.api.events import Events
-from raftreg.server.api.findings import Findings
 from raftreg.server.api.gateway import Gateways
 from raftreg.server.api.intention import Intentions
 from raftreg.server.api.internal import Internal
@@ -58,7 +55,6 @@ from raftreg.server.api.keyring import Keyring
 from raftreg.server.api.kv import KV
 from raftreg.server.api.mesh import CallRecordRoutes
 from raftreg.server.api.prepared_query import PreparedQueries
-from raftreg.server.api.rollout import Rollouts
 from raftreg.server.api.session import Sessions
 from raftreg.server.api.shared_keys import SharedKeyRoutes
 from raftreg.server.api.snapshot import Snapshots
@@ -67,28 +63,32 @@ from raftreg.server.api.txn import Transactions
 from raftreg.server.api.ui import UserInterface
 from raftreg.server.call_records import CallRecords
 from raftreg.server.certificate_issuer import CertificateIssuer
-from raftreg.server.chaos import ChaosLeader
+from raftreg.server.chaos.dates import DateKeeper
+from raftreg.server.chaos.findings import Findings
+from raftreg.server.chaos.leader import ChaosLeader
+from raftreg.server.chaos.routes import ChaosExperiments
 from raftreg.server.consul import Consul
 from raftreg.server.coordinates import CoordinateQueue, NearSorter
-from raftreg.server.dates import DateKeeper
 from raftreg.server.disks import Disks
-from raftreg.server.external_ttl import ExternalTtls
+from raftreg.server.expiry.external_ttl import ExternalTtls
+from raftreg.server.expiry.keys import KeyExpiry
+from raftreg.server.expiry.leases import Leases
+from raftreg.server.expiry.renewals import RENEW, RenewalQueue
 from raftreg.server.fastpath import MoreEndpoints, server_router
 from raftreg.server.json.openapi import OpenApi
-from raftreg.server.key_expiry import KeyExpiry
 from raftreg.server.leader_channel import LeaderChannel
 from raftreg.server.leadership import Leadership
-from raftreg.server.leases import Leases
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.maintenance import BootstrapEntries, Maintenance
 from raftreg.server.metrics import ServerCollector, counters_of
 from raftreg.server.prepared_queries import QueryRunner
 from raftreg.server.reads import Reads
-from raftreg.server.renewals import RENEW, RenewalQueue
-from raftreg.server.rollouts import RolloutLeader
+from raftreg.server.rollouts.leader import RolloutLeader
+from raftreg.server.rollouts.routes import Rollouts
 from raftreg.server.shared_keys import SharedKeyRequests
 from raftreg.server.viewfeed import ViewFeed
 from raftreg.server.writes import Writes
+from raftreg.tls.reloading import CertificateCollector
 from raftreg.version import build
 
 _log = structlog.get_logger(__name__)

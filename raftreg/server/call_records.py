@@ -18,10 +18,10 @@ import structlog
 from raftreg.clock import Clock
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.errors import NoLeader, NotProposed, RaftregError
-from raftreg.mesh.call_statistics import CallStatistics, LegsListener, TrafficListener
-from raftreg.mesh.report import decode_report
 from raftreg.mesh.settings import DEFAULTS, ServiceSettings
 from raftreg.mesh.settings_reader import service_settings
+from raftreg.mesh.stats.call_statistics import CallStatistics, LegsListener, TrafficListener
+from raftreg.mesh.stats.report import decode_report
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.machine import RegistryMachine

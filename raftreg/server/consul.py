@@ -21,8 +21,8 @@ from raftreg.config import ConsulSettings, HttpLimits
 from raftreg.durations import format_duration
 from raftreg.errors import NotProposed, RaftregError, Rejected, UnknownOutcome
 from raftreg.http.authorizer import AUTHORIZER
-from raftreg.http.discovery import query_of
 from raftreg.http.problems import TooManyWatches
+from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import TEXT, Reply, header, json_reply
 from raftreg.model import SERF_HEALTH, Session
 

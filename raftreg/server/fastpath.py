@@ -16,18 +16,18 @@ from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.shared_keys import ENTRY, KIND
 from raftreg.errors import NotProposed, RaftregError
 from raftreg.http.access import UNCHECKED, AclNotFound, Authorization
-from raftreg.http.discovery import ReadHead, source_lines
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.catalog import catalog_endpoints, fast_options
 from raftreg.http.fastpath.gate import ReadGate, Spawn
 from raftreg.http.fastpath.reads import ReadContext, ReadRoute, send_written
 from raftreg.http.fastpath.responses import INTERNAL_ERROR, PreparedResponse, prepared_error
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute, FastRouter
-from raftreg.http.json import dumps
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import ReadOptions
+from raftreg.http.reads.discovery import ReadHead, source_lines
 from raftreg.http.reply import FALSE, GZIP_BYTES_MIN, GZIP_HEAD, JSON, TEXT, TRUE, gzip_bytes
 from raftreg.model import KVEntry
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context
 from raftreg.server.api.kv import NOSNIFF, PREFIX, ROUTE, expires_in_header
 from raftreg.server.json.kv import kv_json

@@ -21,11 +21,11 @@ from raftreg.core.config.entry_writes import entry_form_refusal
 from raftreg.core.identity import identity_entry, identity_of
 from raftreg.core.results import Outcome, Refused
 from raftreg.errors import ConfigurationError, RaftregError
-from raftreg.http.config_body import config_entry
-from raftreg.http.config_files import FiledEntry, read_entries
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaAPI, Role
-from raftreg.server.access_upkeep import AccessUpkeep
+from raftreg.schema.config_body import config_entry
+from raftreg.schema.config_files import FiledEntry, read_entries
+from raftreg.server.acl.upkeep import AccessUpkeep
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
 

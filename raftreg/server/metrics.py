@@ -14,14 +14,14 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from raftreg.clock import Clock, SystemClock
+from raftreg.http.reads.watch import WatchHub
 from raftreg.http.url_tokens import UrlTokens
-from raftreg.http.watch import WatchHub
 from raftreg.model import BRIDGE_TIMES, SERF_HEALTH, SERVER_SERVICE, Status
 from raftreg.raft.api import ReplicaAPI, ReplicaStatus, Role
 from raftreg.raft.metrics import Distribution, NodeMetrics
 from raftreg.server.api.autopilot import health_json, settings_of
-from raftreg.server.key_expiry import KeyExpiry
-from raftreg.server.leases import Leases
+from raftreg.server.expiry.keys import KeyExpiry
+from raftreg.server.expiry.leases import Leases
 from raftreg.server.machine import RegistryMachine
 
 _TIME_DIGITS_MAX: Final = 12

@@ -16,12 +16,12 @@ from msgspec.structs import replace
 from raftreg.clock import Clock
 from raftreg.core.access.records import row_topic
 from raftreg.core.catalog import Catalog
-from raftreg.core.changes import ALL
+from raftreg.core.changes import ALL, Topic
 from raftreg.core.state import State
 from raftreg.errors import NoLeader
-from raftreg.http.discovery import ReadHead
 from raftreg.http.params import Consistency, ReadOptions
-from raftreg.http.watch import Indexed, RenderedCache, Topic, WatchHub, block
+from raftreg.http.reads.discovery import ReadHead
+from raftreg.http.reads.watch import Indexed, RenderedCache, WatchHub, block
 from raftreg.raft.api import ReplicaAPI
 from raftreg.server.machine import RegistryMachine
 

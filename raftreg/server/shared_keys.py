@@ -47,9 +47,9 @@ from raftreg.errors import (
     Rejected,
     UnknownOutcome,
 )
-from raftreg.http.discovery import query_of
 from raftreg.http.params import DEFAULT_READ, Consistency, read_options
-from raftreg.http.watch import ALL
+from raftreg.http.reads.discovery import query_of
+from raftreg.http.reads.watch import ALL
 from raftreg.model import Session
 from raftreg.server.consul import Consul, Json, check_not_forwarded, consul_reply
 from raftreg.server.reads import Reads

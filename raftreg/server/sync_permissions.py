@@ -15,8 +15,8 @@ import msgspec
 from raftreg.core.catalog import Catalog
 from raftreg.core.commands import NodeSync
 from raftreg.core.rows import written_services
-from raftreg.http.node_sync import RefusedRow, check_key, service_key
 from raftreg.model import Check, ServiceInstance
+from raftreg.schema.node_sync import RefusedRow, check_key, service_key
 
 #: Returns why a row may not be written, or "". Its arguments are the row's key and service name.
 FindDenial = Callable[[str, str], str]

@@ -30,7 +30,8 @@ from raftreg.core.access.feed import AclDelta, present_row
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.config.entries import OF_THE_MESH
 from raftreg.core.delta import CatalogDelta, ConfigDelta
-from raftreg.http.view_frames import (
+from raftreg.http.reads.watch import WatchHub
+from raftreg.schema.view_frames import (
     acl_frames,
     config_frames,
     content_frames,
@@ -38,7 +39,6 @@ from raftreg.http.view_frames import (
     frame,
     reset_frame,
 )
-from raftreg.http.watch import WatchHub
 from raftreg.server.machine import RegistryMachine
 
 RING_DELTAS_MAX = 10_000

@@ -24,14 +24,14 @@ from raftreg.core.commands import Command, Deregister, NodeSync
 from raftreg.core.digest import node_digest
 from raftreg.core.results import Refused
 from raftreg.errors import RaftregError
-from raftreg.http import json
-from raftreg.http.discovery import ReadHead, discovery_routes
 from raftreg.http.middleware import Handler
 from raftreg.http.params import ReadOptions
 from raftreg.http.problems import problem, text_response
-from raftreg.http.view_frames import frame
-from raftreg.http.watch import RenderedCache, WatchHub
+from raftreg.http.reads.discovery import ReadHead, discovery_routes
+from raftreg.http.reads.watch import RenderedCache, WatchHub
 from raftreg.listening import AppRunner
+from raftreg.schema import json
+from raftreg.schema.view_frames import frame
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.viewfeed import ViewFeed
 from raftreg_agent.app import AgentApp

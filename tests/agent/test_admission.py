@@ -11,8 +11,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftreg.core import levels
-from raftreg.http.service_definition import ServiceDefinition
 from raftreg.model import ServiceInstance
+from raftreg.schema.service_definition import ServiceDefinition
 from raftreg_agent.admission import NotAdmitted
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry

@@ -22,9 +22,9 @@ from raftreg.core.delta import CatalogDelta
 from raftreg.core.results import Refused, TxnResult
 from raftreg.core.state import State
 from raftreg.errors import NotProposed
-from raftreg.http.checks import CheckDefinition, CheckKind
-from raftreg.http.external import HOST_CHECK, external_definition, host_definition
 from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.external_checks import HOST_CHECK, external_definition, host_definition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.external import ExternalChecks, owner_of
 from tests.server.conftest import until

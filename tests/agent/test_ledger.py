@@ -9,9 +9,9 @@ from raftreg.core.apply import apply
 from raftreg.core.commands import NodeSync
 from raftreg.core.digest import node_digest
 from raftreg.core.state import State
-from raftreg.http.checks import CheckDefinition, CheckKind
-from raftreg.http.service_definition import ServiceDefinition
 from raftreg.model import SERF_HEALTH, Node, ServiceInstance, Status
+from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.state import LocalState, Source

@@ -12,9 +12,9 @@ from raftreg.clock import ManualClock
 from raftreg.core.commands import ConfigSet
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.errors import InvalidRequest
-from raftreg.http.config_body import config_entry
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
 from raftreg.model import Node, ServiceInstance
+from raftreg.schema.config_body import config_entry
 from raftreg_agent.mesh.compile import Compiler, ProxyContext
 from tests.agent.entry_values import entries
 from tests.core.registry_rig import Registry

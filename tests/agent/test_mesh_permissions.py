@@ -19,7 +19,7 @@ from raftreg.clock import SystemClock
 from raftreg.dataplane.sidecar.app import Sidecar
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.listening import AppRunner
-from raftreg.mesh.report import ReportBuffer
+from raftreg.mesh.stats.report import ReportBuffer
 from tests.agent.mesh import free_port
 from tests.agent.registry import Registry, registry
 from tests.e2e.waiting import until

@@ -21,9 +21,9 @@ from raftreg.http.reply import AGENT_HEADER
 from raftreg.listening import AppRunner
 from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.proxy_config import ConfigRequest
-from raftreg.mesh.report import SERVICES_MAX, decode_report
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.rollout.legs import Leg
+from raftreg.mesh.stats.report import SERVICES_MAX, decode_report
 from raftreg_agent.mesh import proxy_metrics
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics, admin_addresses
 from raftreg_agent.mesh.reports import ReportForwarder

@@ -22,9 +22,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
-from raftreg.http.checks import CheckKind
 from raftreg.listening import AppRunner
 from raftreg.model import Status
+from raftreg.schema.checks import CheckKind
 from raftreg_agent.checks import h2ping
 from raftreg_agent.checks.docker import DockerRunner
 from raftreg_agent.checks.grpc import GrpcRunner

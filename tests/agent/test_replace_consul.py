@@ -9,9 +9,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from raftreg.http.checks import CheckKind
-from raftreg.http.node_sync import service_key
 from raftreg.model import Status
+from raftreg.schema.checks import CheckKind
+from raftreg.schema.node_sync import service_key
 from raftreg_agent.replace_consul import read_registrations, until_free
 
 

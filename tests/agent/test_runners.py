@@ -17,9 +17,9 @@ import trustme
 from aiohttp import web
 
 from raftreg.errors import InvalidRequest
-from raftreg.http.checks import CheckDefinition, CheckKind
 from raftreg.listening import AppRunner
 from raftreg.model import Check, Status
+from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg_agent.alias_checks import alias_result
 from raftreg_agent.checks.grpc import GrpcRunner, decode_response, encode_request, require_grpc
 from raftreg_agent.checks.http import HttpRunner

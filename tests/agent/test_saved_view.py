@@ -12,8 +12,8 @@ from raftreg.clock import ManualClock
 from raftreg.core.access.feed import AclDelta
 from raftreg.core.access.records import AclSettings, Mode
 from raftreg.core.delta import CatalogDelta
-from raftreg.http.view_frames import acl_frames, deltas_frame, reset_frame
 from raftreg.model import Node
+from raftreg.schema.view_frames import acl_frames, deltas_frame, reset_frame
 from raftreg_agent import saved_view
 from raftreg_agent.saved_view import FILE_NAME, SavedView
 from raftreg_agent.view import CatalogView

@@ -22,13 +22,13 @@ from raftreg.core.access.table import AclTable
 from raftreg.core.catalog import Catalog
 from raftreg.errors import NoLeader, NotProposed
 from raftreg.http.authorizer import NO_TOKEN, Authorizer, Token
-from raftreg.http.catalog_queries import CatalogQuery
-from raftreg.http.discovery import CatalogSource
 from raftreg.http.fastpath.access import FastAuthorizer, SentToken
 from raftreg.http.fastpath.reads import ReadContext
-from raftreg.http.meter import HttpMeter
+from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.params import query_from, read_options
-from raftreg.http.watch import RenderedCache, WatchHub
+from raftreg.http.reads.catalog_queries import CatalogQuery
+from raftreg.http.reads.discovery import CatalogSource
+from raftreg.http.reads.watch import RenderedCache, WatchHub
 from raftreg_agent.shared_reads import SharedReadRoute, SharedReads
 
 PATH = "/v1/health/service/web"

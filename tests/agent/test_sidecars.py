@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftreg.client import ANY_STATUS, RegistryClient
-from raftreg.http import json
+from raftreg.schema import json
 from tests.agent.mesh import running, servers, settings_for
 
 REGISTER = "/v1/agent/service/register"

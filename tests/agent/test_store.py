@@ -12,9 +12,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftreg.errors import ConfigurationError
-from raftreg.http.checks import CheckDefinition, CheckKind
-from raftreg.http.service_definition import ServiceDefinition
 from raftreg.model import ServiceInstance, Status
+from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.service_definition import ServiceDefinition
 from raftreg_agent.definitions import load
 from raftreg_agent.registration.record_log import REWRITE_BYTES_MIN, Key, RecordLog
 from raftreg_agent.registration.state import KnownStatus

@@ -11,8 +11,8 @@ import dns.rcode
 import pytest
 
 from raftreg.core.commands import ConfigDelete, ConfigSet, Deregister, NodeSync, Register
-from raftreg.http import view_frames
 from raftreg.model import ConfigEntry, Node, ServiceInstance
+from raftreg.schema import view_frames
 from tests.agent.mesh import Server, running, servers, settings_for
 
 

@@ -17,9 +17,9 @@ from click.testing import CliRunner
 
 from raftreg.client.api import RegistryClient
 from raftreg.errors import RaftregError
-from raftreg_cli import die_with_parent
 from raftreg_cli.demo import plan as plans
 from raftreg_cli.main import cli
+from raftreg_cli.supervise import die_with_parent
 
 START_S_MAX = 30.0
 

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 import pytest
 
-from raftreg_cli.cluster import _disk
+from raftreg_cli.commands.operator import _disk
 from tests.cli.conftest import START_S_MAX, Dev, Ran, command_line
 
 

@@ -11,9 +11,9 @@ import pytest
 
 from raftreg.errors import ConfigurationError
 from raftreg_agent import definitions
-from raftreg_cli.chaos_orders import holds_raftreg
 from raftreg_cli.demo import cluster
 from raftreg_cli.demo import plan as plans
+from raftreg_cli.supervise.chaos_orders import holds_raftreg
 
 
 def test_a_busy_block_is_skipped(tmp_path: Path) -> None:

@@ -11,7 +11,6 @@ import pytest
 
 from raftreg.client import records
 from raftreg.client.http import Response
-from raftreg.http import catalog_json
 from raftreg.model import (
     Check,
     KVEntry,
@@ -23,6 +22,7 @@ from raftreg.model import (
     Status,
     Weights,
 )
+from raftreg.schema import catalog_json
 from raftreg.server.json.kv import kv_json
 from raftreg.server.json.session import session_json
 

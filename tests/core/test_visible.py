@@ -8,8 +8,8 @@ from raftreg.core.access.visible import VisibleCatalog, forbidden, visible
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Changes
 from raftreg.core.rows import CatalogRows
-from raftreg.http import catalog_queries as queries
 from raftreg.http.params import ReadOptions
+from raftreg.http.reads import catalog_queries as queries
 from raftreg.model import Check, Node, ServiceInstance, Status
 
 NODES = ("n1", "n2", "N2", "prod-1")

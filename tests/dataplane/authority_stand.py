@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from raftreg.clock import SystemClock
 from raftreg.core.connect_ca import Authority, Root
 from raftreg.core.spiffe import ServiceIdentity
-from raftreg.http import json
+from raftreg.schema import json
 from raftreg.server.api.connect import roots_json
 from raftreg.server.certificates import new_root, sign_leaf
 from raftreg_agent.certificates import request_of

@@ -12,10 +12,10 @@ from raftreg.client.http import Response
 from raftreg.dataplane.reporter import Reporter
 from raftreg.errors import ConnectionLost, RaftregError, Unreachable
 from raftreg.mesh.events import VersionCalled
-from raftreg.mesh.report import STALE_S, MeshPlans, MeshReport, decode_report
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.rollout.legs import Leg
+from raftreg.mesh.stats.report import STALE_S, MeshPlans, MeshReport, decode_report
 from tests.dataplane.mesh_stand import BAD, OK, RESET, Stand
 
 PLAN = Plan(delays_s=(0.2,), recovered_share=0.9, repeats_expected=1.0, wait_expected_s=0.2)

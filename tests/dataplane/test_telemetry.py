@@ -15,7 +15,7 @@ from raftreg.dataplane.telemetry.telemetry import Telemetry
 from raftreg.mesh.events import CallEnded, Result
 from raftreg.mesh.histogram import Histogram
 from raftreg.mesh.resilience.retry_planner import Plan
-from raftreg.mesh.traffic import OTHERS, CodeClass
+from raftreg.mesh.stats.traffic import OTHERS, CodeClass
 from raftreg.mesh.types import Call, Outcome, Reason
 from tests.dataplane.mesh_stand import BAD, OK, RESET, Stand
 

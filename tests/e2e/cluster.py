@@ -12,7 +12,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from raftreg_cli import die_with_parent
+from raftreg_cli.supervise import die_with_parent
 from tests.e2e.addresses import AddressBlock
 
 RAFT_PORT, HTTP_PORT, DNS_PORT = 8300, 8500, 8600

@@ -4,7 +4,7 @@ It also allows all kinds of faults at the same time.
 """
 
 from raftreg.mesh.chaos import gates, machine, measure
-from raftreg.server import chaos
+from raftreg.server.chaos import leader as chaos
 from raftreg_cli.main import main
 
 if __name__ == "__main__":

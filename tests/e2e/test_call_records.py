@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from raftreg.mesh.report import REPORT_PATH
+from raftreg.mesh.stats.report import REPORT_PATH
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.waiting import until

@@ -16,8 +16,8 @@ import aiohttp
 import psutil
 import pytest
 
-from raftreg.mesh.report import ReportBuffer
-from raftreg.mesh.traffic import CodeClass, Key, Sums
+from raftreg.mesh.stats.report import ReportBuffer
+from raftreg.mesh.stats.traffic import CodeClass, Key, Sums
 from raftreg.mesh.types import Outcome
 from tests.e2e import cluster as clusters
 from tests.e2e import short_chaos

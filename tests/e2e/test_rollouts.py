@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from raftreg.mesh.report import ReportBuffer
+from raftreg.mesh.stats.report import ReportBuffer
 from tests.e2e.released import unpack_released
 from tests.e2e.test_mixed_versions import same_state
 from tests.e2e.waiting import until

@@ -8,7 +8,7 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.mesh.traffic import CodeClass
+from raftreg.mesh.stats.traffic import CodeClass
 from raftreg_cli.envoy.call_statistics import EnvoyCallStatistics, Stats
 
 HTTP = "http.outbound/api.downstream_rq_"

@@ -9,7 +9,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from raftreg_cli import die_with_parent
+from raftreg_cli.supervise import die_with_parent
 from tests.e2e.cluster import clean_environment
 from tests.tools import find
 

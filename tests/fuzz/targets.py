@@ -30,30 +30,26 @@ from raftreg.dns.answer import Answerer, Forward, Transport
 from raftreg.dns.external_data import ExternalData
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import RaftregError
-from raftreg.http import catalog_json, json
-from raftreg.http.checks import check_definition
-from raftreg.http.config_body import config_entry
-from raftreg.http.exposition import NoExposition, families, merged
 from raftreg.http.fastpath.head import read_fields, read_line
-from raftreg.http.fields import Fields
-from raftreg.http.filter import compile_filter
-from raftreg.http.filter_fields import HEALTH_ENTRY
+from raftreg.http.metrics.exposition import NoExposition, families, merged
 from raftreg.http.params import (
     Query,
     query_from,
     read_options,
 )
-from raftreg.http.service_definition import service_definition
-from raftreg.mesh.call_statistics import CallStatistics
-from raftreg.mesh.report import ReportBuffer, decode_report
+from raftreg.mesh.stats.call_statistics import CallStatistics
+from raftreg.mesh.stats.report import ReportBuffer, decode_report
 from raftreg.model import Node
 from raftreg.raft import messages
 from raftreg.raft.network import wire
-from raftreg.server.api.kv import decoded
-from raftreg.server.api.session import session_of
-from raftreg.server.api.txn import operations_of
-from raftreg.server.archive import extract_state
-from raftreg.server.json.acl import (
+from raftreg.schema import catalog_json, json
+from raftreg.schema.checks import check_definition
+from raftreg.schema.config_body import config_entry
+from raftreg.schema.fields import Fields
+from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter_fields import HEALTH_ENTRY
+from raftreg.schema.service_definition import service_definition
+from raftreg.server.acl.json import (
     expires_ms_of,
     policy_json,
     policy_of,
@@ -62,6 +58,10 @@ from raftreg.server.json.acl import (
     token_json,
     token_of,
 )
+from raftreg.server.api.kv import decoded
+from raftreg.server.api.session import session_of
+from raftreg.server.api.txn import operations_of
+from raftreg.server.archive import extract_state
 from raftreg.server.json.catalog import catalog_deregistration, catalog_registration
 from raftreg.server.json.config_entry import config_entry_json
 from raftreg.server.json.prepared_query import query_json, query_of

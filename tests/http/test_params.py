@@ -8,15 +8,15 @@ from hypothesis import strategies as st
 
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, RaftregError
-from raftreg.http import json
-from raftreg.http.checks import CheckKind, check_definition
 from raftreg.http.params import (
     Consistency,
     Query,
     read_options,
 )
-from raftreg.http.service_definition import service_definition
 from raftreg.model import Status
+from raftreg.schema import json
+from raftreg.schema.checks import CheckKind, check_definition
+from raftreg.schema.service_definition import service_definition
 from raftreg.server.json.catalog import catalog_deregistration, catalog_registration
 
 

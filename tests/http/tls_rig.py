@@ -18,7 +18,7 @@ from raftreg.config.tls import TlsSettings
 from raftreg.http.fastpath.listener import HttpListener, http_listener
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRouter
-from raftreg.http.meter import HttpMeter
+from raftreg.http.metrics.meter import HttpMeter
 
 
 class Authority:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from raftreg.mesh.breaker_rows import BreakerRow
-from raftreg.mesh.report import MeshReport, ReportBuffer
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.resilience.recovery import Recoveries
-from raftreg.mesh.traffic import Traffic
+from raftreg.mesh.stats.breaker_rows import BreakerRow
+from raftreg.mesh.stats.report import MeshReport, ReportBuffer
+from raftreg.mesh.stats.traffic import Traffic
 from raftreg.mesh.types import Outcome
 
 OK = Outcome(status=200, duration_s=0.01)

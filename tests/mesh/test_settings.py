@@ -31,7 +31,6 @@ from raftreg.core.config.entries.settings import LEAST_S, MOST_S, MeshConfigErro
 from raftreg.core.config.entry_rules import entry_refusal
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
-from raftreg.http.config_body import config_entry
 from raftreg.mesh.balance.hashing import HashField, HashPolicy
 from raftreg.mesh.balance.maglev import MaglevSettings
 from raftreg.mesh.balance.policy import Policy, RandomChoiceSettings, RoundRobinSettings
@@ -47,6 +46,7 @@ from raftreg.mesh.settings import (
 )
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.mesh.types import Reason
+from raftreg.schema.config_body import config_entry
 
 
 def written(block: dict[str, Any]) -> dict[str, Any]:

@@ -14,7 +14,7 @@ import pytest
 
 from raftreg.clock import SystemClock
 from raftreg.errors import NotProposed
-from raftreg.http import delta_streams, deltas
+from raftreg.http.reads import delta_streams, deltas
 from tests.server.access_rig import MANAGEMENT, by, put_policy, token, turn_on
 from tests.server.conftest import Running, running, until
 

@@ -7,9 +7,9 @@ import pytest
 
 from raftreg.errors import InvalidRequest, NotFound, NotProposed
 from raftreg.model import Status
-from raftreg.server.external_ttl import _HEARTBEAT, Heartbeat
+from raftreg.server.expiry.external_ttl import _HEARTBEAT, Heartbeat
+from raftreg.server.expiry.renewals import RENEW, NodeRenewal, Renewal
 from raftreg.server.leader_channel import STATUS, LeaderRequest, Refusable
-from raftreg.server.renewals import RENEW, NodeRenewal, Renewal
 from tests.server.conftest import Running
 from tests.server.test_call_records import NO_TRAFFIC
 

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from raftreg.http import metrics_page
+from raftreg.http.metrics import metrics_page
 from raftreg.model import BRIDGE_TIMES
 from tests.server.conftest import Running
 

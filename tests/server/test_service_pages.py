@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Changes
 from raftreg.errors import InvalidRequest
-from raftreg.http import service_pages
 from raftreg.http.params import Query, ReadOptions
-from raftreg.http.service_pages import Page, cursor, page_query, read_cursor
+from raftreg.http.reads import service_pages
+from raftreg.http.reads.service_pages import Page, cursor, page_query, read_cursor
 from raftreg.model import Node, ServiceInstance
 from tests.server.conftest import Running
 

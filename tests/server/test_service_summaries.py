@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Changes
-from raftreg.http import service_summaries
-from raftreg.http.service_summaries import Selection, Summaries
-from raftreg.http.watch import RenderedCache
+from raftreg.http.reads import service_summaries
+from raftreg.http.reads.service_summaries import Selection, Summaries
+from raftreg.http.reads.watch import RenderedCache
 from raftreg.model import Check, Node, ServiceInstance, Status
 from tests.server.access_rig import turn_on
 from tests.server.conftest import Running, until

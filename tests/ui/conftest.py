@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 
 from raftreg.clock import SystemClock
-from raftreg.mesh import breaker_table
+from raftreg.mesh.stats import breaker_table
 from tests.server.conftest import Running, running
 from tests.ui.browser import Browser, chromium
 

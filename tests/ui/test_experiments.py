@@ -8,8 +8,8 @@ import pytest
 
 from raftreg.clock import ManualClock
 from raftreg.config import ChaosHostSettings
+from tests.server.chaos.test_chaos import Stage
 from tests.server.conftest import running
-from tests.server.test_chaos import Stage
 from tests.ui.browser import Browser
 
 

@@ -14,15 +14,15 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog import Catalog
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest, NotFound, Rejected
-from raftreg.http import json
 from raftreg.http.access import PUBLIC, Need, authorization_of
 from raftreg.http.authorizer import TOKEN_HEADER, WaitingCaller, token_of
-from raftreg.http.discovery import options_of, query_of
-from raftreg.http.fields import Fields
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import PLAIN, Flag, Param, operation
 from raftreg.http.problems import AclDisabled
+from raftreg.http.reads.discovery import options_of, query_of
 from raftreg.model import SERF_HEALTH, Status
+from raftreg.schema import json
+from raftreg.schema.fields import Fields
 from raftreg.version import CONSUL_API_VERSION
 from raftreg_agent.api.common import HandlerTable, json_response
 from raftreg_agent.api.host_info import HostJson, host_json

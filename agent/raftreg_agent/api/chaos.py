@@ -12,11 +12,12 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entries.chaos import FaultKind
 from raftreg.errors import Forbidden, InvalidRequest, NotFound
 from raftreg.http.access import BY_HANDLER, authorization_of
-from raftreg.http.discovery import query_of
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.operation import Duration, Param, operation
+from raftreg.http.operation import Param, operation
 from raftreg.http.params import read_options
+from raftreg.http.reads.discovery import query_of
 from raftreg.mesh.chaos.orders import Order
+from raftreg.schema.fields import Duration
 from raftreg_agent.api.common import HandlerTable, json_response
 from raftreg_agent.local import LocalAgent
 

@@ -8,18 +8,18 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Resource
 from raftreg.errors import InvalidRequest
-from raftreg.http import catalog_json, json
 from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.authorizer import token_of
-from raftreg.http.catalog_json import CheckJson
-from raftreg.http.checks import CheckBody, CheckUpdateBody, check_definition
-from raftreg.http.discovery import options_of
-from raftreg.http.fields import Fields
-from raftreg.http.filter import compile_filter
-from raftreg.http.filter_fields import CHECK
 from raftreg.http.operation import Param, operation
-from raftreg.http.registration_warnings import check_warnings
+from raftreg.http.reads.discovery import options_of
 from raftreg.model import Status
+from raftreg.schema import catalog_json, json
+from raftreg.schema.catalog_json import CheckJson
+from raftreg.schema.checks import CheckBody, CheckUpdateBody, check_definition
+from raftreg.schema.fields import Fields
+from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter_fields import CHECK
+from raftreg.schema.registration_warnings import check_warnings
 from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
 from raftreg_agent.api.permissions import require_alias_target, require_check, require_new_check
 from raftreg_agent.api.services import FILTER

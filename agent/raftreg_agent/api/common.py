@@ -8,8 +8,8 @@ import structlog
 from aiohttp import web
 
 from raftreg.errors import InvalidRequest
-from raftreg.http import json
 from raftreg.http.access import authorization_of
+from raftreg.schema import json
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 #: Rows of a handler table: method, path below `/v1/agent/`, handler.
@@ -51,7 +51,7 @@ def id_in_path(request: web.Request, what: str) -> str:
 
 
 class RemarkLog:
-    """Log the warnings of `raftreg.http.registration_warnings`, each one only once."""
+    """Log the warnings of `raftreg.schema.registration_warnings`, each one only once."""
 
     def __init__(self) -> None:
         self._logged: set[str] = set()

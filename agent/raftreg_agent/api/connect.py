@@ -17,14 +17,14 @@ from raftreg.core.changes import fold
 from raftreg.core.config.intentions import WILDCARD
 from raftreg.core.spiffe import ServiceIdentity, parse_service
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
-from raftreg.http import json
 from raftreg.http.access import BY_HANDLER, PUBLIC
-from raftreg.http.certificate_json import AuthorizeJson, LeafJson, RootsJson
-from raftreg.http.config_body import typed
-from raftreg.http.discovery import options_of
-from raftreg.http.fields import name_of
 from raftreg.http.operation import operation
 from raftreg.http.params import ReadOptions
+from raftreg.http.reads.discovery import options_of
+from raftreg.schema import json
+from raftreg.schema.certificate_json import AuthorizeJson, LeafJson, RootsJson
+from raftreg.schema.config_body import typed
+from raftreg.schema.fields import name_of
 from raftreg_agent.api.common import HandlerTable
 from raftreg_agent.certificates import DEADLINE_S, MeshCertificates
 from raftreg_agent.mesh.proxy_caller import ProxyCaller

@@ -15,14 +15,14 @@ from raftreg.decoding import JsonDecoder
 from raftreg.errors import Forbidden, InvalidRequest
 from raftreg.http.access import BY_HANDLER
 from raftreg.http.authorizer import Token, admit_by
-from raftreg.http.fields import name_of
 from raftreg.http.operation import undocumented
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
+from raftreg.schema.fields import name_of
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.xds.resources.build import Kind
 from raftreg_agent.xds.resources.messages import is_loopback, typed
-from raftreg_agent.xds.rollout import DiscoveryRequest, DiscoveryResponse
 from raftreg_agent.xds.session import EnvoyNode, EnvoySessions
+from raftreg_agent.xds.update_order import DiscoveryRequest, DiscoveryResponse
 
 #: Longest wait for newer resources.
 WAIT_S: Final = 60.0

@@ -8,13 +8,13 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, NotFound
-from raftreg.http import catalog_json
 from raftreg.http.access import BY_HANDLER, Need
-from raftreg.http.catalog_json import AgentHealthJson
 from raftreg.http.operation import PLAIN, Param, operation
 from raftreg.http.problems import text_response
 from raftreg.http.reply import header_value
 from raftreg.model import ServiceInstance
+from raftreg.schema import catalog_json
+from raftreg.schema.catalog_json import AgentHealthJson
 from raftreg_agent.api.common import HandlerTable, id_in_path, json_response
 from raftreg_agent.api.permissions import require_service
 from raftreg_agent.api.services import visible_service, visible_services

@@ -11,15 +11,15 @@ from prometheus_client import CONTENT_TYPE_LATEST
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest
-from raftreg.http import json
 from raftreg.http.access import BY_HANDLER, OWN_NODE, Need, authorization_of
-from raftreg.http.discovery import query_of
-from raftreg.http.fields import name_of
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.operation import PLAIN, Duration, Param, operation
+from raftreg.http.operation import PLAIN, Param, operation
 from raftreg.http.params import read_options
+from raftreg.http.reads.discovery import query_of
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX, ConfigRequest, ProxyConfig, read_request
-from raftreg.mesh.report import MeshPlans, MeshReport, decode_report
+from raftreg.mesh.stats.report import MeshPlans, MeshReport, decode_report
+from raftreg.schema import json
+from raftreg.schema.fields import Duration, name_of
 from raftreg_agent.api.common import HandlerTable, json_response
 from raftreg_agent.api.permissions import READ_AGENT
 from raftreg_agent.mesh.config_service import ProxyConfigService

@@ -121,8 +121,8 @@ class LogStreams:
     """The log streams of one agent.
 
     While a stream includes a lower level than the process logs, the root logger passes more
-    records. The process's own output keeps its level (`raftreg_cli.logs` sets it on its handler
-    too).
+    records. The process's own output keeps its level (`raftreg_cli.processes.logs` sets it on its
+    handler too).
 
     Args:
         lines_max: Largest number of waiting lines for one client.

@@ -13,7 +13,7 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.http.access import OWN_NODE as _NODE
 from raftreg.http.access import Need, authorization_of
-from raftreg.http.checks import CheckDefinition, CheckKind
+from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.state import LocalCheck, LocalState
 

@@ -8,21 +8,23 @@ from typing import Any, Literal
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
+from raftreg.core.changes import Topic
 from raftreg.core.rows import written_services
 from raftreg.errors import InvalidRequest, NotFound
-from raftreg.http import catalog_json, json
 from raftreg.http.access import BY_HANDLER, UNCHECKED, authorization_of
 from raftreg.http.authorizer import WaitingCaller, token_of
-from raftreg.http.catalog_json import AgentServiceHashJson, AgentServiceJson
-from raftreg.http.discovery import options_of, query_of
-from raftreg.http.filter import compile_filter
-from raftreg.http.filter_fields import SERVICE
-from raftreg.http.operation import DATACENTER, Duration, Flag, Param, operation
+from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import parse_bool
-from raftreg.http.registration_warnings import service_warnings
-from raftreg.http.service_definition import ServiceBody, ServiceDefinition, service_definition
-from raftreg.http.watch import Topic, WatchHub
+from raftreg.http.reads.discovery import options_of, query_of
+from raftreg.http.reads.watch import WatchHub
 from raftreg.model import ServiceInstance
+from raftreg.schema import catalog_json, json
+from raftreg.schema.catalog_json import AgentServiceHashJson, AgentServiceJson
+from raftreg.schema.fields import Duration
+from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter_fields import SERVICE
+from raftreg.schema.registration_warnings import service_warnings
+from raftreg.schema.service_definition import ServiceBody, ServiceDefinition, service_definition
 from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
 from raftreg_agent.api.permissions import (
     WRITE_NODE,

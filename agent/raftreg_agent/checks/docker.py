@@ -14,8 +14,8 @@ from urllib.parse import quote
 import aiohttp
 import msgspec
 
-from raftreg.http.checks import CheckDefinition
 from raftreg.model import Status
+from raftreg.schema.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import critical, output_bytes_max, reason, timeout_s
 from raftreg_agent.checks.script import STATUS, Tail, timed_out

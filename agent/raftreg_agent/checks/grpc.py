@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Any
 
 from raftreg.errors import ConfigurationError, InvalidRequest
-from raftreg.http.checks import CheckDefinition
 from raftreg.listening import stop_accepting
 from raftreg.model import Status
+from raftreg.schema.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import clipped, critical, hang_up, reason, timeout_s
 from raftreg_agent.checks.tcp import target

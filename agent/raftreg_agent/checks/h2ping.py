@@ -6,8 +6,8 @@ import asyncio
 import os
 
 from raftreg.errors import ConfigurationError
-from raftreg.http.checks import CheckDefinition
 from raftreg.model import Status
+from raftreg.schema.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import critical, hang_up, reason, timeout_s
 from raftreg_agent.checks.tcp import target

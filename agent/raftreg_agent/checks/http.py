@@ -11,9 +11,9 @@ from http import HTTPStatus
 import msgspec
 from yarl import URL
 
-from raftreg.http.checks import CheckDefinition
-from raftreg.http.registration_warnings import url_advice
 from raftreg.model import Status
+from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.registration_warnings import url_advice
 from raftreg_agent.checks.exchange import Answer, Request, exchange
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import clipped, critical, output_bytes_max, reason, timeout_s

@@ -25,8 +25,8 @@ import math
 
 import msgspec
 
-from raftreg.http.checks import CheckDefinition
 from raftreg.model import Status
+from raftreg.schema.checks import CheckDefinition
 
 DEREGISTER_AFTER_MIN_S = 60.0
 TTL_EXPIRED = "TTL expired"

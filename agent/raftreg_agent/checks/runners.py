@@ -9,8 +9,8 @@ import socket
 import ssl
 from typing import Protocol
 
-from raftreg.http.checks import CheckDefinition
 from raftreg.model import Status
+from raftreg.schema.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 
 TIMEOUT_DEFAULT_S = 10.0

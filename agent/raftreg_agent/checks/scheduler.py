@@ -11,7 +11,7 @@ import structlog
 
 from raftreg.clock import Clock
 from raftreg.config.descriptors import descriptor_limit
-from raftreg.http.checks import CheckDefinition, CheckKind
+from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import Runner, critical, reason
 from raftreg_agent.checks.schedule import Schedule

@@ -12,8 +12,8 @@ import os
 import signal
 from collections.abc import Sequence
 
-from raftreg.http.checks import CheckDefinition
 from raftreg.model import Status
+from raftreg.schema.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import critical, output_bytes_max, reason, timeout_s
 

@@ -9,8 +9,8 @@ from typing import Any
 
 from raftreg.config import split_host_port
 from raftreg.errors import ConfigurationError
-from raftreg.http.checks import CheckDefinition
 from raftreg.model import Status
+from raftreg.schema.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import critical, hang_up, reason, timeout_s
 from raftreg_agent.checks.tls import ProbeTls

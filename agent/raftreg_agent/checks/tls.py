@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 
-from raftreg.http.checks import CheckDefinition
+from raftreg.schema.checks import CheckDefinition
 
 
 class ProbeTls:

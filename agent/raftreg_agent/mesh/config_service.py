@@ -21,10 +21,10 @@ from raftreg.core.changes import Topic, fold
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, NotProposed, RaftregError
 from raftreg.http.access import UNCHECKED, Authorization
-from raftreg.http.proxies import CONNECT_PROXY
-from raftreg.http.watch import WatchHub
+from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfig
 from raftreg.model import Node, ServiceInstance
+from raftreg.schema.proxies import CONNECT_PROXY
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
 from raftreg_agent.mesh.endpoints import CoverageJson, coverage

@@ -23,12 +23,12 @@ from raftreg.core.changes import Topic, fold
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.reads import aggregate
 from raftreg.core.rows import mesh_service
-from raftreg.http.catalog_json import health_entry_json
-from raftreg.http.filter import compile_filter
-from raftreg.http.filter_fields import HEALTH_ENTRY
-from raftreg.http.proxies import CONNECT_PROXY, steps_aside
 from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.model import SERVER_SERVICE, Check, Node, ServiceInstance, Status, Weights
+from raftreg.schema.catalog_json import health_entry_json
+from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter_fields import HEALTH_ENTRY
+from raftreg.schema.proxies import CONNECT_PROXY, steps_aside
 
 #: Metadata of an instance or a node that names its zone.
 ZONE: Final = "zone"

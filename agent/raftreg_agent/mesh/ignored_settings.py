@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from raftreg.http.proxies import ASIDE
 from raftreg.model import ServiceInstance
+from raftreg.schema.proxies import ASIDE
 
 #: Supported settings in `Proxy.Config`.
 _CONFIG: Final = frozenset(

@@ -11,9 +11,9 @@ from raftreg.core.config import intentions
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.errors import InvalidRequest
-from raftreg.http.proxies import LOCAL_ADDRESS
 from raftreg.mesh.proxy_config import ExposedPath, InboundBody
 from raftreg.model import Node, ServiceInstance
+from raftreg.schema.proxies import LOCAL_ADDRESS
 from raftreg_agent.mesh.upstreams import proxy_protocol, text_of, whole_number
 
 PERMISSIVE = "permissive"

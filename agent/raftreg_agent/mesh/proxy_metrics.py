@@ -11,7 +11,7 @@ import aiohttp
 
 from raftreg.config import split_host_port
 from raftreg.errors import ConfigurationError
-from raftreg.http.exposition import Family, NoExposition, families, label, merged
+from raftreg.http.metrics.exposition import Family, NoExposition, families, label, merged
 from raftreg_agent.mesh.roster import KnownProxy
 
 #: Paths of the metrics page of our sidecars and of Envoy.

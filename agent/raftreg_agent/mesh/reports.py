@@ -13,17 +13,17 @@ import structlog
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock, new_id
 from raftreg.errors import RaftregError
-from raftreg.mesh.breaker_rows import AGENT_ROWS_MAX, BreakerRow
-from raftreg.mesh.breaker_table import BreakerTable
-from raftreg.mesh.report import (
+from raftreg.mesh.resilience.retry_planner import Plan
+from raftreg.mesh.stats.breaker_rows import AGENT_ROWS_MAX, BreakerRow
+from raftreg.mesh.stats.breaker_table import BreakerTable
+from raftreg.mesh.stats.report import (
     SERVICES_MAX,
     MeshPlans,
     MeshReport,
     ReportBuffer,
     decode_plans,
 )
-from raftreg.mesh.resilience.retry_planner import Plan
-from raftreg.mesh.traffic import KEYS_MAX
+from raftreg.mesh.stats.traffic import KEYS_MAX
 
 PATH: Final = "/v1/internal/mesh/report"
 FORWARD_S: Final = 2.0

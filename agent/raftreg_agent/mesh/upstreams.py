@@ -18,10 +18,10 @@ from raftreg.core.config.entries.routing import UpstreamConfig
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
-from raftreg.http.config_body import typed
-from raftreg.http.proxies import LOCAL_ADDRESS
 from raftreg.mesh.proxy_config import ConfigRequest
 from raftreg.model import ServiceInstance
+from raftreg.schema.config_body import typed
+from raftreg.schema.proxies import LOCAL_ADDRESS
 
 TCP: Final = "tcp"
 CONNECT_MS_MAX: Final = 86_400_000

@@ -15,8 +15,8 @@ import msgspec
 
 from raftreg.core.commands import NodeSync
 from raftreg.core.digest import node_digest
-from raftreg.http.node_sync import RefusedRow, check_key, service_key
 from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.schema.node_sync import RefusedRow, check_key, service_key
 
 #: Below the body limit of a server (1 MiB) and of a log entry (1.5 MiB), with margin for framing.
 SYNC_BYTES_MAX = 700_000

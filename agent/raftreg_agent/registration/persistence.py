@@ -8,10 +8,10 @@ from pathlib import Path
 
 import structlog
 
-from raftreg.http.checks import CheckDefinition
-from raftreg.http.node_sync import check_key, service_key
-from raftreg.http.service_definition import ServiceDefinition
 from raftreg.model import Status
+from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.node_sync import check_key, service_key
+from raftreg.schema.service_definition import ServiceDefinition
 from raftreg_agent.registration.state import KnownStatus, LocalState, Source
 from raftreg_agent.registration.store import RowToken, Store, Table
 

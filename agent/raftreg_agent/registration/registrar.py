@@ -19,8 +19,8 @@ from raftreg.client.failures import transient
 from raftreg.client.retry import Backoff
 from raftreg.clock import Clock
 from raftreg.errors import Forbidden, RaftregError
-from raftreg.http.node_sync import NodeSyncReply, NodeSyncRequest, RefusedRow
 from raftreg.model import SERF_HEALTH, Check, ServiceInstance
+from raftreg.schema.node_sync import NodeSyncReply, NodeSyncRequest, RefusedRow
 from raftreg_agent.outage import Outage
 from raftreg_agent.registration.ledger import SYNC_BYTES_MAX, Batch, HostRegistrations, SyncLedger
 from raftreg_agent.tokens import lacks_permission

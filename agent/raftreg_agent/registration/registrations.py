@@ -16,10 +16,10 @@ from raftreg.clock import Clock
 from raftreg.config import AgentSettings
 from raftreg.dns.labels import NameWarnings
 from raftreg.errors import ConfigurationError, InvalidRequest, Rejected
-from raftreg.http.checks import CheckDefinition, CheckKind
-from raftreg.http.proxies import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN
-from raftreg.http.service_definition import ServiceDefinition, with_port
 from raftreg.model import ServiceInstance
+from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.proxies import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN
+from raftreg.schema.service_definition import ServiceDefinition, with_port
 from raftreg_agent import definitions
 from raftreg_agent.alias_checks import AliasChecks
 from raftreg_agent.checks.grpc import require_grpc

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
-from raftreg.http.node_sync import check_key, service_key
 from raftreg.model import Check, ServiceInstance
+from raftreg.schema.node_sync import check_key, service_key
 from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.state import LocalState, Source
 from raftreg_agent.tokens import ProcessTokens

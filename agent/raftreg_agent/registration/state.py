@@ -13,9 +13,6 @@ import msgspec
 
 from raftreg.durations import format_duration
 from raftreg.errors import NotFound, Rejected
-from raftreg.http.checks import CheckDefinition
-from raftreg.http.proxies import sidecar_id
-from raftreg.http.service_definition import ServiceDefinition
 from raftreg.model import (
     NODE_MAINTENANCE,
     SERVICE_MAINTENANCE_PREFIX,
@@ -24,6 +21,9 @@ from raftreg.model import (
     ServiceInstance,
     Status,
 )
+from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.proxies import sidecar_id
+from raftreg.schema.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckMachine, CheckResult, Damping, thresholds_of
 from raftreg_agent.registration.ledger import SyncLedger
 

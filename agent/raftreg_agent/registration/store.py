@@ -29,8 +29,8 @@ import structlog
 from raftreg.clock import new_id
 from raftreg.durable import make_directory_durably, sync_directory
 from raftreg.errors import ConfigurationError
-from raftreg.http.checks import CheckDefinition
-from raftreg.http.service_definition import ServiceDefinition
+from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.service_definition import ServiceDefinition
 from raftreg_agent.registration.record_log import Key, RecordLog, open_private, write_durably
 from raftreg_agent.registration.state import KnownStatus
 
@@ -54,7 +54,7 @@ class RowToken(msgspec.Struct, frozen=True):
     """The token with which a service or check was registered.
 
     Attributes:
-        key: See `raftreg.http.node_sync.service_key` and `check_key`.
+        key: See `raftreg.schema.node_sync.service_key` and `check_key`.
     """
 
     key: str

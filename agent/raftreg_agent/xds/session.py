@@ -11,9 +11,9 @@ import msgspec
 import structlog
 
 from raftreg.errors import RaftregError
-from raftreg.http.certificate_json import LeafJson
 from raftreg.http.problems import TooManyWatches
 from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfig
+from raftreg.schema.certificate_json import LeafJson
 from raftreg_agent.certificates import Roots
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
@@ -22,7 +22,7 @@ from raftreg_agent.xds.refusal import refusal_reason
 from raftreg_agent.xds.resources.build import Resources, resources
 from raftreg_agent.xds.resources.messages import SOURCE
 from raftreg_agent.xds.resources.secrets import Certificates
-from raftreg_agent.xds.rollout import DiscoveryRequest, DiscoveryResponse, Rollout
+from raftreg_agent.xds.update_order import DiscoveryRequest, DiscoveryResponse, Rollout
 
 FOLLOW_S: Final = 60.0
 RETRY_S: Final = 1.0

@@ -20,7 +20,6 @@ from raftreg.client.tls import TlsOptions, client_tls
 from raftreg.config import token_in
 from raftreg.durations import parse_duration
 from raftreg.errors import Conflict, NotFound
-from raftreg_cli import logs
 from raftreg_cli.bridge.held import returning
 from raftreg_cli.bridge.hosts import Host, copies, original
 from raftreg_cli.bridge.key_copies import KeyCopier
@@ -36,7 +35,7 @@ from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import counted
-from raftreg_cli.processes import process
+from raftreg_cli.processes import logs, process
 
 P = ParamSpec("P")
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")

@@ -15,10 +15,10 @@ from pathlib import Path
 import msgspec
 
 from raftreg.errors import RaftregError
-from raftreg_cli import die_with_parent
-from raftreg_cli.child import Child
 from raftreg_cli.demo import plan as plans
 from raftreg_cli.demo.plan import Host, Plan
+from raftreg_cli.supervise import die_with_parent
+from raftreg_cli.supervise.child import Child
 
 AGENT_GRACE_S = 6.0
 SIDECAR_GRACE_S = 2.0

@@ -12,7 +12,6 @@ from random import SystemRandom
 import click
 
 from raftreg.clock import SystemClock
-from raftreg_cli import logs
 from raftreg_cli.call import with_output
 from raftreg_cli.demo import plan as plans
 from raftreg_cli.demo.calls import calling
@@ -22,7 +21,7 @@ from raftreg_cli.demo.once import START_S_MAX, run_once, wait_healthy
 from raftreg_cli.demo.probe import Probe
 from raftreg_cli.demo.report import Report
 from raftreg_cli.output import Output
-from raftreg_cli.processes import process
+from raftreg_cli.processes import logs, process
 
 _INTERRUPTED = 130
 

@@ -36,8 +36,8 @@ from raftreg_cli.doctor.facts import (
 )
 from raftreg_cli.doctor.remote import Dns, Report
 from raftreg_cli.listener import check_listener
-from raftreg_cli.status import servers
-from raftreg_cli.status_report import Member
+from raftreg_cli.status.command import servers
+from raftreg_cli.status.report import Member
 
 _NO_SETTINGS: Final = Unknown("name the settings file with --config")
 _LOOPBACK: Final = "127.0.0.1"

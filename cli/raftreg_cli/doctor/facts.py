@@ -8,7 +8,7 @@ from typing import TypeVar
 import msgspec
 
 from raftreg.config import AgentSettings, ServerSettings, is_loopback
-from raftreg_cli.status_report import Member
+from raftreg_cli.status.report import Member
 
 
 class Unknown(msgspec.Struct, frozen=True):

@@ -21,7 +21,7 @@ from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.histogram import Histogram
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.rollout.leg_counts import LegCounts
-from raftreg.mesh.traffic import CodeClass, Key, Sums, Traffic
+from raftreg.mesh.stats.traffic import CodeClass, Key, Sums, Traffic
 from raftreg_agent.xds.resources.messages import STRANGERS
 
 _HTTP: Final = rf"http\.(?:outbound/(.+)|{STRANGERS})\.downstream_rq_(time|[2-5]xx)"

@@ -8,13 +8,12 @@ import click
 import msgspec
 
 from raftreg.dataplane.sidecar.settings import SidecarSettings
-from raftreg.http.proxies import sidecar_id
+from raftreg.schema.proxies import sidecar_id
 from raftreg_agent.notify import READY, STOPPING, sd_notify
-from raftreg_cli import logs
 from raftreg_cli.envoy.binary import find_envoy
 from raftreg_cli.envoy.sidecar import EnvoySidecar, admin_address, bootstrap_of, token_of
-from raftreg_cli.processes import process
-from raftreg_cli.settings_options import settings_options
+from raftreg_cli.processes import logs, process
+from raftreg_cli.processes.settings_options import settings_options
 
 
 class EnvoySettings(SidecarSettings, frozen=True, kw_only=True):

@@ -29,11 +29,11 @@ from raftreg.dataplane.sockets import bound_from, reserve
 from raftreg.dataplane.tcp.proxy import REST_S
 from raftreg.errors import ConfigurationError, Forbidden, RaftregError
 from raftreg_agent.xds.resources.messages import INBOUND
-from raftreg_cli.child import Child, started
 from raftreg_cli.envoy.agent_tls import agent_tls
 from raftreg_cli.envoy.bootstrap import FLUSH_S, Address, Identity, arguments, bootstrap
 from raftreg_cli.envoy.call_statistics import QUERY, EnvoyCallStatistics, Stats
 from raftreg_cli.envoy.version_log import VersionLog
+from raftreg_cli.supervise.child import Child, started
 
 #: Interval at which Envoy's state is read.
 _POLL_S: Final = 0.5

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from raftreg.mesh.breaker_view import BreakerCountJson, BreakerJson, BreakersJson
+from raftreg.mesh.stats.breaker_view import BreakerCountJson, BreakerJson, BreakersJson
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.mesh.text import short_target
 from raftreg_cli.output import Columns, columns, counted

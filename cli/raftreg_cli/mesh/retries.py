@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import click
 
-from raftreg.mesh.traffic_json import CurvePointJson, LearnedJson, PlanJson
+from raftreg.mesh.stats.traffic_json import CurvePointJson, LearnedJson, PlanJson
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.mesh.text import bar, duration, percent
 from raftreg_cli.output import columns, plain_lines, printable

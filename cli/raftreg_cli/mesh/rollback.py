@@ -8,7 +8,7 @@ import click
 
 from raftreg.client.options import segment
 from raftreg.errors import NotFound
-from raftreg.mesh.rollback_plan import ROUTING_KINDS, steps_back
+from raftreg.mesh.rollout.rollback_plan import ROUTING_KINDS, steps_back
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.config.batch import change_lines, send

@@ -9,7 +9,7 @@ import click
 
 from raftreg.client.options import segment
 from raftreg.errors import InvalidRequest
-from raftreg.mesh.split_plan import plan
+from raftreg.mesh.rollout.split_plan import plan
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.config.batch import send

@@ -13,7 +13,7 @@ from rich.live import Live
 from rich.text import Text
 
 from raftreg.errors import RaftregError
-from raftreg.mesh.traffic_json import LegJson, TrafficJson, TrafficRowJson
+from raftreg.mesh.stats.traffic_json import LegJson, TrafficJson, TrafficRowJson
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.mesh.text import duration, percent, rate, short_target

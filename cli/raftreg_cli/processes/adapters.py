@@ -20,10 +20,10 @@ from raftreg.core.results import TxnResult
 from raftreg.dns.backends import QueryAnswer, QueryLookup, QueryRow
 from raftreg.dns.visible_view import VisibleView
 from raftreg.errors import NoLeader
-from raftreg.http.checks import CheckKind
-from raftreg.http.watch import WatchHub
+from raftreg.http.reads.watch import WatchHub
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.raft.api import ReplicaAPI
+from raftreg.schema.checks import CheckKind
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access import DnsIdentity

@@ -15,9 +15,9 @@ from raftreg.clock import SystemClock
 from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg_agent.notify import READY, RELOADING, STOPPING, sd_notify
-from raftreg_cli import child, logs
-from raftreg_cli.processes import process
-from raftreg_cli.settings_options import settings_options
+from raftreg_cli.processes import logs, process
+from raftreg_cli.processes.settings_options import settings_options
+from raftreg_cli.supervise import child
 
 if TYPE_CHECKING:
     from raftreg.dataplane.sidecar.app import Sidecar
@@ -94,7 +94,7 @@ async def _run_with_program(
     end of the program stops the sidecar. Until the shutdown, chaos experiments may pause it,
     and kill it if this process is then started again.
     """
-    from raftreg_cli.chaos_orders import OrderFollower  # noqa: PLC0415  # heavy; not for --help
+    from raftreg_cli.supervise.chaos_orders import OrderFollower  # noqa: PLC0415  # heavy; not for --help
 
     environment = {PROXY_VARIABLE: f"http://{sidecar.proxy}"} if sidecar.proxy else {}
     ready, drained, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()

@@ -6,9 +6,8 @@ import click
 
 from raftreg.config import AgentSettings, DevSettings, ServerSettings
 from raftreg.config.descriptors import raise_descriptor_limit
-from raftreg_cli import logs
-from raftreg_cli.processes import process
-from raftreg_cli.settings_options import settings_options
+from raftreg_cli.processes import logs, process
+from raftreg_cli.processes.settings_options import settings_options
 
 
 @click.command()

@@ -10,9 +10,8 @@ from random import SystemRandom
 import click
 
 from raftreg.errors import ConfigurationError
-from raftreg_cli import logs
 from raftreg_cli.call import Call, with_patient_client
-from raftreg_cli.processes import process
+from raftreg_cli.processes import logs, process
 from raftreg_cli.template import spec as specs
 from raftreg_cli.template.spec import Plan
 

@@ -12,7 +12,7 @@ from raftreg.client.http import Response
 from raftreg.client.options import Consistency, Read, flag, key_path, segment
 from raftreg.client.records import HealthEntry
 from raftreg.model import Node
-from raftreg_cli.watch_plan import BlockingRead
+from raftreg_cli.watch.plan import BlockingRead
 
 #: Stale reads are enough: the watch delivers newer data later.
 _READ = Read(consistency=Consistency.STALE)

@@ -11,9 +11,9 @@ from raftreg.core.config.chain_graph import ChainError, ChainTarget
 from raftreg.core.config.entry_rules import entry_refusal
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.errors import InvalidRequest
-from raftreg.http.config_body import config_entry
 from raftreg.mesh.proxy_config import Endpoint, ProxyConfig, SettingsBody, UpstreamBody
 from raftreg.model import ConfigEntry
+from raftreg.schema.config_body import config_entry
 
 _DATACENTER: Final = "dc1"
 _HTTP: Final = Overrides(protocol="http")

@@ -31,7 +31,7 @@ from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST, SidecarSetting
 from raftreg.dataplane.sockets import bound, bound_from, is_ip, is_reserved, system_error
 from raftreg.errors import ConfigurationError, NotFound, RaftregError, Unreachable
 from raftreg.http.access import AclNotFound
-from raftreg.http.proxies import ASIDE, CONNECT_PROXY, sidecar_id
+from raftreg.schema.proxies import ASIDE, CONNECT_PROXY, sidecar_id
 
 #: Route for the address of the agent's host.
 HOST_PATH: Final = "/v1/agent/mesh/host"

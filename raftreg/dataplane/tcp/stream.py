@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Protocol, cast
 
 from raftreg.dataplane.sockets import reset
-from raftreg.http.tls_transport import TlsTransport
+from raftreg.tls.transport import TlsTransport
 
 
 class Sink(Protocol):

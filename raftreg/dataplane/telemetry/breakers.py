@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from raftreg.dataplane.engine import MeshEngine
-from raftreg.mesh.breaker_rows import EJECTED_MAX, PROXY_ROWS_MAX, BreakerRow, worst
 from raftreg.mesh.resilience.breaker import State
+from raftreg.mesh.stats.breaker_rows import EJECTED_MAX, PROXY_ROWS_MAX, BreakerRow, worst
+from raftreg.mesh.stats.traffic import NAME_CHARS_MAX
 from raftreg.mesh.target import TargetState
-from raftreg.mesh.traffic import NAME_CHARS_MAX
 
 
 def breaker_rows(engine: MeshEngine) -> tuple[BreakerRow, ...]:

@@ -27,10 +27,10 @@ from raftreg.mesh.events import (
     VersionCalled,
 )
 from raftreg.mesh.histogram import BUCKETS, GREATEST_S, Histogram, upper_bound_s
-from raftreg.mesh.instance_calls import PROXY_KEYS_MAX, InstanceCalls, InstanceRow
 from raftreg.mesh.rollout.leg_counts import LegCounts
 from raftreg.mesh.rollout.legs import LegRow
-from raftreg.mesh.traffic import NAME_CHARS_MAX, OTHERS, Key, Sums, code_class
+from raftreg.mesh.stats.instance_calls import PROXY_KEYS_MAX, InstanceCalls, InstanceRow
+from raftreg.mesh.stats.traffic import NAME_CHARS_MAX, OTHERS, Key, Sums, code_class
 from raftreg.mesh.types import Failure, Outcome
 
 CELLS_MAX: Final = 2000

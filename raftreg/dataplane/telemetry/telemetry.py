@@ -13,14 +13,14 @@ from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.telemetry.breakers import breaker_rows
 from raftreg.dataplane.telemetry.calls import CallMeter
 from raftreg.dataplane.telemetry.families import PoolUse, families
-from raftreg.http import exposition
-from raftreg.mesh.breaker_rows import BreakerRow
-from raftreg.mesh.instance_calls import InstanceRow
+from raftreg.http.metrics import exposition
 from raftreg.mesh.proxy_config import is_exposed
 from raftreg.mesh.resilience.recovery import Recoveries
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.rollout.legs import LegRow
-from raftreg.mesh.traffic import Traffic
+from raftreg.mesh.stats.breaker_rows import BreakerRow
+from raftreg.mesh.stats.instance_calls import InstanceRow
+from raftreg.mesh.stats.traffic import Traffic
 
 
 class Window(msgspec.Struct, frozen=True):

@@ -1,6 +1,6 @@
 """/v1/health/service and /v1/catalog/service on the fast path, for any `CatalogSource`.
 
-`raftreg.http.discovery` defines the queries, bodies and headers.
+`raftreg.http.reads.discovery` defines the queries, bodies and headers.
 """
 
 from __future__ import annotations
@@ -11,13 +11,19 @@ from typing import Final
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.http.access import UNCHECKED, Authorization
-from raftreg.http.catalog_queries import CatalogQuery, health_service_query, service_query
-from raftreg.http.discovery import CatalogSource, ReadHead, answer_lines, body_for, version_for
 from raftreg.http.fastpath.reads import ReadContext, ReadRoute
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
 from raftreg.http.params import ReadOptions, query_from, read_options
 from raftreg.http.problems import check_datacenter
+from raftreg.http.reads.catalog_queries import CatalogQuery, health_service_query, service_query
+from raftreg.http.reads.discovery import (
+    CatalogSource,
+    ReadHead,
+    answer_lines,
+    body_for,
+    version_for,
+)
 from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, JSON, gzip_bytes
 
 #: Options that the fast path supports. Requests with any other option are left to aiohttp.

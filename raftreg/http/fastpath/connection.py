@@ -461,7 +461,7 @@ class Connection(asyncio.Protocol):
 def _is_waiting(aiohttp: RequestHandler) -> bool:
     """Return whether aiohttp has answered all its requests and waits for the next one.
 
-    aiohttp has no public method for this. A test in `test_fastpath_connection.py` fails when the
+    aiohttp has no public method for this. A test in `fastpath/test_connection.py` fails when the
     names change.
     """
     waiter = aiohttp._waiter  # noqa: SLF001 - see above

@@ -7,7 +7,7 @@ import ssl
 from typing import Final, Protocol, cast
 
 from raftreg.http.fastpath.limits import last_response
-from raftreg.http.tls_transport import TlsChannel, TlsTransport
+from raftreg.tls.transport import TlsChannel, TlsTransport
 
 #: Time limit for a handshake. The connection counts against the limits meanwhile.
 HANDSHAKE_S: Final = 10.0

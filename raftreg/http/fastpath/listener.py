@@ -22,7 +22,6 @@ from raftreg.config.addresses import why_not_bound
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
-from raftreg.http.certificates import certificate_files
 from raftreg.http.edge import ConnectionKind, Edge, connection_kind, edge_of
 from raftreg.http.fastpath.connection import Connection
 from raftreg.http.fastpath.https import HttpsConnection
@@ -31,6 +30,7 @@ from raftreg.http.fastpath.router import FastRouter, HeaderCache
 from raftreg.http.fastpath.unix_socket import open_unix_socket, remove_unix_socket
 from raftreg.http.middleware import RequestMeter
 from raftreg.listening import AppRunner, stop_accepting
+from raftreg.tls.reloading import certificate_files
 
 REQUEST_LINE_BYTES_MAX: Final = 64 * 1024  #: a key of 8 KiB with every byte escaped, and a query
 FIELD_BYTES_MAX: Final = 32 * 1024  #: tokens and browsers' cookies can be long

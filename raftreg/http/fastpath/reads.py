@@ -9,18 +9,19 @@ from typing import Final, Protocol
 
 import structlog
 
+from raftreg.core.changes import Topic
 from raftreg.errors import RaftregError
 from raftreg.http.access import UNCHECKED, AclNotFound, Authorization, PermissionDenied
 from raftreg.http.authorizer import TOKEN_FROM_HEADER, index_min
-from raftreg.http.discovery import blocking_index
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.gate import ReadGate
 from raftreg.http.fastpath.responses import DateLine, PreparedResponse, prepared_error
 from raftreg.http.fastpath.router import Caller
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import Consistency, ReadOptions
+from raftreg.http.reads.discovery import blocking_index
+from raftreg.http.reads.watch import ALL, WatchHub
 from raftreg.http.reply import header
-from raftreg.http.watch import ALL, Topic, WatchHub
 
 _log = structlog.get_logger(__name__)
 

@@ -13,8 +13,8 @@ from typing import Final
 from aiohttp.helpers import rfc822_formatted_time
 
 from raftreg.errors import RaftregError
-from raftreg.http.discovery import INDEX_LINE
 from raftreg.http.problems import INTERNAL_ERROR_TEXT, problem_text
+from raftreg.http.reads.discovery import INDEX_LINE
 from raftreg.http.reply import TEXT, head_bytes
 
 #: Smaller bodies are copied behind the head: that costs less than a second buffer to write.

@@ -12,7 +12,7 @@ from typing import Final
 from raftreg.core.changes import fold
 from raftreg.core.config.entries.chaos import CallerPoint, ObjectiveSettings, Point
 from raftreg.mesh.histogram import Histogram
-from raftreg.mesh.traffic import Sums
+from raftreg.mesh.stats.traffic import Sums
 
 WINDOW_S: Final = 5.0
 #: For the longest experiment, with the minutes before and after it.

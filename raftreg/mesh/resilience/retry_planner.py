@@ -41,7 +41,7 @@ from raftreg.mesh.resilience.recovery import (
     delay_of,
     delay_s,
 )
-from raftreg.mesh.traffic_json import CurvePointJson, LearnedJson, PlanJson, milliseconds
+from raftreg.mesh.stats.traffic_json import CurvePointJson, LearnedJson, PlanJson, milliseconds
 from raftreg.mesh.types import Randomness
 
 

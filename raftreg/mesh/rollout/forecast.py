@@ -13,7 +13,7 @@ from raftreg.core.config.entries.rollout import Rollout
 from raftreg.mesh.rollout.measure import RATIOS
 from raftreg.mesh.rollout.progress import effective_limits
 from raftreg.mesh.rollout.verdict import ALIKE_AT, CALLS_MIN, MEASURES, WORSE_AT
-from raftreg.mesh.traffic_json import TrafficJson
+from raftreg.mesh.stats.traffic_json import TrafficJson
 
 #: Evidence that one ratio of one measure needs alone, since the mean counts.
 _LOG_WORSE: Final = math.log(WORSE_AT * MEASURES * len(RATIOS))

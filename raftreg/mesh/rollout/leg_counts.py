@@ -17,7 +17,7 @@ from raftreg.mesh.rollout.legs import (
     Leg,
     LegRow,
 )
-from raftreg.mesh.traffic import NAME_CHARS_MAX, OTHERS
+from raftreg.mesh.stats.traffic import NAME_CHARS_MAX, OTHERS
 
 #: Rows that are counted until the next report. Calls that need a further row are not counted.
 COUNTED_MAX: Final = 4000

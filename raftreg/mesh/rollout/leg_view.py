@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from raftreg.mesh.histogram import from_wire
 from raftreg.mesh.rollout.leg_counts import LegCounts
 from raftreg.mesh.rollout.legs import LegRow
+from raftreg.mesh.stats.traffic_json import LegJson, milliseconds
 from raftreg.mesh.time_slots import TimeSlots
-from raftreg.mesh.traffic_json import LegJson, milliseconds
 
 
 class LegView:

@@ -16,7 +16,7 @@ import msgspec
 from raftreg.errors import InvalidRequest
 from raftreg.mesh import histogram
 from raftreg.mesh.histogram import BUCKETS, COUNT_MAX, WireHistogram
-from raftreg.mesh.traffic import NAME_CHARS_MAX
+from raftreg.mesh.stats.traffic import NAME_CHARS_MAX
 
 #: Routes of one caller and service that are counted separately; the others have the name "*".
 ROUTES_MAX: Final = 20

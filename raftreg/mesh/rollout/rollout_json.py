@@ -15,7 +15,7 @@ from raftreg.mesh.rollout.entries import StoredRollout
 from raftreg.mesh.rollout.forecast import StepForecast, Traffic
 from raftreg.mesh.rollout.record import StepRecord
 from raftreg.mesh.rollout.verdict import compare
-from raftreg.mesh.traffic_json import milliseconds
+from raftreg.mesh.stats.traffic_json import milliseconds
 
 
 class LimitsJson(TypedDict, total=False):

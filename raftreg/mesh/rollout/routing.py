@@ -9,7 +9,7 @@ from typing import Any, Final
 from raftreg.core.config.entries.rollout import Rollout
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.rollout.legs import Leg
-from raftreg.mesh.split_plan import OTHERS, plan, unmarked
+from raftreg.mesh.rollout.split_plan import OTHERS, plan, unmarked
 
 #: Versions without calls and instances that stay in the split.
 UNUSED_MAX: Final = 8

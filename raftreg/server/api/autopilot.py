@@ -19,16 +19,16 @@ from raftreg.core.commands import ConfigSet
 from raftreg.core.state import State
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
-from raftreg.http import json
 from raftreg.http.access import Need
-from raftreg.http.discovery import options_of, query_of
-from raftreg.http.fields import Fields
-from raftreg.http.json import dumps
 from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import Consistency, ReadOptions, parse_uint
+from raftreg.http.reads.discovery import options_of, query_of
 from raftreg.http.reply import FALSE, TRUE, Reply
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaStatus, Role, Server
+from raftreg.schema import json
+from raftreg.schema.fields import Fields
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context, Endpoints
 from raftreg.server.api.status import READ_PARAMS, contact_age_s, last_contact, leaders_status
 from raftreg.server.disks import DiskReport, Disks

@@ -12,25 +12,25 @@ from aiohttp import web
 from raftreg.clock import Clock
 from raftreg.config import ServerSettings
 from raftreg.core.access.rights import Level, Resource
+from raftreg.core.changes import Topic
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import TooLarge
-from raftreg.http import json
 from raftreg.http.access import UNCHECKED, Authorization, authorization_of
 from raftreg.http.authorizer import Authorizer, WaitingCaller
-from raftreg.http.delta_streams import DeltaStreams
-from raftreg.http.discovery import options_of, query_of, read_head_bytes
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.params import DEFAULT_READ, Query, ReadOptions, uncached
 from raftreg.http.problems import check_datacenter
+from raftreg.http.reads.delta_streams import DeltaStreams
+from raftreg.http.reads.discovery import options_of, query_of, read_head_bytes
 from raftreg.http.reply import Reply, json_reply
-from raftreg.http.watch import Topic
 from raftreg.raft.api import ReplicaAPI
+from raftreg.schema import json
 from raftreg.server.access_reports import AccessReports
+from raftreg.server.expiry.renewals import RenewalQueue
 from raftreg.server.leader_channel import LeaderChannel
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.reads import Reads
-from raftreg.server.renewals import RenewalQueue
 from raftreg.server.shared_keys import SharedKeyRequests
 from raftreg.server.viewfeed import ViewFeed
 from raftreg.server.writes import Writes

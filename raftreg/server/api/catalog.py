@@ -1,6 +1,6 @@
 """Writes of nodes without an agent: /v1/catalog, and heartbeats of their TTL checks.
 
-The reads of /v1/catalog are in `raftreg.http.discovery`.
+The reads of /v1/catalog are in `raftreg.http.reads.discovery`.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from aiohttp import web
 from raftreg.dns.labels import NameWarnings
 from raftreg.errors import NotFound
 from raftreg.http.access import BY_HANDLER
-from raftreg.http.checks import OUTPUT_BYTES_MAX
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.params import DEFAULT_READ, Consistency, ReadOptions
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TRUE, Reply
 from raftreg.model import Check, Status
+from raftreg.schema.checks import OUTPUT_BYTES_MAX
 from raftreg.server.api.base import Context, Endpoints
-from raftreg.server.external_ttl import ExternalTtls, Heartbeat
+from raftreg.server.expiry.external_ttl import ExternalTtls, Heartbeat
 from raftreg.server.json.catalog import (
     CatalogDeregistrationBody,
     CatalogRegistrationBody,

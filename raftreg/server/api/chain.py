@@ -14,14 +14,14 @@ from raftreg.core.config.entries.common import Duration, MeshGateway
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.http import json
 from raftreg.http.access import Need
-from raftreg.http.config_body import typed
-from raftreg.http.discovery import query_of
 from raftreg.http.operation import Param, operation
 from raftreg.http.params import Consistency
 from raftreg.http.problems import check_datacenter
+from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import Reply
+from raftreg.schema import json
+from raftreg.schema.config_body import typed
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.certificate_issuer import CertificateIssuer
 

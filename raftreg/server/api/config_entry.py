@@ -12,15 +12,15 @@ from raftreg.core import reads
 from raftreg.core.access.rights import Level
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.config.entries import KINDS
-from raftreg.http import json
 from raftreg.http.access import BY_HANDLER, authorization_of
-from raftreg.http.config_body import config_entry, entry_filter, known_kind
-from raftreg.http.config_warnings import config_warnings
 from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.model import ConfigEntry
+from raftreg.schema import json
+from raftreg.schema.config_body import config_entry, entry_filter, known_kind
+from raftreg.schema.config_warnings import config_warnings
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.config_entry import config_entry_json
 from raftreg.server.permissions import (

@@ -23,13 +23,13 @@ from raftreg.core.results import Outcome, Refused, quoted
 from raftreg.core.state import State
 from raftreg.errors import Conflict, InvalidRequest, NotFound
 from raftreg.http.access import BY_HANDLER, Authorization, Need, authorization_of
-from raftreg.http.config_body import known_kind
-from raftreg.http.discovery import query_of
-from raftreg.http.json import dumps
 from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import ReadOptions, parse_uint
+from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.schema.config_body import known_kind
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest
 from raftreg.server.api.config_entry import log_ineffective, require_entry_read
 from raftreg.server.json.config_batch import (

@@ -18,16 +18,16 @@ from raftreg.core.config.entries.common import Duration
 from raftreg.core.connect_ca import Authority, Root
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest
-from raftreg.http import json
 from raftreg.http.access import BY_HANDLER, PUBLIC, UNCHECKED, Need, authorization_of
-from raftreg.http.certificate_json import LeafJson, RootJson, RootsJson
-from raftreg.http.config_body import typed
-from raftreg.http.discovery import query_of
-from raftreg.http.json import dumps
 from raftreg.http.operation import DATACENTER, Param, Raw, operation, undocumented
 from raftreg.http.params import Consistency, parse_bool
 from raftreg.http.problems import check_datacenter
+from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import TEXT, Reply
+from raftreg.schema import json
+from raftreg.schema.certificate_json import LeafJson, RootJson, RootsJson
+from raftreg.schema.config_body import typed
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.certificate_issuer import CertificateIssuer
 from raftreg.server.certificates import PEM_BYTES_MAX, import_root, new_root, requested_service

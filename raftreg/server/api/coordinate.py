@@ -10,9 +10,14 @@ from raftreg.core import coordinates
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.vivaldi import origin
 from raftreg.errors import InvalidRequest
-from raftreg.http import json
 from raftreg.http.access import BY_HANDLER, Need, authorization_of
-from raftreg.http.coordinate_json import (
+from raftreg.http.operation import Param, operation
+from raftreg.http.problems import check_datacenter
+from raftreg.http.reads.discovery import options_of, query_of
+from raftreg.http.reply import TEXT, Reply, json_reply
+from raftreg.model import SERVER_SERVICE, NodeCoordinate
+from raftreg.schema import json
+from raftreg.schema.coordinate_json import (
     CoordinateBody,
     DatacenterCoordinatesJson,
     NodeCoordinateJson,
@@ -21,13 +26,8 @@ from raftreg.http.coordinate_json import (
     coordinates_json,
     node_coordinate_of,
 )
-from raftreg.http.discovery import options_of, query_of
-from raftreg.http.fields import Fields
-from raftreg.http.json import dumps
-from raftreg.http.operation import Param, operation
-from raftreg.http.problems import check_datacenter
-from raftreg.http.reply import TEXT, Reply, json_reply
-from raftreg.model import SERVER_SERVICE, NodeCoordinate
+from raftreg.schema.fields import Fields
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.coordinates import CoordinateQueue
 

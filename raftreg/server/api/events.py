@@ -15,11 +15,11 @@ from raftreg.core.events import EVENT_PAYLOAD_BYTES_MAX, Event
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.authorizer import WaitingCaller
-from raftreg.http.discovery import options_of, query_of
-from raftreg.http.json import dumps
 from raftreg.http.operation import BYTES, DATACENTER, Param, operation
 from raftreg.http.params import ReadOptions
+from raftreg.http.reads.discovery import options_of, query_of
 from raftreg.http.reply import AGENT_HEADER, Reply
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.event_filter import check_filters, concerns, list_index
 from raftreg.server.writes import write_head

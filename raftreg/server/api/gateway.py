@@ -11,13 +11,13 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entries import INGRESS_GATEWAY, TERMINATING_GATEWAY
 from raftreg.core.mesh_reads import GatewayService
 from raftreg.errors import InvalidRequest
-from raftreg.http import catalog_json
 from raftreg.http.access import BY_HANDLER, Need
-from raftreg.http.catalog_json import HealthEntryJson
-from raftreg.http.filter import compile_filter
-from raftreg.http.filter_fields import HEALTH_ENTRY
 from raftreg.http.operation import Flag, Param, operation
 from raftreg.http.reply import Reply
+from raftreg.schema import catalog_json
+from raftreg.schema.catalog_json import HealthEntryJson
+from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter_fields import HEALTH_ENTRY
 from raftreg.server.api.base import Endpoints, ReadRequest
 
 

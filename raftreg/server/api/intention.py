@@ -24,17 +24,17 @@ from raftreg.core.reads import Found
 from raftreg.core.results import Outcome
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.http import json
 from raftreg.http.access import BY_HANDLER, authorization_of
-from raftreg.http.config_body import typed
-from raftreg.http.discovery import query_of
-from raftreg.http.fields import meta_of, name_of
-from raftreg.http.filter import Predicate, compile_filter
-from raftreg.http.filter_fields import fields_of
-from raftreg.http.json import dumps
 from raftreg.http.operation import DATACENTER, IdJson, Param, operation
+from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import TEXT, TRUE, Reply
 from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.schema import json
+from raftreg.schema.config_body import typed
+from raftreg.schema.fields import meta_of, name_of
+from raftreg.schema.filter import Predicate, compile_filter
+from raftreg.schema.filter_fields import fields_of
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.config_entry import IntentionJson, intention_json
 from raftreg.server.permissions import require_intention, shows_intention

@@ -22,18 +22,18 @@ from raftreg.http.access import (
     denial_text,
 )
 from raftreg.http.authorizer import AUTHORIZER, Authorizer, Token, WaitingCaller
-from raftreg.http.discovery import query_of
-from raftreg.http.json import dumps
 from raftreg.http.middleware import BEGUN, UNTIMED
-from raftreg.http.node_sync import NodeSyncReply, NodeSyncRequest
 from raftreg.http.operation import undocumented
 from raftreg.http.params import parse_uint
+from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_origin import address_of, agent_of
-from raftreg.http.view_frames import DECIDES, frame
 from raftreg.model import Node
+from raftreg.schema.json import dumps
+from raftreg.schema.node_sync import NodeSyncReply, NodeSyncRequest
+from raftreg.schema.view_frames import DECIDES, frame
 from raftreg.server.api.base import Context, Endpoints, read_body
-from raftreg.server.renewals import BATCH_MAX, Renewal
+from raftreg.server.expiry.renewals import BATCH_MAX, Renewal
 from raftreg.server.sync_permissions import FindDenial, permitted
 
 BEAT_S = 1.0

@@ -14,12 +14,12 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, Rejected
-from raftreg.http import json
 from raftreg.http.access import Need
-from raftreg.http.discovery import options_of, query_of
-from raftreg.http.fields import Fields
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.params import parse_bool, parse_uint
+from raftreg.http.reads.discovery import options_of, query_of
+from raftreg.schema import json
+from raftreg.schema.fields import Fields
 from raftreg.server.api.base import Endpoints
 
 PATH = "/v1/operator/keyring"

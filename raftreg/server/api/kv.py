@@ -19,12 +19,7 @@ from raftreg.core.state import State
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.delta_streams import wants_events
-from raftreg.http.deltas import DeltaQuery
-from raftreg.http.discovery import read_head_fields, shared_reply
-from raftreg.http.fields import key_ttl_ms_of
-from raftreg.http.json import dumps
-from raftreg.http.operation import BYTES, DATACENTER, Duration, Flag, Param, Unsigned, operation
+from raftreg.http.operation import BYTES, DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import (
     NO_QUERY,
     Query,
@@ -34,8 +29,13 @@ from raftreg.http.params import (
     read_options,
 )
 from raftreg.http.problems import check_datacenter
+from raftreg.http.reads.delta_streams import wants_events
+from raftreg.http.reads.deltas import DeltaQuery
+from raftreg.http.reads.discovery import read_head_fields, shared_reply
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply, header, json_reply
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, KVEntry
+from raftreg.schema.fields import Duration, key_ttl_ms_of
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.json.kv import KVJson, kv_json
 from raftreg.server.reserved_keys import check_not_reserved, users_keys

@@ -8,24 +8,24 @@ import msgspec
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
-from raftreg.http import json
 from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, Need, authorization_of
-from raftreg.http.discovery import options_of, query_of
-from raftreg.http.fields import name_of
 from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
 from raftreg.http.params import ReadOptions
+from raftreg.http.reads.discovery import options_of, query_of
 from raftreg.http.reply import Reply, json_reply
 from raftreg.http.request_origin import agent_of
-from raftreg.mesh.breaker_view import BreakerCountJson, BreakerJson, BreakersJson
-from raftreg.mesh.report import REPORT_BYTES_MAX
-from raftreg.mesh.traffic import OTHERS
-from raftreg.mesh.traffic_json import (
+from raftreg.mesh.stats.breaker_view import BreakerCountJson, BreakerJson, BreakersJson
+from raftreg.mesh.stats.report import REPORT_BYTES_MAX
+from raftreg.mesh.stats.traffic import OTHERS
+from raftreg.mesh.stats.traffic_json import (
     InstanceCallsJson,
     LearnedJson,
     LegJson,
     TrafficJson,
     TrafficRowJson,
 )
+from raftreg.schema import json
+from raftreg.schema.fields import name_of
 from raftreg.server.api.base import Context, Endpoints, read_body
 from raftreg.server.call_records import CallRecords
 

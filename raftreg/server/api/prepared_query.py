@@ -8,18 +8,18 @@ from raftreg.core import prepared_queries
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import QueryDelete, QuerySet
 from raftreg.errors import InvalidRequest
-from raftreg.http import json
 from raftreg.http.access import BY_HANDLER, Authorization, authorization_of
-from raftreg.http.catalog_json import health_entry_json
-from raftreg.http.discovery import query_of
-from raftreg.http.fields import Fields
-from raftreg.http.json import dumps
 from raftreg.http.operation import Flag, IdJson, Param, Unsigned, operation
 from raftreg.http.problems import check_datacenter
+from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import PreparedQuery
-from raftreg.server.api.acl_base import CREATES, creates
+from raftreg.schema import json
+from raftreg.schema.catalog_json import health_entry_json
+from raftreg.schema.fields import Fields
+from raftreg.schema.json import dumps
+from raftreg.server.acl.base import CREATES, creates
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.json.prepared_query import (
     BODY_BYTES_MAX,

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
+from raftreg.core.changes import Topic
 from raftreg.core.commands import SessionCreate, SessionDestroy
 from raftreg.core.reads import Found
 from raftreg.core.shared_keys import KIND, MOVED
@@ -15,17 +16,16 @@ from raftreg.core.state import State
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, NotFound, Rejected
 from raftreg.http.access import BY_HANDLER, authorization_of
-from raftreg.http.fields import Fields, name_of
-from raftreg.http.json import dumps
 from raftreg.http.operation import DATACENTER, IdJson, operation
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TRUE, Reply
-from raftreg.http.watch import Topic
 from raftreg.model import SERF_HEALTH, Session, SessionBehavior
+from raftreg.schema.fields import Fields, name_of
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest
+from raftreg.server.expiry.renewals import Renewal
 from raftreg.server.json.session import SessionBody, SessionJson, session_json
-from raftreg.server.renewals import Renewal
 from raftreg.server.shared_keys import check_sessions
 from raftreg.server.spelling import as_stored
 from raftreg.server.writes import RefusedByRules, write_head

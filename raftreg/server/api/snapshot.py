@@ -13,9 +13,9 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import RestoreChunk
 from raftreg.errors import TooLarge
 from raftreg.http.access import BY_HANDLER, Need, authorization_of
-from raftreg.http.discovery import options_of, query_of, read_head_bytes
 from raftreg.http.middleware import BEGUN
 from raftreg.http.operation import DATACENTER, Flag, Param, Raw, operation
+from raftreg.http.reads.discovery import options_of, query_of, read_head_bytes
 from raftreg.http.reply import TEXT, Reply
 from raftreg.server.api.base import Context, Endpoints
 from raftreg.server.archive import Meta, check_format, extract_state, write_archive

@@ -7,12 +7,12 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access import PUBLIC, Need
-from raftreg.http.discovery import options_of, query_of
-from raftreg.http.json import dumps
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import Consistency, ReadOptions
+from raftreg.http.reads.discovery import options_of, query_of
 from raftreg.http.reply import TRUE, Reply
 from raftreg.raft.api import ReplicaStatus, Server
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context, Endpoints
 from raftreg.server.json.cluster import RaftConfigurationJson, RaftServerJson, TransferJson
 from raftreg.server.leader_channel import STATUS

@@ -32,12 +32,9 @@ from raftreg.http.access import (
     authorization_of,
 )
 from raftreg.http.authorizer import WaitingCaller
-from raftreg.http.catalog_json import Json, check_json, node_json, node_service_json
-from raftreg.http.discovery import options_of, read_head_bytes
-from raftreg.http.fields import Fields, key_ttl_ms_of
-from raftreg.http.json import dumps
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import Consistency, ReadOptions
+from raftreg.http.reads.discovery import options_of, read_head_bytes
 from raftreg.http.reply import Reply, json_reply
 from raftreg.model import (
     KV_KEY_BYTES_MAX,
@@ -46,6 +43,9 @@ from raftreg.model import (
     Node,
     ServiceInstance,
 )
+from raftreg.schema.catalog_json import Json, check_json, node_json, node_service_json
+from raftreg.schema.fields import Fields, key_ttl_ms_of
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints
 from raftreg.server.json.catalog import check_row, node_row, service_row
 from raftreg.server.json.kv import kv_json

@@ -20,15 +20,15 @@ from raftreg.core.reads import ServiceEntry
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access import BY_HANDLER
-from raftreg.http.catalog_json import health_entry_json, node_json
-from raftreg.http.catalog_queries import CatalogQuery
-from raftreg.http.discovery import answer, options_of, query_of
-from raftreg.http.filter import compile_filter
-from raftreg.http.filter_fields import HEALTH_ENTRY, NODE
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Param, operation
 from raftreg.http.params import ReadOptions
+from raftreg.http.reads.catalog_queries import CatalogQuery
+from raftreg.http.reads.discovery import answer, options_of, query_of
 from raftreg.http.reply import TEXT, Reply
+from raftreg.schema.catalog_json import health_entry_json, node_json
+from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter_fields import HEALTH_ENTRY, NODE
 from raftreg.server.api.base import Endpoints, ReadRequest
 from raftreg.server.json import overview
 from raftreg.server.json.config_entry import IntentionJson, intention_json

@@ -9,9 +9,10 @@ import msgspec
 from raftreg.core.commands import Deregister, Register
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
-from raftreg.http.catalog_json import StatusName
-from raftreg.http.checks import catalog_definition, type_of
-from raftreg.http.fields import (
+from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.schema.catalog_json import StatusName
+from raftreg.schema.checks import catalog_definition, type_of
+from raftreg.schema.fields import (
     Fields,
     Host,
     MetaMap,
@@ -22,9 +23,8 @@ from raftreg.http.fields import (
     node_id_of,
     status_of,
 )
-from raftreg.http.proxies import check_mesh_parts
-from raftreg.http.service_definition import InstanceBody, instance_of
-from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.schema.proxies import check_mesh_parts
+from raftreg.schema.service_definition import InstanceBody, instance_of
 
 
 class CatalogServiceBody(InstanceBody, total=False):

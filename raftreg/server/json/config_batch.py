@@ -15,9 +15,9 @@ from raftreg.core.config.entry_writes import OPERATIONS_MAX
 from raftreg.core.results import quoted
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound, RaftregError
-from raftreg.http.config_body import config_entry, known_kind, typed
-from raftreg.mesh.rollback_plan import ROUTING_KINDS, last_change, steps_back
+from raftreg.mesh.rollout.rollback_plan import ROUTING_KINDS, last_change, steps_back
 from raftreg.model import ConfigEntry
+from raftreg.schema.config_body import config_entry, known_kind, typed
 from raftreg.server.json.config_entry import version_json
 
 Operation = ConfigSet | ConfigDelete

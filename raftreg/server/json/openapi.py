@@ -14,11 +14,9 @@ import msgspec
 from aiohttp import web
 
 from raftreg.http.access import PUBLIC
-from raftreg.http.json import dumps
 from raftreg.http.operation import (
     DATACENTER,
     AnyOf,
-    Duration,
     Flag,
     Operation,
     Param,
@@ -28,6 +26,8 @@ from raftreg.http.operation import (
     operation_of,
 )
 from raftreg.http.reply import Reply, json_reply
+from raftreg.schema.fields import Duration
+from raftreg.schema.json import dumps
 
 PATH = "/v1/openapi.json"
 _SCHEMA_REF = "#/components/schemas/{name}"

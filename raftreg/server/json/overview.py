@@ -14,14 +14,14 @@ from typing import Any, NotRequired, TypedDict
 
 from raftreg.core.catalog import Catalog
 from raftreg.core.reads import ServiceEntry, aggregate
-from raftreg.http.catalog_json import (
+from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.schema.catalog_json import (
     CheckJson,
     Meta,
     NodeServiceJson,
     check_json,
     node_service_json,
 )
-from raftreg.model import Check, Node, ServiceInstance, Status
 
 PROXY_KIND = "connect-proxy"
 #: Kinds that a topology includes.

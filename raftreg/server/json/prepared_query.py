@@ -10,8 +10,6 @@ from typing import Any, Final, NotRequired, TypedDict
 from raftreg.core.access.records import stored_secret
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
-from raftreg.http.catalog_json import HealthEntryJson
-from raftreg.http.fields import Fields, meta_of, name_of
 from raftreg.model import (
     PreparedQuery,
     QueryFailover,
@@ -19,6 +17,8 @@ from raftreg.model import (
     QueryTarget,
     QueryTemplate,
 )
+from raftreg.schema.catalog_json import HealthEntryJson
+from raftreg.schema.fields import Fields, meta_of, name_of
 from raftreg.server.json.prepared_query_template import check_template
 
 BODY_BYTES_MAX: Final = 64 * 1024

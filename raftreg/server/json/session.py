@@ -6,8 +6,8 @@ from typing import Annotated, Literal, TypedDict
 
 from msgspec import Meta as Limit
 
-from raftreg.http.operation import Duration
 from raftreg.model import Session
+from raftreg.schema.fields import Duration
 
 
 class ServiceCheckJson(TypedDict):

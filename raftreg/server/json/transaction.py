@@ -7,9 +7,9 @@ from typing import Annotated, Any, Literal, Required, TypedDict
 from msgspec import Meta as Limit
 
 from raftreg.core.txn import OPERATIONS_MAX
-from raftreg.http.catalog_json import CheckJson, NodeJson, NodeServiceJson
-from raftreg.http.fields import Base64, Name
-from raftreg.http.operation import Duration, Unsigned
+from raftreg.http.operation import Unsigned
+from raftreg.schema.catalog_json import CheckJson, NodeJson, NodeServiceJson
+from raftreg.schema.fields import Base64, Duration, Name
 from raftreg.server.json.kv import KVJson
 
 

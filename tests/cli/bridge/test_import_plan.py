@@ -12,7 +12,7 @@ from raftreg.core.access.records import ANONYMOUS_ID, MANAGEMENT_ID
 from raftreg.core.apply import apply
 from raftreg.core.results import Refused
 from raftreg.core.state import State
-from raftreg.server.json.acl import policy_json, role_json, token_json
+from raftreg.server.acl.json import policy_json, role_json, token_json
 from raftreg.server.json.config_entry import config_entry_json
 from raftreg.server.json.prepared_query import query_json
 from raftreg_cli.bridge.importing.objects import Kind, command, present, record_of, with_id_of

@@ -11,7 +11,7 @@ from typing import cast
 import pytest
 import trustme
 
-from raftreg.http.tls_transport import TlsChannel, TlsTransport
+from raftreg.tls.transport import TlsChannel, TlsTransport
 from tests.dataplane.http.rig import until
 
 

@@ -9,8 +9,8 @@ import pytest
 from bench.rollouts import CASES, simulate
 from raftreg.core.config.entries.rollout import Rollout, RolloutState
 from raftreg.mesh.rollout.forecast import forecast, traffic_to
-from raftreg.mesh.traffic import CodeClass, Key, Sums, Traffic
-from raftreg.mesh.traffic_view import TrafficSettings, TrafficView
+from raftreg.mesh.stats.traffic import CodeClass, Key, Sums, Traffic
+from raftreg.mesh.stats.traffic_view import TrafficSettings, TrafficView
 
 #: As in the simulation: 0.1 % errors, and latency with sigma 0.5.
 TRAFFIC = {

@@ -13,9 +13,9 @@ from raftreg.core import kv, snapshot
 from raftreg.core.commands import KVVerb
 from raftreg.core.lease import LeaseTable
 from raftreg.core.snapshot import Table
-from raftreg.http.watch import WatchHub
-from raftreg.server.leases import Leases
-from raftreg.server.renewals import Renewal
+from raftreg.http.reads.watch import WatchHub
+from raftreg.server.expiry.leases import Leases
+from raftreg.server.expiry.renewals import Renewal
 from raftreg.server.viewfeed import ViewFeed
 from raftreg_agent.view import CatalogView
 from tests.sim.planted import reads_without_echo, requests_repeated

@@ -27,10 +27,10 @@ from raftreg.core.config.entry_history import SECRETS
 from raftreg.core.config.intentions import normalised
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.http.config_body import config_entry
-from raftreg.http.fields import Fields
 from raftreg.model import ConfigEntry, PreparedQuery
-from raftreg.server.json.acl import (
+from raftreg.schema.config_body import config_entry
+from raftreg.schema.fields import Fields
+from raftreg.server.acl.json import (
     HIDDEN,
     expires_ms_of,
     is_uuid,

@@ -13,7 +13,7 @@ from raftreg.version import build
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Facts, Process, Skip, known
 from raftreg_cli.durations import duration_text
-from raftreg_cli.status_report import CLOCK_OFF_S, Member, state
+from raftreg_cli.status.report import CLOCK_OFF_S, Member, state
 
 #: Uptime after which servers should have been asked for a backup.
 BACKUP_AFTER_S: Final = 2 * 86_400.0

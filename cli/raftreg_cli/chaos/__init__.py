@@ -1,0 +1,1 @@
+"""`raftreg chaos`: chaos experiments."""

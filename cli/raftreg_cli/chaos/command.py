@@ -1,0 +1,203 @@
+"""`raftreg chaos`: hits real instances for a short time, and shows what their callers saw."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, Final, get_args
+
+import click
+
+from raftreg.client.options import segment
+from raftreg.config.chaos import FaultName
+from raftreg.durations import format_duration
+from raftreg.mesh.chaos.picture import svg
+from raftreg_cli.author import with_author
+from raftreg_cli.call import Call, with_client
+from raftreg_cli.chaos.text import headline, plan_lines, report_lines, verdict
+from raftreg_cli.durations import Duration
+from raftreg_cli.lazy import LazyGroup
+from raftreg_cli.output import columns, confirm, printable, yes_option
+
+PATH: Final = "/v1/mesh/chaos"
+#: Number of an experiment; scheduled ones have more than that.
+_ID: Final = re.compile(r"[0-9]+(-[0-9a-f]{8})?")
+
+_EXAMPLES = """\b
+Examples:
+  raftreg chaos on --for 8h
+  raftreg chaos start api maintenance --for 60s
+  raftreg chaos report 41
+"""
+
+
+@click.group(cls=LazyGroup, epilog=_EXAMPLES)
+def chaos() -> None:
+    """Hit real instances for a short time, and see what their callers notice.
+
+    The owner of the service, the host and the cluster must have agreed. Every fault ends by itself.
+    """
+
+
+@chaos.command("start")
+@click.argument("service")
+@click.argument("fault", type=click.Choice(get_args(FaultName)))
+@click.argument("value", required=False)
+@click.option("--percent", type=click.FloatRange(0, 100), help="Share of the calls that are hit.")
+@click.option("--instance", metavar="ID", help="Instance to hit.  [default: any healthy one]")
+@click.option("--for", "for_s", type=Duration(), default="60s", show_default=True, help="Duration.")
+@click.option("--repeat", "repeat_s", type=Duration(), help="Kill the next instance after this.")
+@click.option("--dry-run", is_flag=True, help="Only show the plan.")
+@yes_option
+@with_author
+@with_client
+async def start(
+    call: Call,
+    /,
+    service: str,
+    fault: str,
+    dry_run: bool,
+    yes: bool,
+    author_headers: Mapping[str, str],
+    **wanted: Any,
+) -> None:
+    """Show what FAULT would do to an instance of SERVICE, ask, and start it.
+
+    VALUE is the time of a delay (300ms), or the status of errors (503). For reset and exhaust it is
+    the service whose calls from the instance fail.
+
+    It begins when the calls to SERVICE were measured for 30 seconds. It ends early if SERVICE
+    misses its objective.
+    """
+    body = {"Service": service, "Fault": fault, **_fields(wanted)}
+    plan = (await call.client.request("PUT", PATH, params={"dry-run": ""}, json=body)).json()
+    if dry_run:
+        call.show(plan, _text(plan_lines(plan)))
+        return
+    click.echo(_text(plan_lines(plan)), err=True)
+    confirm("Start?", yes=yes)
+    body["Instance"] = f"{plan['Node']}/{plan['Instance']}"
+    response = await call.client.request(
+        "PUT", PATH, json=body, headers=author_headers, repeat_s=0.0
+    )
+    found = response.json()
+    number = found["ID"]
+    call.show(found, f"Experiment {number} begins. To end it: raftreg chaos stop {number}")
+
+
+def _fields(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options that were given, as fields of the API."""
+    durations = {"for_s": "For", "repeat_s": "Repeat"}
+    names = {"instance": "Instance", "value": "Value", "percent": "Percent"}
+    given = {option: value for option, value in options.items() if value is not None}
+    return {names[option]: value for option, value in given.items() if option in names} | {
+        durations[option]: format_duration(value)
+        for option, value in given.items()
+        if option in durations
+    }
+
+
+@chaos.command("stop")
+@click.argument("which", metavar="[ID|SERVICE]", required=False)
+@with_author
+@with_client
+async def stop(call: Call, which: str | None, author_headers: Mapping[str, str]) -> None:
+    """End an experiment, those of a service, or all."""
+    if which is not None and _ID.fullmatch(which):
+        path, params = f"{PATH}/{which}/stop", {}
+    else:
+        path, params = f"{PATH}/stop", {} if which is None else {"service": which}
+    found = (await call.client.request("PUT", path, params=params, headers=author_headers)).json()
+    rows = found if isinstance(found, list) else [found]
+    text = _text(
+        f"Experiment {row['ID']}: {headline(row) if 'Service' in row else row['State']}"
+        for row in rows
+    )
+    call.show(found, text or "No experiment runs.")
+
+
+@chaos.command("on")
+@click.option("--for", "for_s", type=Duration(above_zero=True), help="Duration.  [default: no end]")
+@click.option(
+    "--hours", metavar="SPAN", help='Times at which faults may begin: "Mon-Fri 09:00-15:00".'
+)
+@click.option("--time-zone", metavar="ZONE", help="Time zone of --hours, such as Europe/Berlin.")
+@with_author
+@with_client
+async def on(
+    call: Call,
+    /,
+    for_s: float | None,
+    hours: str | None,
+    time_zone: str | None,
+    author_headers: Mapping[str, str],
+) -> None:
+    """Agree to experiments in this cluster."""
+    body = {"Enabled": True, "Hours": hours or "", "TimeZone": time_zone or ""}
+    if for_s is not None:
+        body["For"] = format_duration(for_s)
+    await _agree(call, body, author_headers)
+
+
+@chaos.command("off")
+@with_author
+@with_client
+async def off(call: Call, author_headers: Mapping[str, str]) -> None:
+    """End all experiments in this cluster, and allow no new ones."""
+    await _agree(call, {"Enabled": False}, author_headers)
+
+
+async def _agree(call: Call, body: Mapping[str, Any], headers: Mapping[str, str]) -> None:
+    """Write the cluster's agreement, and show it."""
+    found = (await call.client.request("PUT", f"{PATH}/cluster", json=body, headers=headers)).json()
+    until = f" until {found['Until']}" if found["Until"] else ""
+    hours = f", {found['Hours']} {found['TimeZone']}" if found["Hours"] else ""
+    text = f"Experiments are on{until}{hours}." if found["Enabled"] else "Experiments are off."
+    call.show(found, text)
+
+
+@chaos.command("list")
+@with_client
+async def list_(call: Call) -> None:
+    """List the experiments, the newest first."""
+    rows = await call.get(PATH)
+    headers = ("ID", "BEGAN", "SERVICE", "FAULT", "INSTANCE", "STATE", "RESULT", "AUTHOR")
+    shown = [
+        (
+            row["ID"],
+            row["Began"],
+            row["Service"],
+            row["Fault"],
+            f"{row['Node']}/{row['Instance']}",
+            row["State"],
+            verdict(row),
+            row["Author"],
+        )
+        for row in rows
+    ]
+    call.show(rows, columns(headers, shown))
+
+
+@chaos.command("report")
+@click.argument("number", metavar="ID")
+@click.option(
+    "--svg",
+    "file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Write the picture to a file.",
+)
+@with_client
+async def report(call: Call, number: str, file: Path | None) -> None:
+    """Show what the callers of the service saw before, during and after the fault."""
+    found = await call.get(f"{PATH}/{segment(number)}")
+    if file is not None:
+        await asyncio.to_thread(file.write_text, svg(found))
+    call.show(found, _text(report_lines(found)))
+
+
+def _text(lines: Iterable[str]) -> str:
+    """Join lines with texts of the registry."""
+    return "\n".join(map(printable, lines))

@@ -1,0 +1,198 @@
+"""`raftreg lock`: runs a program while holding a lock."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import click
+
+from raftreg.client.api import RegistryClient
+from raftreg.client.lock import LOCK_FLAGS, BaseLock, LockOptions
+from raftreg.client.semaphore import HOLDERS_MAX, remove_unused
+from raftreg.errors import RaftregError
+from raftreg_cli.call import Call, with_client
+from raftreg_cli.durations import Duration
+from raftreg_cli.supervise import child
+
+CLEAN_UP_TIMEOUT_S = 3.0
+_TERMINATED = 128 + signal.SIGTERM
+
+
+@click.command()
+@click.option("--name", default="", help="Name of the session, shown in lists.")
+@click.option(
+    "-n",
+    "limit",
+    type=click.IntRange(1, HOLDERS_MAX),
+    default=1,
+    show_default=True,
+    help="Number of holders at a time. More than one makes it a semaphore.",
+)
+@click.option(
+    "--wait",
+    "wait_s",
+    type=Duration(bare=True),
+    help="Longest wait for the lock (default: no limit). 0: try once.",
+)
+@click.option(
+    "--try",
+    "try_s",
+    type=Duration(),
+    help="The same as --wait, for command lines written for `consul lock`.",
+)
+@click.option(
+    "--ttl",
+    "ttl_s",
+    type=Duration(10, 86_400, bare=True),
+    default="15s",
+    show_default=True,
+    help="Session TTL. The lock of a dead holder is released after twice this time.",
+)
+@click.option(
+    "--lock-delay",
+    "lock_delay_s",
+    type=Duration(0, 60, bare=True),
+    default="15s",
+    show_default=True,
+    help="Time after that release before the lock can be acquired.",
+)
+@click.option(
+    "--grace",
+    "grace_s",
+    type=Duration(bare=True),
+    default="5s",
+    show_default=True,
+    help="Time between SIGTERM and SIGKILL when the lock is lost.",
+)
+@click.option(
+    "--monitor-retry",
+    "retries",
+    type=click.IntRange(min=0),
+    metavar="N",
+    help="Seconds after which the lock counts as lost when its key can't be read.  [default: no "
+    "limit while the session is renewed]",
+)
+@click.option(
+    "--child-exit-code/--no-child-exit-code",
+    "pass_code",
+    default=True,
+    show_default=True,
+    help="Exit with the program's code, or always with 0.",
+)
+@click.argument("prefix")
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@with_client
+async def lock(
+    call: Call,
+    /,
+    limit: int,
+    grace_s: float,
+    pass_code: bool,
+    prefix: str,
+    command: tuple[str, ...],
+    **given: Any,
+) -> int:
+    """Run a program while holding the lock PREFIX/.lock, or with -n one of N permits.
+
+    \b
+    raftreg lock service/backup -- ./backup --all
+    raftreg lock -n 3 service/encoding -- ./encode film.mkv
+
+    Waits for the lock, holds it while the program runs, and exits with the program's code. If the
+    lock is lost, the program gets SIGTERM, then SIGKILL, and the exit code is 5. The program also
+    ends when this process dies. `consul lock` uses the same keys, so both exclude each other. The
+    program's environment contains CONSUL_LOCK_HELD=true and RAFTREG_FENCING_TOKEN, a number that
+    grows with each holder.
+    """  # noqa: D301  # click reads the \b
+    held = _lock(call.client, prefix, limit, _options(prefix, **given))
+    with _cancelled_by_sigterm() as terminated:
+        try:
+            code = await _run(held, command, grace_s)
+        except asyncio.CancelledError:
+            if not terminated.is_set():
+                raise
+            return _TERMINATED
+    await _clean_up(call.client, prefix, limit)
+    return code if pass_code else 0
+
+
+def _options(
+    prefix: str,
+    *,
+    name: str,
+    wait_s: float | None,
+    try_s: float | None,
+    ttl_s: float,
+    lock_delay_s: float,
+    retries: int | None,
+) -> LockOptions:
+    """Convert the command's options. `--try` is another name of `--wait`."""
+    if try_s is not None:
+        if wait_s is not None:
+            raise click.UsageError("--try and --wait are the same option: give one of them")
+        wait_s = try_s
+    return LockOptions(
+        ttl_s=ttl_s,
+        lock_delay_s=lock_delay_s,
+        wait_s=wait_s,
+        session_name=name or f"lock {prefix}",
+        monitor_patience_s=None if retries is None else float(retries),
+    )
+
+
+def _lock_key(prefix: str) -> str:
+    return f"{prefix.strip('/')}/.lock"
+
+
+def _lock(client: RegistryClient, prefix: str, limit: int, options: LockOptions) -> BaseLock:
+    """Return the lock, or a semaphore if it may have more than one holder."""
+    if limit == 1:
+        return client.lock(_lock_key(prefix), options)
+    return client.semaphore(prefix, limit, options)
+
+
+async def _run(lock: BaseLock, command: tuple[str, ...], grace_s: float) -> int:
+    """Acquire the lock, run the program, and release the lock. Return the program's exit code."""
+    async with lock as held:
+        environment = {
+            "CONSUL_LOCK_HELD": "true",
+            "RAFTREG_FENCING_TOKEN": str(held.fencing_token),
+        }
+        async with child.started(command, extra_env=environment, grace_s=grace_s) as program:
+            return await program.wait()
+
+
+@contextmanager
+def _cancelled_by_sigterm() -> Iterator[asyncio.Event]:
+    """Cancel the present task on SIGTERM, which ends its session; give an event that is then set.
+
+    While the program runs, the signal is forwarded to it instead (see `child.started`).
+    """
+    loop, task, terminated = asyncio.get_running_loop(), asyncio.current_task(), asyncio.Event()
+
+    def end() -> None:
+        terminated.set()
+        if task is not None:
+            task.cancel()
+
+    loop.add_signal_handler(signal.SIGTERM, end)
+    try:
+        yield terminated
+    finally:
+        loop.remove_signal_handler(signal.SIGTERM)
+
+
+async def _clean_up(client: RegistryClient, prefix: str, limit: int) -> None:
+    """Delete the key of an unused lock, as `consul lock` does; ignore failures."""
+    with suppress(RaftregError, TimeoutError):
+        async with asyncio.timeout(CLEAN_UP_TIMEOUT_S):
+            if limit > 1:
+                await remove_unused(client, prefix)
+                return
+            entry = await client.kv.get(_lock_key(prefix))
+            if entry is not None and entry.session is None and entry.flags == LOCK_FLAGS:
+                await client.kv.delete(entry.key, cas=entry.modify_index)

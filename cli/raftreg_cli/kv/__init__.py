@@ -1,0 +1,1 @@
+"""`raftreg kv`: keys, with import and export."""

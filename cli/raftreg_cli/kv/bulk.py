@@ -1,0 +1,167 @@
+"""`raftreg kv export` and `import`, in the format of Consul's commands."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import IO
+
+import click
+import msgspec
+
+from raftreg.client.api import RegistryClient
+from raftreg.client.cluster import kv_op
+from raftreg.client.records import kv_entry
+from raftreg.errors import Conflict, InvalidRequest, TooLarge
+from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
+from raftreg_cli.kv import etcd
+from raftreg_cli.kv.entry import Entry
+from raftreg_cli.output import Advance, progress
+from raftreg_cli.replacement import rewriting
+
+#: Total size of the values in a transaction, so that its JSON stays far below the limit of a body.
+GROUP_BYTES_MAX = 256 * 1024
+FILE_BYTES_MAX = 1 << 30
+
+
+async def export(client: RegistryClient, prefix: str, target: Path | None) -> int:
+    """Write all entries under a prefix as a JSON list; return their number.
+
+    Args:
+        client: Client of the registry.
+        prefix: Prefix of the keys.
+        target: File to write; None: stdout. A file that exists is replaced at the end.
+    """
+    keys = await client.kv.keys(prefix)
+    if target is None:
+        return await _export_to(sys.stdout.buffer, client, keys)
+    # Blocking writes are fine: nothing else runs in this process.
+    try:
+        with rewriting(target) as file:
+            return await _export_to(file, client, keys)
+    except OSError as problem:
+        raise click.FileError(str(target), problem.strerror) from None
+
+
+async def _export_to(file: IO[bytes], client: RegistryClient, keys: Sequence[str]) -> int:
+    """Write the entries of these keys to an open file; return the number of entries.
+
+    Keys that were deleted in the meantime are missing.
+    """
+    count = 0
+    file.write(b"[")
+    with progress("exporting keys", len(keys)) as advance:
+        for start in range(0, len(keys), TXN_OPERATIONS_MAX):
+            group = keys[start : start + TXN_OPERATIONS_MAX]
+            for entry in await _get_all(client, group):
+                ttl_ms = entry.ttl_ms or msgspec.UNSET
+                shape = Entry(entry.key, entry.flags, entry.value, ttl_ms)
+                file.write(b",\n" if count else b"\n")
+                file.write(msgspec.json.encode(shape))
+                count += 1
+            advance(len(group))
+    file.write(b"\n]\n")
+    return count
+
+
+async def _get_all(client: RegistryClient, keys: Sequence[str]) -> list[KVEntry]:
+    """Return the entries of these keys, without keys that were deleted in the meantime.
+
+    One transaction reads all keys. It fails when a key is missing, or when large values make its
+    response too large; the keys are then read one by one.
+    """
+    with suppress(TooLarge):
+        outcome = await client.txn.run([kv_op("get", key) for key in keys])
+        if outcome.ok:
+            return [kv_entry(result["KV"]) for result in outcome.results]
+    found = [await client.kv.get(key) for key in keys]
+    return [entry for entry in found if entry is not None]
+
+
+def read_entries(source: str, prefix: str) -> list[Entry]:
+    """Read an export file, or the output of `etcdctl get -w json`.
+
+    Args:
+        source: Path of the file, or "-" for stdin.
+        prefix: Prefix to add to every key.
+
+    Raises:
+        InvalidRequest: The file is malformed; the text says where.
+        TooLarge: The file, or one of its values, is over a limit.
+    """
+    data = _read(source)
+    if data.lstrip().startswith(b"{"):
+        found = etcd.from_output(data, source)
+        etcd.report(found.left_out)
+        return etcd.below(prefix, found.entries)
+    try:
+        entries = msgspec.json.decode(data, type=list[Entry])
+    except (msgspec.DecodeError, UnicodeDecodeError) as problem:
+        raise InvalidRequest(f"{source} is not an export of keys: {problem}") from None
+    for entry in entries:
+        if len(entry.value) > KV_VALUE_BYTES_MAX:
+            raise TooLarge(
+                f"{entry.key!r} is over the size limit of a value ({KV_VALUE_BYTES_MAX} bytes)"
+            )
+        if not entry.key + prefix:
+            raise InvalidRequest(f"{source} holds an entry without a key")
+    return [msgspec.structs.replace(entry, key=prefix + entry.key) for entry in entries]
+
+
+def _read(source: str) -> bytes:
+    """Read a file or stdin, up to the size limit."""
+    try:
+        with click.open_file(source, "rb") as file:
+            data: bytes = file.read(FILE_BYTES_MAX + 1)
+    except OSError as problem:
+        raise click.FileError(source, problem.strerror) from None
+    if len(data) > FILE_BYTES_MAX:
+        raise TooLarge(f"{source} is larger than {FILE_BYTES_MAX} bytes: import it in parts")
+    return data
+
+
+async def import_entries(
+    client: RegistryClient, entries: Sequence[Entry], advance: Advance
+) -> None:
+    """Set all entries, group by group.
+
+    Raises:
+        Conflict: A group was refused; the text says how far the import came.
+    """
+    done = 0
+    for group in _groups(entries):
+        outcome = await client.txn.run(
+            [
+                kv_op("set", entry.key, entry.value, flags=entry.flags, ttl_s=_ttl_s(entry))
+                for entry in group
+            ]
+        )
+        if not outcome.ok:
+            index, reason = outcome.errors[0]
+            raise Conflict(
+                f"{group[index].key!r} was refused: {reason}; {done} keys before it are imported"
+            )
+        done += len(group)
+        advance(len(group))
+
+
+def _ttl_s(entry: Entry) -> float | None:
+    """Return the TTL of an imported key, which starts anew; None for a key without one."""
+    return entry.ttl_ms / 1000 if entry.ttl_ms else None
+
+
+def _groups(entries: Sequence[Entry]) -> Iterator[list[Entry]]:
+    """Split entries into transactions by count and size; a large value gets its own."""
+    group: list[Entry] = []
+    size = 0
+    for entry in entries:
+        full = len(group) == TXN_OPERATIONS_MAX or size + len(entry.value) > GROUP_BYTES_MAX
+        if group and full:
+            yield group
+            group, size = [], 0
+        group.append(entry)
+        size += len(entry.value)
+    if group:
+        yield group

@@ -1,0 +1,317 @@
+"""`raftreg kv`: the key-value store."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import aclosing
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import click
+
+from raftreg.client.api import RegistryClient
+from raftreg.client.options import Read
+from raftreg.client.records import duration_text
+from raftreg.client.tls import TlsOptions
+from raftreg.errors import Conflict, NotFound, TooLarge
+from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
+from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.durations import Duration
+from raftreg_cli.kv import bulk as kv_bulk
+from raftreg_cli.kv import etcd_import
+from raftreg_cli.kv.etcd import Etcd
+from raftreg_cli.lazy import LazyGroup
+from raftreg_cli.output import (
+    Output,
+    columns,
+    confirm,
+    counted,
+    printable,
+    progress,
+    yes_option,
+)
+
+_FLAGS_MAX = 2**64 - 1
+flags_option = click.option(
+    "--flags",
+    type=click.IntRange(0, _FLAGS_MAX),
+    default=0,
+    help="Number that is stored with the value.",
+)
+
+
+ttl_option = click.option(
+    "--ttl",
+    "ttl_s",
+    type=Duration(1.0, bare=True),
+    help="Delete the key after this time, unless it is renewed or written again.",
+)
+
+
+@click.group(cls=LazyGroup)
+def kv() -> None:
+    """Read and write keys."""
+
+
+@kv.command("get")
+@click.argument("key")
+@click.option("--detailed", is_flag=True, help="Also show indexes, flags and session.")
+@reads
+@with_client
+async def get(call: Call, key: str, detailed: bool, read: Read) -> None:
+    """Print the value of KEY, unchanged; exit code 4 when the key does not exist."""
+    entry = await call.client.kv.get(key, read=read)
+    if entry is None:
+        raise NotFound(f"there is no key {key!r}")
+    if call.output is Output.JSON or detailed:
+        call.show(entry_shape(entry), columns(("FIELD", "VALUE"), _fields(entry)))
+        return
+    sys.stdout.buffer.write(entry.value)
+    if sys.stdout.isatty():
+        sys.stdout.buffer.write(b"\n")
+
+
+@kv.command("put")
+@click.argument("key")
+@click.argument("value", default="")
+@flags_option
+@ttl_option
+@with_client
+async def put(call: Call, key: str, value: str, flags: int, ttl_s: float | None) -> None:
+    """Set KEY to VALUE. @FILE reads the value from a file, - from stdin."""
+    data = read_value(value)
+    await call.client.kv.put(key, data, flags=flags, ttl_s=ttl_s)
+    call.show(
+        {"key": key, "written": True}, f"Wrote {counted(len(data), 'byte')} to {printable(key)}."
+    )
+
+
+@kv.command("renew")
+@click.argument("key")
+@ttl_option
+@with_client
+async def renew(call: Call, key: str, ttl_s: float | None) -> None:
+    """Restart the TTL of KEY; exit code 4 when the key does not exist."""
+    if not await call.client.kv.renew(key, ttl_s=ttl_s):
+        raise NotFound(f"there is no key {key!r}")
+    call.show({"key": key, "renewed": True}, f"Renewed {printable(key)}.")
+
+
+@kv.command("cas")
+@click.argument("key")
+@click.argument("index", type=click.IntRange(min=0))
+@click.argument("value", default="")
+@flags_option
+@ttl_option
+@with_client
+async def cas(
+    call: Call, key: str, index: int, value: str, flags: int, ttl_s: float | None
+) -> None:
+    """Set KEY only if its ModifyIndex is INDEX (0: only if the key does not exist).
+
+    Exit code 5 when the index differs; the key is then unchanged.
+    """
+    data = read_value(value)
+    if not await call.client.kv.cas(key, data, index, flags=flags, ttl_s=ttl_s):
+        raise Conflict(f"{key!r} is not at index {index} any more; nothing was changed")
+    call.show(
+        {"key": key, "written": True}, f"Wrote {counted(len(data), 'byte')} to {printable(key)}."
+    )
+
+
+@kv.command("delete")
+@click.argument("key")
+@click.option("--recurse", is_flag=True, help="Delete all keys that begin with KEY.")
+@click.option(
+    "--cas", type=click.IntRange(min=0), help="Delete only if the ModifyIndex of KEY is this."
+)
+@yes_option
+@with_client
+async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool) -> None:
+    """Delete KEY; a key that does not exist is no error.
+
+    With --recurse and an empty KEY all keys are deleted; on a terminal the command asks first.
+    """
+    if recurse and cas is not None:
+        raise click.UsageError("--recurse and --cas exclude each other")
+    if recurse and not key:
+        confirm("KEY is empty: delete ALL keys of the registry?", yes=yes)
+    existed = recurse or await call.client.kv.get(key) is not None
+    if recurse:
+        await call.client.kv.delete_tree(key)
+    elif not await call.client.kv.delete(key, cas=cas):
+        raise Conflict(f"{key!r} is not at index {cas} any more; nothing was deleted")
+    text = f"Deleted {printable(key)}." if existed else f"There was no key {printable(key)!r}."
+    if recurse:
+        text = f"Deleted all keys under {printable(key)!r}."
+    call.show({"key": key, "deleted": existed, "recurse": recurse}, text)
+
+
+@kv.command("list")
+@click.argument("prefix", default="")
+@click.option("--keys", is_flag=True, help="List only the names.")
+@click.option(
+    "--separator", default="", help="List names up to the next separator, like directories."
+)
+@reads
+@with_client
+async def list_(call: Call, prefix: str, keys: bool, separator: str, read: Read) -> None:
+    """List the entries under PREFIX."""
+    if keys or separator:
+        names = await call.client.kv.keys(prefix, separator=separator, read=read)
+        call.show(names, columns(("KEY",), [(name,) for name in names]))
+        return
+    entries = await call.client.kv.list(prefix, read=read)
+    rows = [
+        (entry.key, len(entry.value), entry.modify_index, entry.session or "", _preview(entry))
+        for entry in entries
+    ]
+    headers = ("KEY", "BYTES", "MODIFIED AT", "SESSION", "VALUE")
+    call.show([entry_shape(entry) for entry in entries], columns(headers, rows))
+
+
+@kv.command("watch")
+@click.argument("key")
+@click.option("--recurse", is_flag=True, help="Watch all keys that begin with KEY.")
+@with_client
+async def watch(call: Call, key: str, recurse: bool) -> None:
+    """Print the value of KEY now and after each change, until Ctrl-C.
+
+    With --json, each line is an object with the index and the entries.
+    """
+    kv_api = call.client.kv
+    watched = kv_api.watch_tree(key) if recurse else kv_api.watch(key)
+    async with aclosing(watched) as changes:
+        async for change in changes:
+            value: Any = change.value
+            entries = value if isinstance(value, list) else [value] if value else []
+            data = {"index": change.index, "entries": [entry_shape(e) for e in entries]}
+            call.show_line(data, _watch_text(key, change.index, entries, recurse=recurse))
+
+
+@kv.command("export")
+@click.argument("prefix", default="")
+@click.option(
+    "--file", "target", type=click.Path(path_type=Path), help="File to write instead of stdout."
+)
+@with_client
+async def export(call: Call, prefix: str, target: Path | None) -> None:
+    """Write all entries under PREFIX as JSON, in the format of `consul kv export`.
+
+    Keys may change during the export. For a backup use `raftreg snapshot save`.
+    """
+    count = await kv_bulk.export(call.client, prefix, target)
+    if target:
+        call.show({"exported": count, "file": str(target)}, f"Exported {count} keys to {target}.")
+
+
+@kv.command("import")
+@click.argument("source", default="-")
+@click.option("--prefix", default="", help="Prefix to add to every key.")
+@click.option("--etcd", metavar="URL", help="Import from etcd; several URLs with commas.")
+@click.option("--etcd-prefix", default="", help="Only etcd's keys with this prefix.")
+@click.option("--etcd-ca-file", default="", metavar="FILE", help="CA of etcd's members.")
+@click.option("--etcd-cert", default="", metavar="FILE", help="Client certificate for etcd.")
+@click.option("--etcd-key", default="", metavar="FILE", help="Private key of that certificate.")
+@click.option("--follow", is_flag=True, help="With --etcd: go on with later changes.")
+@with_client
+async def import_(
+    call: Call,
+    /,
+    source: str,
+    prefix: str,
+    etcd: str | None,
+    etcd_prefix: str,
+    follow: bool,
+    **files: str,
+) -> None:
+    """Write all entries of SOURCE, a file made by `kv export` (default: stdin).
+
+    Existing keys are overwritten. Entries are written in groups; a group that is
+    refused changes nothing. SOURCE may also be the output of `etcdctl get --prefix KEY -w json`.
+    A slash in front of etcd's keys is removed. Keys with a lease are not imported.
+    """
+    if etcd is not None:
+        tls = TlsOptions(
+            enabled=False,
+            ca_file=files["etcd_ca_file"],
+            client_cert=files["etcd_cert"],
+            client_key=files["etcd_key"],
+        )
+        async with RegistryClient(etcd.split(","), token="", tls=tls) as members:
+            copier = etcd_import.Copier(Etcd(members, etcd_prefix), call.client, prefix)
+            await etcd_import.run(call, copier, follow=follow)
+        return
+    if follow:
+        raise click.UsageError("--follow needs --etcd")
+    entries = kv_bulk.read_entries(source, prefix)
+    with progress("importing keys", len(entries)) as advance:
+        await kv_bulk.import_entries(call.client, entries, advance)
+    call.show({"imported": len(entries)}, f"Imported {len(entries)} keys.")
+
+
+def entry_shape(entry: KVEntry) -> dict[str, Any]:
+    """Return an entry for JSON output: Consul's names, the value in base64, and `TTL` if set."""
+    shape = {
+        "Key": entry.key,
+        "Value": entry.value,  # msgspec writes bytes as base64
+        "Flags": entry.flags,
+        "Session": entry.session,
+        "LockIndex": entry.lock_index,
+        "CreateIndex": entry.create_index,
+        "ModifyIndex": entry.modify_index,
+    }
+    return shape | {"TTL": duration_text(entry.ttl_ms / 1000)} if entry.ttl_ms else shape
+
+
+def read_value(text: str) -> bytes:
+    """Return the value of an argument: the text itself, @FILE, or - for stdin.
+
+    Raises:
+        TooLarge: The value is over 512 KiB.
+        click.ClickException: The file can't be read.
+    """
+    if text == "-":
+        return _bounded(sys.stdin.buffer, "stdin")
+    if text.startswith("@"):
+        try:
+            with Path(text[1:]).open("rb") as file:
+                return _bounded(file, text[1:])
+        except OSError as problem:
+            raise click.FileError(text[1:], problem.strerror) from None
+    return text.encode("utf-8", "surrogateescape")
+
+
+def _bounded(file: BinaryIO, name: str) -> bytes:
+    """Read a value from a file. `name` names it in the error if it is too large."""
+    data = file.read(KV_VALUE_BYTES_MAX + 1)
+    if len(data) > KV_VALUE_BYTES_MAX:
+        raise TooLarge(f"{name} is over the size limit of a value ({KV_VALUE_BYTES_MAX} bytes)")
+    return data
+
+
+def _fields(entry: KVEntry) -> list[tuple[str, object]]:
+    return [
+        ("Key", entry.key),
+        ("Value", entry.value.decode("utf-8", "replace")),
+        ("Flags", entry.flags),
+        ("Session", entry.session or "-"),
+        ("LockIndex", entry.lock_index),
+        ("CreateIndex", entry.create_index),
+        ("ModifyIndex", entry.modify_index),
+        ("TTL", duration_text(entry.ttl_ms / 1000) if entry.ttl_ms else "-"),
+    ]
+
+
+def _preview(entry: KVEntry, length_max: int = 48) -> str:
+    """Return the beginning of a value as text."""
+    text = entry.value[: 4 * length_max].decode("utf-8", "replace")
+    return text if len(text) <= length_max else text[: length_max - 1] + "…"
+
+
+def _watch_text(key: str, index: int, entries: list[KVEntry], *, recurse: bool) -> str:
+    """Return the line for one change of `kv watch`."""
+    if recurse:
+        return f"[{index}] {len(entries)} keys under {printable(key)}"
+    value = printable(_preview(entries[0], 200)) if entries else "(no such key)"
+    return f"[{index}] {printable(key)} = {value}"

@@ -1,0 +1,1 @@
+"""`raftreg rollout`: canary rollouts with automatic rollback."""

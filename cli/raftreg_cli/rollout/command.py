@@ -1,0 +1,243 @@
+"""`raftreg rollout`: gives a new version of a service more calls, step by step."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any, Final
+
+import click
+
+from raftreg.client.options import segment
+from raftreg.durations import format_duration
+from raftreg_cli.author import with_author
+from raftreg_cli.call import Call, with_client
+from raftreg_cli.durations import Duration
+from raftreg_cli.lazy import LazyGroup
+from raftreg_cli.mesh.split import entry_of
+from raftreg_cli.output import columns
+from raftreg_cli.rollout.text import forecast_lines, headline, history_row, started, status_lines
+
+PATH: Final = "/v1/mesh/rollouts"
+#: Longest wait of one request for a change.
+POLL_S: Final = 60.0
+#: Exit codes of `status` by the state of the rollout.
+EXIT_CODES: Final[Mapping[str, int]] = {"done": 0, "undone": 5, "taken over": 5, "paused": 6}
+TIME_IS_UP: Final = 7
+
+_EXAMPLES = """\b
+Examples:
+  raftreg rollout start api v2 --subset 'v2=Service.Meta.version == "v2"'
+  raftreg rollout status api
+  raftreg rollout undo api
+"""
+
+
+@click.group(cls=LazyGroup, epilog=_EXAMPLES)
+def rollout() -> None:
+    """Roll out a new version of a service in steps that judge themselves.
+
+    At each step the calls to the new version are compared with those to the others at the same
+    time. If it is worse, it is undone at once.
+    """
+
+
+class _Steps(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
+    """Shares in percent, as in 10/50/100."""
+
+    name = "steps"
+
+    def convert(self, value: Any, param: Any, ctx: Any) -> list[float]:
+        """Return the numbers."""
+        try:
+            return [float(part.strip().removesuffix("%")) for part in str(value).split("/")]
+        except ValueError:
+            self.fail(f"{value!r}: write shares in percent, as in 10/50/100", param, ctx)
+
+
+class _Share(click.ParamType):  # type: ignore[type-arg]
+    """A percentage, which the command gets as a number from 0 to 1."""
+
+    name = "percent"
+
+    def convert(self, value: Any, param: Any, ctx: Any) -> float:
+        """Return the share."""
+        try:
+            return float(str(value).removesuffix("%")) / 100
+        except ValueError:
+            self.fail(f"{value!r}: write a percentage, as in 1%", param, ctx)
+
+
+@rollout.command("start")
+@click.argument("service")
+@click.argument("new", metavar="SUBSET")
+@click.option("--subset", metavar="NAME=FILTER", help="Define SUBSET by a filter, as `mesh split`.")
+@click.option("--steps", type=_Steps(), metavar="1/5/…", help="Shares.  [default: 1/5/25/50/100]")
+@click.option("--errors", type=_Share(), help="More errors that are too many.  [default: 1%]")
+@click.option("--latency", type=_Share(), help="Longer latency that is too long.  [default: 20%]")
+@click.option("--step-min", type=Duration(), help="Shortest time of a step.  [default: 60s]")
+@click.option("--warm-up", type=Duration(), help="Time before calls are compared.  [default: 10s]")
+@click.option("--unclear-max", type=Duration(), help="Pause without a verdict.  [default: 1h]")
+@click.option("--dry-run", is_flag=True, help="Only tell how long the steps will take.")
+@with_author
+@with_client
+async def start(
+    call: Call,
+    /,
+    service: str,
+    new: str,
+    subset: str | None,
+    steps: list[float] | None,
+    dry_run: bool,
+    author_headers: Mapping[str, str],
+    **limits: float | None,
+) -> None:
+    """Give SUBSET, the new version of SERVICE, its first calls.
+
+    Its instances may start before or after that: they only get their share.
+    """
+    body: dict[str, Any] = {"New": new, "Limits": _limits(limits)}
+    if subset is not None:
+        name, mark, body["Filter"] = subset.partition("=")
+        if not mark or name.strip() != new:
+            raise click.UsageError(f"--subset {subset!r}: write '{new}=FILTER'")
+    if steps is not None:
+        body["Steps"] = steps
+    path = f"{PATH}/{segment(service)}"
+    response = await call.client.request("PUT", path, params={"dry-run": ""}, json=body)
+    forecast = response.json()
+    if dry_run:
+        call.show(forecast, "\n".join(forecast_lines(service, new, forecast)))
+        return
+    found = (await call.client.request("PUT", path, json=body, headers=author_headers)).json()
+    call.show(found, started(found, forecast))
+    resolver = await entry_of(call, "service-resolver", service)
+    expression = resolver.get("Subsets", {}).get(new, {}).get("Filter", "")
+    if not await _is_healthy(call, service, expression):
+        waits = f'{service}: waiting for healthy instances of "{new}" ({expression})'
+        click.echo(waits, err=True)
+
+
+def _limits(given: Mapping[str, float | None]) -> dict[str, Any]:
+    """Return the limits in the format of the API."""
+    names = {"errors": "Errors", "latency": "Latency"}
+    durations = {"step_min": "StepMin", "warm_up": "WarmUp", "unclear_max": "UnclearMax"}
+    known = {name: value for name, value in given.items() if value is not None}
+    return {names[name]: value for name, value in known.items() if name in names} | {
+        durations[name]: format_duration(value)
+        for name, value in known.items()
+        if name in durations
+    }
+
+
+async def _is_healthy(call: Call, service: str, expression: str) -> bool:
+    """Return whether a subset has a healthy instance, by itself or through its sidecar."""
+    for kind in ("service", "connect"):
+        path = f"/v1/health/{kind}/{segment(service)}"
+        if await call.get(path, filter=expression, passing=""):
+            return True
+    return False
+
+
+@rollout.command("status")
+@click.argument("service")
+@click.option("--watch", type=bool, default=True, help="Wait for the end.  [default: true]")
+@click.option("--wait", "wait_s", type=Duration(), help="Longest wait.  [default: no limit]")
+@with_client
+async def status(call: Call, service: str, watch: bool, wait_s: float | None) -> int:
+    """Wait until the rollout of SERVICE has ended, or show it with --watch=false.
+
+    Exit codes after the wait: 0 done, 5 undone or taken over, 6 paused, 7 time is up.
+    """
+    path = f"{PATH}/{segment(service)}"
+    if not watch:
+        present = await call.get(path)
+        call.show(present, "\n".join(status_lines(present)))
+        return 0
+    found: dict[str, Any] = {}
+    index, shown = 0, ""
+    try:
+        async with asyncio.timeout(wait_s):
+            while found.get("State") not in EXIT_CODES:
+                params = {"index": str(index), "wait": f"{POLL_S:g}s"} if index else {}
+                response = await call.client.request(
+                    "GET", path, params=params, deadline_s=2 * POLL_S
+                )
+                found, index = response.json(), response.index
+                if (line := headline(found)) != shown:
+                    call.show_line(found, line)
+                    shown = line
+    except TimeoutError:
+        click.echo(f"{service}: not finished after {wait_s:g} s", err=True)
+        return TIME_IS_UP
+    return EXIT_CODES[found["State"]]
+
+
+@rollout.command("history")
+@click.argument("service")
+@with_client
+async def history(call: Call, service: str) -> None:
+    """List the changes of SERVICE's rollouts, the newest first."""
+    rows = await call.get(f"{PATH}/{segment(service)}/history")
+    headers = ("REVISION", "TIME", "VERSION", "SHARE", "STATE", "AUTHOR", "REASON")
+    call.show(rows, columns(headers, [history_row(row) for row in rows]))
+
+
+@rollout.command("pause")
+@click.argument("service")
+@with_author
+@with_client
+async def pause(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
+    """Take no further steps. A worse version is still undone."""
+    await _command(call, service, "pause", author_headers)
+
+
+@rollout.command("resume")
+@click.argument("service")
+@with_author
+@with_client
+async def resume(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
+    """Continue a paused rollout. The comparison of its step begins anew."""
+    await _command(call, service, "resume", author_headers)
+
+
+@rollout.command("promote")
+@click.argument("service")
+@click.option("--full", is_flag=True, help="Go to 100 %, and end all automatic decisions.")
+@with_author
+@with_client
+async def promote(call: Call, service: str, full: bool, author_headers: Mapping[str, str]) -> None:
+    """Go to the next step without a verdict."""
+    await _command(call, service, "promote", author_headers, **({"full": ""} if full else {}))
+
+
+@rollout.command("undo")
+@click.argument("service")
+@click.option(
+    "--to-revision",
+    "revision",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Restore splitter and resolver as of a revision in `rollout history`.",
+)
+@with_author
+@with_client
+async def undo(
+    call: Call, service: str, revision: int | None, author_headers: Mapping[str, str]
+) -> None:
+    """Take all calls from the new version at once."""
+    params = {} if revision is None else {"revision": str(revision)}
+    await _command(call, service, "undo", author_headers, **params)
+
+
+rollout.add_command(undo, "abort")
+
+
+async def _command(
+    call: Call, service: str, action: str, author_headers: Mapping[str, str], **params: str
+) -> None:
+    """Send a command and show the rollout after it."""
+    path = f"{PATH}/{segment(service)}/{action}"
+    response = await call.client.request("PUT", path, params=params, headers=author_headers)
+    found = response.json()
+    call.show(found, f"{headline(found)} (revision {found['Revision']})")

@@ -1,0 +1,1 @@
+"""`raftreg snapshot`: backups of the registry."""

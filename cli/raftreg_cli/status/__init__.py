@@ -1,0 +1,1 @@
+"""`raftreg status`: the state of a cluster on one page."""

@@ -1,0 +1,207 @@
+"""`raftreg status`: state of the cluster, with its problems first."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from email.utils import parsedate_to_datetime
+from typing import Any, Final
+
+import click
+import msgspec
+
+from raftreg.client.http import Response
+from raftreg.client.options import flag
+from raftreg.durations import parse_duration
+from raftreg.errors import InvalidRequest, RaftregError
+from raftreg.model import SERF_HEALTH
+from raftreg_cli.call import Call, with_client
+from raftreg_cli.output import coloured, printable
+from raftreg_cli.status import report as status_report
+from raftreg_cli.status.report import FailingCheck, Member, Observation
+
+_OUTPUT_CHARS_MAX: Final = 100
+_MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance")
+#: Time limit for one part of the output, so that the others are still shown.
+_PART_S_MAX: Final = 3.0
+_WORST_FIRST: Final = {"critical": 0, "warning": 1}
+
+
+@click.command()
+@with_client
+async def status(call: Call) -> int:
+    """Show the state of the registry: leader, servers, hosts, failing checks, clock, disk.
+
+    Works with a server or an agent, also without a leader. Exit code 0 without problems, 1 with
+    problems, 6 without a leader.
+    """
+    seen = await _observe(call)
+    code = status_report.exit_code(seen)
+    verdict, *rest = (printable(line) for line in status_report.lines(seen))
+    if coloured():
+        verdict = click.style(verdict, fg="red" if code else "green", bold=True)
+    call.show(status_report.shape(seen), "\n".join((verdict, *rest)))
+    return code
+
+
+async def _observe(call: Call) -> Observation:
+    """Request all parts at once; a part that fails is left empty."""
+    own = await call.client.agent.self()
+    async with asyncio.TaskGroup() as group:
+        tasks = [
+            group.create_task(_get(call, path, stale=stale))
+            for path, stale in (
+                ("/v1/status/leader", False),
+                ("/v1/catalog/nodes", True),
+                ("/v1/catalog/services", True),
+                ("/v1/health/state/critical", True),
+                ("/v1/health/state/warning", True),
+            )
+        ]
+        members = group.create_task(servers(call))
+        own_host = group.create_task(_host(call))
+    leader, nodes, names, critical, warning = (task.result() for task in tasks)
+    host, here_s = own_host.result()
+    rows = [*_json(critical, []), *_json(warning, [])]
+    known = own["Config"]
+    ahead_s, clock_of = _clock(host, here_s, leader)
+    silent = tuple(row["Node"] for row in rows if row["CheckID"] == SERF_HEALTH)
+    return Observation(
+        asked=str(known.get("NodeName", "")),
+        is_server=bool(known.get("Server")),
+        version=str((own.get("Stats") or {}).get("raftreg", {}).get("version", "")),
+        servers=tuple(_with_lease(server, silent) for server in members.result()),
+        hosts=len(_json(nodes, [])),
+        silent_hosts=silent,
+        services=len(_json(names, {})),
+        checks=_failing(rows),
+        maintenance=tuple(_subject(row) for row in rows if row["CheckID"].startswith(_MAINTENANCE)),
+        age_s=0.0 if nodes is None else int(nodes.headers.get("X-Consul-LastContact", 0)) / 1000,
+        disk_free=_disk_free(host),
+        clock_ahead_s=ahead_s,
+        clock_of=clock_of,
+    )
+
+
+async def servers(call: Call) -> tuple[Member, ...]:
+    """Return the servers as seen by the leader, or by any server when there is no leader.
+
+    The result is empty when no server answers.
+    """
+    leader = await _get(call, "/v1/status/leader")
+    if leader is None:
+        return ()
+    path = "/v1/operator/autopilot/health"
+    health = await _get(call, path) if _json(leader, "") else None
+    if health is None:
+        health = await _get(call, path, stale=True)
+    if health is None:  # agents of version 0.1 don't forward the health of an unhealthy cluster
+        health = await _get(call, "/v1/operator/raft/configuration", stale=True)
+    members = (_member(server) for server in _json(health, {}).get("Servers") or ())
+    return tuple(sorted(members, key=lambda member: member.name))
+
+
+async def _get(call: Call, path: str, *, stale: bool = False) -> Response | None:
+    """Return a response with data, which may have status 429; None after an error."""
+    try:
+        return await call.client.request(
+            "GET",
+            path,
+            params={"stale": flag(stale)},
+            accept=(200, 429),
+            deadline_s=min(call.client.timeout_s, _PART_S_MAX),
+        )
+    except RaftregError:
+        return None
+
+
+async def _host(call: Call) -> tuple[Mapping[str, Any], float]:
+    """Return the description of the server's or agent's host, and the time here at that moment."""
+    response = await _get(call, "/v1/agent/host")
+    return _json(response, {}), call.client.clock.wall()
+
+
+def _json(response: Response | None, otherwise: Any) -> Any:
+    return otherwise if response is None else response.json() or otherwise
+
+
+def _member(server: Mapping[str, Any]) -> Member:
+    """Convert a server of any of the endpoints that list servers. Some fields may be missing."""
+    contact_s = _contact_s(str(server.get("LastContact", "")))
+    connected = server.get("SerfStatus", "alive") == "alive"
+    disk_bytes = server.get("DiskTotalBytes")
+    return Member(
+        id=str(server.get("ID", "")),
+        name=str(server.get("Name") or server.get("Node", "")),
+        address=str(server.get("Address", "")),
+        leader=bool(server.get("Leader")),
+        voter=bool(server.get("Voter", True)),
+        alive=connected and (contact_s or 0.0) < status_report.SILENT_S,
+        contact_s=contact_s,
+        disk_free=server["DiskFreeBytes"] / disk_bytes if disk_bytes else None,
+    )
+
+
+def _with_lease(server: Member, silent_hosts: Collection[str]) -> Member:
+    """Return the server, marked as dead if its contact is unknown and its lease has ended."""
+    if server.contact_s is not None or server.name not in silent_hosts:
+        return server
+    return msgspec.structs.replace(server, alive=False)
+
+
+def _contact_s(text: str) -> float | None:
+    """Return the seconds of a duration; None for "never"."""
+    try:
+        return parse_duration(text)
+    except InvalidRequest:
+        return None
+
+
+def _failing(rows: list[dict[str, Any]]) -> tuple[FailingCheck, ...]:
+    """Return the failing checks, without leases and maintenance."""
+    found = [
+        FailingCheck(
+            status=row["Status"],
+            host=row["Node"],
+            instance=row["ServiceID"],
+            name=row["Name"] or row["CheckID"],
+            output=" ".join(row["Output"].split())[:_OUTPUT_CHARS_MAX],
+        )
+        for row in rows
+        if row["CheckID"] != SERF_HEALTH and not row["CheckID"].startswith(_MAINTENANCE)
+    ]
+    return tuple(sorted(found, key=lambda check: (_WORST_FIRST.get(check.status, 2), check.host)))
+
+
+def _subject(row: Mapping[str, Any]) -> str:
+    """Name the instance or host that a check belongs to."""
+    return f"{row['ServiceID']} on {row['Node']}" if row["ServiceID"] else f"host {row['Node']}"
+
+
+def _disk_free(host: Mapping[str, Any]) -> float | None:
+    """Return the free share of the host's disk; None if it is unknown."""
+    disk = host.get("Disk") or {}
+    return 1 - disk["usedPercent"] / 100 if "usedPercent" in disk else None
+
+
+def _clock(
+    host: Mapping[str, Any], here_s: float, response: Response | None
+) -> tuple[float | None, str]:
+    """Return the largest clock difference of the queried host in seconds, and the other clock.
+
+    Args:
+        host: Description of the host, with its time.
+        here_s: Time of this host at the same moment.
+        response: Response of a server at about that moment; its `Date` is the server's time.
+    """
+    if not host.get("CollectionTime"):
+        return None, ""
+    others = {"this host's": here_s}
+    with suppress(KeyError, ValueError):
+        others["the servers'"] = parsedate_to_datetime(
+            response.headers["Date"] if response else ""
+        ).timestamp()
+    ahead = {whose: host["CollectionTime"] / 1e9 - time_s for whose, time_s in others.items()}
+    whose = max(ahead, key=lambda clock: abs(ahead[clock]))
+    return ahead[whose], whose

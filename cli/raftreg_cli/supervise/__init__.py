@@ -1,0 +1,1 @@
+"""Supervision of child processes: start, signals, restarts, and faults of experiments."""

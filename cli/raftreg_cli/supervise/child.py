@@ -1,0 +1,139 @@
+"""Runs a program as a child process: no shell, signals are forwarded, its exit code is returned."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import AsyncIterator, Mapping, Sequence
+from types import TracebackType
+
+from raftreg_cli.supervise import die_with_parent
+
+#: Signals that users and service supervisors send, which are meant for the program.
+_FORWARDED = (
+    signal.SIGTERM,
+    signal.SIGINT,
+    signal.SIGHUP,
+    signal.SIGQUIT,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+)
+#: Signals that ask a program to end.
+ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
+#: A terminal sends these to the whole foreground process group: the program gets them itself.
+_FROM_TERMINAL = (signal.SIGINT, signal.SIGQUIT)
+
+
+class Child:
+    """A running program.
+
+    Args:
+        process: Its process.
+
+    Attributes:
+        ending: The program was asked to end by a signal that was forwarded.
+    """
+
+    def __init__(self, process: asyncio.subprocess.Process) -> None:
+        self._process = process
+        self.ending = False
+
+    @property
+    def pid(self) -> int:
+        """Process id."""
+        return self._process.pid
+
+    @property
+    def running(self) -> bool:
+        """True until the program ends."""
+        return self._process.returncode is None
+
+    async def wait(self) -> int:
+        """Wait for the end; return the exit code, as in shells 128 + N when signal N ended it."""
+        code = await self._process.wait()
+        return 128 - code if code < 0 else code
+
+    def send(self, number: signal.Signals) -> None:
+        """Send a signal. Does nothing when the program has ended."""
+        if self.running:
+            with contextlib.suppress(ProcessLookupError):
+                self._process.send_signal(number)
+
+    async def stop(self, grace_s: float) -> int:
+        """Send SIGTERM, and SIGKILL after `grace_s` seconds; return the exit code."""
+        self.send(signal.SIGTERM)
+        try:
+            async with asyncio.timeout(grace_s):
+                return await self.wait()
+        except TimeoutError:
+            self.send(signal.SIGKILL)
+            return await self.wait()
+
+
+@contextlib.asynccontextmanager
+async def started(
+    arguments: Sequence[str],
+    *,
+    extra_env: Mapping[str, str] | None = None,
+    grace_s: float = 10.0,
+    forwards: bool = True,
+) -> AsyncIterator[Child]:
+    """Start a program, and stop it at the end of the block. It also ends when this process dies.
+
+    Args:
+        arguments: Program and its arguments.
+        extra_env: Variables to add to the environment of this process.
+        grace_s: Seconds between SIGTERM and SIGKILL when the block ends before the program.
+        forwards: Forward signals to the program. False: the caller handles them.
+    """
+    process = await asyncio.create_subprocess_exec(
+        *die_with_parent.command(list(arguments)), env={**os.environ, **(extra_env or {})}
+    )
+    child = Child(process)
+    with _Forwarding(child) if forwards else contextlib.nullcontext():
+        try:
+            yield child
+        finally:
+            await asyncio.shield(child.stop(grace_s))
+
+
+class _Forwarding:
+    """Forwards the signals of `_FORWARDED` to the program while entered."""
+
+    def __init__(self, child: Child) -> None:
+        self._child = child
+        self._loop = asyncio.get_running_loop()
+
+    def __enter__(self) -> None:
+        for number in _FORWARDED:
+            self._loop.add_signal_handler(number, self._forward, number)
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        for number in _FORWARDED:
+            self._loop.remove_signal_handler(number)
+
+    def _forward(self, number: signal.Signals) -> None:
+        """Send a signal to the program, unless the terminal has sent it there already."""
+        self._child.ending |= number in ENDING
+        if number in _FROM_TERMINAL and _in_foreground():
+            return
+        self._child.send(number)
+
+
+def _in_foreground() -> bool:
+    """Return whether this process is in the terminal's foreground group.
+
+    False without a terminal.
+    """
+    try:
+        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    except (OSError, ValueError):
+        return False

@@ -1,0 +1,1 @@
+"""`raftreg tls`: a certificate authority and certificates as files."""

@@ -1,0 +1,1 @@
+"""`raftreg watch`: runs a handler for each change."""

@@ -1,0 +1,1 @@
+"""Metrics of a server or agent, and the page that exposes them."""

@@ -1,0 +1,1 @@
+"""Read endpoints that servers and agents share: discovery, blocking queries, deltas."""

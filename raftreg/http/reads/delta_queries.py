@@ -1,0 +1,108 @@
+"""Streams of deltas for catalog queries (see `raftreg.http.reads.deltas`)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from aiohttp import web
+
+from raftreg.core.catalog import Catalog
+from raftreg.http.access import authorization_of
+from raftreg.http.params import ReadOptions
+from raftreg.http.reads.catalog_queries import (
+    CatalogQuery,
+    health_service_query,
+    service_query,
+    services_query,
+)
+from raftreg.http.reads.delta_streams import DeltaStreams
+from raftreg.http.reads.deltas import DeltaQuery
+from raftreg.http.reads.discovery import CatalogSource, Follower, read_head_fields
+
+#: Queries by the path of the endpoint up to the name.
+_FOLLOWED: Final[Mapping[str, Callable[[str, ReadOptions], CatalogQuery]]] = {
+    "/v1/health/service/": health_service_query,
+    "/v1/catalog/service/": service_query,
+    "/v1/catalog/services": lambda _, options: services_query(options),
+}
+
+
+def can_follow(path: str) -> bool:
+    """Return whether an endpoint has a stream of events."""
+    return _stem(path) in _FOLLOWED
+
+
+def _stem(path: str) -> str:
+    """Return a path pattern up to the name in it."""
+    return path.partition("{")[0]
+
+
+def catalog_follower(streams: DeltaStreams, source: CatalogSource) -> Follower:
+    """Return a function that answers requests for streams, for `discovery.discovery_routes`.
+
+    The function returns None for endpoints without a stream.
+    """
+
+    def follow(
+        path: str, name: str, request: web.Request, options: ReadOptions
+    ) -> Awaitable[web.StreamResponse] | None:
+        make_query = _FOLLOWED.get(_stem(path))
+        if make_query is None:
+            return None
+        query = make_query(name, options)
+        return follow_query(streams, source, request, options, query, query.json)
+
+    return follow
+
+
+def follow_query(
+    streams: DeltaStreams,
+    source: CatalogSource,
+    request: web.Request,
+    options: ReadOptions,
+    query: CatalogQuery,
+    meet: Callable[[Catalog], object],
+) -> Awaitable[web.StreamResponse]:
+    """Respond with a stream of the changes of a query's result.
+
+    Args:
+        streams: The streams of this process.
+        source: The catalog.
+        request: The request.
+        options: Its options.
+        query: The query. It has rows.
+        meet: Reads all rows that the result depends on. The response tells its caller if some of
+            them are hidden.
+    """
+    rows = query.rows
+    assert rows is not None
+    access = authorization_of(request)
+    view, key = access.view, query.key
+    if view is not None:
+        key = (key, view)
+        meet(access.visible(source.catalog()))
+
+    def readable() -> Catalog:
+        return source.catalog() if view is None else view.of(source.catalog())
+
+    def find() -> tuple[int, Mapping[Hashable, Any]]:
+        catalog = readable()
+        return catalog.last_change(query.topics), {rows.key(row): row for row in rows.find(catalog)}
+
+    prepare = None if rows.prepare is None else partial(rows.prepare, readable)
+    return streams.stream(
+        request,
+        options,
+        DeltaQuery(
+            key,
+            query.topics,
+            find,
+            rows.render,
+            rows.holds,
+            prepare,
+            "" if view is None else view.digest,
+        ),
+        lambda index: read_head_fields(index, source.head(options), access),
+    )

@@ -1,0 +1,340 @@
+"""Streams of deltas as server-sent events, for reads with `Accept: text/event-stream`.
+
+A stream begins with the whole result (`snapshot` events, the last with `"More": false`). A client
+that reconnects with `Last-Event-ID` gets the changes that it missed instead. Then each change is a
+`delta` event with `Added`, `Changed` (`Old` and `New`) and `Removed` rows. Every `BEAT_S` seconds a
+comment confirms that the server still has the newest state (unless `?stale`). If it has not, the
+stream ends, so that the client connects to another server. It also ends when the rights of the
+caller change.
+
+Changes within a short time are sent together. A slow client gets the sum of the changes that it
+missed, or a snapshot if that is smaller; no events are queued for it.
+https://html.spec.whatwg.org/multipage/server-sent-events.html
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+from aiohttp import web
+
+from raftreg.core.changes import Topic
+from raftreg.errors import RaftregError
+from raftreg.http.authorizer import WaitingCaller
+from raftreg.http.middleware import BEGUN, UNTIMED
+from raftreg.http.params import Consistency, ReadOptions
+from raftreg.http.problems import TooManyWatches
+from raftreg.http.reads.deltas import DeltaFeed, DeltaQuery, Position
+from raftreg.http.reads.watch import ALL, WatchHub
+
+EVENT_STREAM: Final = "text/event-stream"
+BEAT: Final = b": beat\n\n"
+BEAT_S: Final = 5.0
+#: Changes of a result within this time are sent together.
+GATHER_S: Final = 0.05
+#: A costly query pauses for so many times its own duration, so that it takes a tenth of a processor
+#: at most, however often its result changes.
+PAUSE_TIMES: Final = 9
+#: Time after which the stream of a client that reads nothing is closed.
+STALL_S: Final = 30.0
+RETRY_MS: Final = 1_000
+IDLE_FEEDS_MAX: Final = 64
+IDLE_ROWS_MAX: Final = 2_000
+
+_log = structlog.get_logger("raftreg.http.delta_streams")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Followed:
+    """Source of the results: a server's state, or an agent's view.
+
+    Attributes:
+        hub: Notifies of changes.
+        ready: Waits until the state is new enough for these options; raises NoLeader.
+        epoch: Returns the id of the history that indexes belong to.
+        newest: Returns the index of the state.
+    """
+
+    hub: WatchHub
+    ready: Callable[[ReadOptions], Awaitable[None]]
+    epoch: Callable[[], str]
+    newest: Callable[[], int]
+
+
+def wants_events(request: web.Request) -> bool:
+    """Return whether a client asks for a stream of events."""
+    return request.method == "GET" and EVENT_STREAM in request.headers.get("Accept", "").lower()
+
+
+class _SharedFeed:
+    """A feed with its streams, and their common waiter in the hub."""
+
+    def __init__(self, feed: DeltaFeed, hub: WatchHub) -> None:
+        self.feed = feed
+        self.topics: tuple[Topic, ...] = (*feed.query.topics, (ALL, ""))
+        self.streams = 0
+        self.news: asyncio.Future[None] | None = None
+        self.failed: RaftregError | None = None
+        self._hub = hub
+        self._dirty = False
+        self._next_look_s = float("-inf")
+        self._timer: asyncio.TimerHandle | None = None
+
+    def enter(self) -> None:
+        """Add a stream."""
+        if not self.streams:
+            self._hub.join(self)
+            self._dirty = True  # there may have been changes without a stream
+        self.streams += 1
+
+    def leave(self) -> None:
+        """Remove a stream."""
+        self.streams -= 1
+        if not self.streams:
+            self._hub.leave(self)
+            if self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
+
+    def wake(self) -> None:
+        """Schedule a new run of the query, after the pause that follows the last one."""
+        self._dirty = True
+        if self._timer is None:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_at(max(self._next_look_s, loop.time()), self._look)
+
+    def fail(self, reason: RaftregError) -> None:
+        """End all streams: the process stops."""
+        self.failed = reason
+        self._tell()
+
+    def look(self) -> None:
+        """Run the query now if the result may have changed."""
+        if self._dirty:
+            self._dirty = False
+            clock = asyncio.get_running_loop().time
+            began_s = clock()
+            self.feed.refresh()
+            ended_s = clock()
+            pause_s = max(GATHER_S, PAUSE_TIMES * (ended_s - began_s))
+            self._next_look_s = ended_s + pause_s
+
+    def _look(self) -> None:
+        """Run the query at the time that `wake` has set.
+
+        Wake the streams even if nothing has changed. If the query fails, they end.
+        """
+        self._timer = None
+        try:
+            self.look()
+        except RaftregError as error:
+            self.failed = error
+        self._tell()
+
+    def _tell(self) -> None:
+        """Wake all streams that are in `wait`. The next call of `wait` makes a new future."""
+        if self.news is not None and not self.news.done():
+            self.news.set_result(None)
+        self.news = None
+
+    async def wait(self, timeout_s: float) -> bool:
+        """Wait for the next run of the query. Return False after the timeout.
+
+        Raises:
+            RaftregError: The process stops.
+        """
+        if self.news is None:
+            self.news = asyncio.get_running_loop().create_future()
+        done, _ = await asyncio.wait((self.news,), timeout=timeout_s)
+        if self.failed is not None:
+            raise self.failed
+        return bool(done)
+
+
+class DeltaStreams:
+    """The streams of a process, with their shared feeds.
+
+    Args:
+        source: Source of the results.
+        streams_max: Limit for open streams, including blocking queries. More are refused.
+    """
+
+    def __init__(self, source: Followed, streams_max: int) -> None:
+        self._source = source
+        self._streams_max = streams_max
+        self._shared: dict[Hashable, _SharedFeed] = {}
+        #: Feeds without a stream, the longest idle first. A client that reconnects soon needs them.
+        self._idle: OrderedDict[Hashable, DeltaFeed] = OrderedDict()
+        self._preparing = asyncio.Lock()
+        self.count = 0
+
+    async def stream(
+        self,
+        request: web.Request,
+        options: ReadOptions,
+        query: DeltaQuery,
+        head: Callable[[int], Mapping[str, str]],
+    ) -> web.StreamResponse:
+        """Respond with a stream, until the client disconnects or the process stops.
+
+        Args:
+            request: The request.
+            options: Its options.
+            query: The query that the client follows.
+            head: Returns further header fields for the index of the result.
+
+        Raises:
+            NoLeader: The state is not new enough.
+            TooManyWatches: The limit is reached.
+        """
+        caller = WaitingCaller(request)
+        await self._source.ready(options)
+        request[UNTIMED] = True
+        await self._prepare(query)
+        with self._feed_of(query) as shared:
+            response = _response(head(shared.feed.position.index))
+            writer = await response.prepare(request)
+            assert writer is not None
+            request[BEGUN] = response
+            try:
+                await self._send(response, shared, options, _position(request), caller)
+                await response.write_eof()
+            except (RaftregError, TimeoutError) as reason:
+                _log.debug("stream_ended", path=request.path, reason=str(reason))
+                await _end(response, request)
+            return response
+
+    async def _send(
+        self,
+        response: web.StreamResponse,
+        shared: _SharedFeed,
+        options: ReadOptions,
+        since: Position | None,
+        caller: WaitingCaller,
+    ) -> None:
+        """Send all changes. Returns only by an exception."""
+        await _write(response, b"retry: %d\n\n" % RETRY_MS)
+        while True:
+            caller.check_stream()
+            position, events = shared.feed.missed(since)
+            for event in events:
+                await _write(response, event)
+                # A write that fits the buffer does not yield to other tasks. With this, clients
+                # that connect at the same time read a snapshot together, and share its rendering.
+                await asyncio.sleep(0)
+            if position != since:
+                since = position
+                continue  # there may be new changes since the client began to read
+            if not await shared.wait(BEAT_S):
+                if options.consistency is not Consistency.STALE:
+                    await self._source.ready(options)
+                await _write(response, BEAT)
+
+    async def _prepare(self, query: DeltaQuery) -> None:
+        """Prepare a costly query, unless it has streams.
+
+        One query is prepared at a time. So clients with the same query wait for its feed, which the
+        first of them creates before any other task runs.
+        """
+        if query.prepare is None:
+            return
+        async with self._preparing:
+            if query.key not in self._shared:
+                idle = self._idle.get(query.key)
+                prepare = query.prepare if idle is None else idle.query.prepare
+                assert prepare is not None  # equal queries have it, too
+                await prepare()
+
+    @contextmanager
+    def _feed_of(self, query: DeltaQuery) -> Iterator[_SharedFeed]:
+        """Return the feed of a query, shared by all its streams."""
+        hub = self._source.hub
+        if self.count + hub.count >= self._streams_max:
+            raise TooManyWatches(f"{self.count} streams are open already; retry later")
+        shared = self._shared.get(query.key)
+        if shared is None:
+            feed = self._idle.pop(query.key, None)
+            if feed is None:
+                feed = DeltaFeed(query, self._source.epoch, self._source.newest)
+            shared = _SharedFeed(feed, hub)
+        shared.enter()
+        self._shared[query.key] = shared
+        self.count += 1
+        try:
+            shared.look()
+            yield shared
+        finally:
+            self.count -= 1
+            shared.leave()
+            if not shared.streams:
+                del self._shared[query.key]
+                self._keep_idle(query.key, shared.feed)
+
+    def _keep_idle(self, key: Hashable, feed: DeltaFeed) -> None:
+        """Keep a feed without streams, if it is small.
+
+        The one that is idle for longest makes room.
+        """
+        if len(feed) <= IDLE_ROWS_MAX:
+            self._idle[key] = feed
+            if len(self._idle) > IDLE_FEEDS_MAX:
+                self._idle.popitem(last=False)
+
+
+def _position(request: web.Request) -> Position | None:
+    return Position.read(request.headers.get("Last-Event-ID", ""))
+
+
+def _response(head: Mapping[str, str]) -> web.StreamResponse:
+    """Return the response of a stream, whose head is not sent yet."""
+    # X-Accel-Buffering keeps nginx from buffering events.
+    fixed = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+    response = web.StreamResponse(headers={**head, **fixed})
+    response.content_type = EVENT_STREAM
+    return response
+
+
+async def _write(response: web.StreamResponse, data: bytes) -> None:
+    """Write data. Wait for a slow client, but not longer than `STALL_S`."""
+    async with asyncio.timeout(STALL_S):
+        await response.write(data)
+
+
+async def _end(response: web.StreamResponse, request: web.Request) -> None:
+    """End a stream normally, or close the connection if the client does not read."""
+    try:
+        async with asyncio.timeout(1.0):
+            await response.write_eof()
+    except (TimeoutError, ConnectionError):
+        if request.transport is not None:
+            request.transport.abort()
+
+
+async def relay(
+    request: web.Request, head: Mapping[str, str], chunks: AsyncIterator[bytes]
+) -> web.StreamResponse:
+    """Forward a stream of another process.
+
+    Args:
+        request: The client's request.
+        head: Header fields of the other process's response.
+        chunks: Its body.
+    """
+    request[UNTIMED] = True
+    response = _response(head)
+    await response.prepare(request)
+    request[BEGUN] = response
+    try:
+        async for chunk in chunks:
+            await _write(response, chunk)
+        await response.write_eof()
+    except (RaftregError, TimeoutError) as reason:
+        _log.debug("stream_ended", path=request.path, reason=str(reason))
+        await _end(response, request)
+    return response

@@ -1,0 +1,319 @@
+"""Blocking queries: clients that wait for a change.
+
+A query waits for topics (see `raftreg.core.reads`), and a change publishes topics. Waiting takes
+one future and one timer, no task and no polling. The topic `("kv-prefix", p)` exists only for
+waiters: it is notified of each change of a key under `p`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Hashable, Iterable, Sized
+from typing import Any, Protocol, TypeVar
+
+from raftreg.core.changes import Topic
+from raftreg.errors import RaftregError
+from raftreg.http.problems import TooManyWatches
+
+WATCHERS_MAX = 100_000
+RENDERED_ENTRIES_MAX = 4096
+RENDERED_BYTES_MAX = 64 * 1024 * 1024
+KV, KV_TREE, KV_PREFIX, ALL = "kv", "kv-tree", "kv-prefix", "all"
+
+
+class Waiter(Protocol):
+    """A blocking query.
+
+    Attributes:
+        topics: Topics that it waits for. They must include `(ALL, "")`.
+    """
+
+    topics: tuple[Topic, ...]
+
+    def wake(self) -> None:
+        """Called when one of the topics is published, while the change is being applied.
+
+        Must not read the state yet.
+        """
+        ...
+
+    def fail(self, reason: RaftregError) -> None:
+        """Called when the hub is closed. The waiter may leave the hub now."""
+        ...
+
+
+class _Waiter:
+    """A blocking query that awaits a future."""
+
+    __slots__ = ("topics", "woken")
+
+    def __init__(self, topics: tuple[Topic, ...], woken: asyncio.Future[bool]) -> None:
+        self.topics = topics
+        self.woken = woken
+
+    def wake(self) -> None:
+        self.end(changed=True)
+
+    def end(self, *, changed: bool) -> None:
+        if not self.woken.done():
+            self.woken.set_result(changed)
+
+    def fail(self, reason: RaftregError) -> None:
+        if not self.woken.done():
+            self.woken.set_exception(reason)
+
+
+class WatchHub:
+    """Registry of blocking queries by topic.
+
+    Args:
+        watchers_max: Limit for waiters. More are refused.
+    """
+
+    def __init__(self, watchers_max: int = WATCHERS_MAX) -> None:
+        self._watchers_max = watchers_max
+        self._waiters: dict[Topic, set[Waiter]] = {}
+        # Number of watched prefixes by length. A changed key is looked up once for each length.
+        self._prefix_lengths: Counter[int] = Counter()
+        self._count = 0
+        self._closed: RaftregError | None = None
+
+    @property
+    def count(self) -> int:
+        """Number of waiters."""
+        return self._count
+
+    async def wait(self, topics: Iterable[Topic], timeout_s: float) -> bool:
+        """Wait until one of the topics is published.
+
+        The caller must compare the index directly before the call, without an await in between.
+        Then no change is missed, since the waiter is registered before the first suspension.
+
+        Args:
+            topics: Topics that the query depends on.
+            timeout_s: Longest wait, in seconds.
+
+        Returns:
+            True when a topic was published, False after the timeout.
+
+        Raises:
+            TooManyWatches: The limit is reached.
+            RaftregError: The hub was closed; this is the error given to `close`.
+        """
+        loop = asyncio.get_running_loop()
+        waiter = _Waiter((*topics, (ALL, "")), loop.create_future())
+        self.join(waiter)
+        timer = loop.call_later(max(timeout_s, 0.0), lambda: waiter.end(changed=False))
+        try:
+            return await waiter.woken
+        finally:
+            timer.cancel()
+            self.leave(waiter)
+
+    def join(self, waiter: Waiter) -> None:
+        """Register a waiter until it leaves.
+
+        Raises:
+            TooManyWatches: The limit is reached.
+            RaftregError: The hub was closed; this is the error given to `close`.
+        """
+        if self._closed is not None:
+            raise self._closed
+        if self._count >= self._watchers_max:
+            raise TooManyWatches(
+                f"{self._count} blocking queries wait already; retry later, or without ?index"
+            )
+        self._add(waiter)
+
+    def leave(self, waiter: Waiter) -> None:
+        """Remove a waiter. Call it exactly once for each `join`."""
+        self._remove(waiter)
+
+    def publish(self, topics: Iterable[Topic]) -> None:
+        """Wake the waiters of these topics."""
+        if not self._count:
+            return
+        for topic in topics:
+            kind, name = topic
+            if kind == ALL:
+                self._wake_all()
+            elif kind == KV:
+                self._wake(topic)
+                self._wake_prefixes_of(name)
+            elif kind == KV_TREE:
+                self._wake_tree(name)
+            else:
+                self._wake(topic)
+
+    def close(self, reason: RaftregError) -> None:
+        """End all waits with an error, and refuse new ones: the server stops."""
+        self._closed = reason
+        for waiter in {waiter for waiters in self._waiters.values() for waiter in waiters}:
+            waiter.fail(reason)
+
+    def _add(self, waiter: Waiter) -> None:
+        self._count += 1
+        for topic in waiter.topics:
+            waiters = self._waiters.get(topic)
+            if waiters is None:
+                waiters = self._waiters[topic] = set()
+                if topic[0] == KV_PREFIX:
+                    self._prefix_lengths[len(topic[1])] += 1
+            waiters.add(waiter)
+
+    def _remove(self, waiter: Waiter) -> None:
+        """Remove a waiter from its topics. A topic without waiters is dropped."""
+        self._count -= 1
+        for topic in waiter.topics:
+            waiters = self._waiters.get(topic)
+            if waiters is None:
+                continue
+            waiters.discard(waiter)
+            if not waiters:
+                del self._waiters[topic]
+                if topic[0] == KV_PREFIX:
+                    self._forget_prefix_length(len(topic[1]))
+
+    def _forget_prefix_length(self, length: int) -> None:
+        self._prefix_lengths[length] -= 1
+        if not self._prefix_lengths[length]:
+            del self._prefix_lengths[length]
+
+    def _wake(self, topic: Topic) -> None:
+        for waiter in self._waiters.get(topic, ()):
+            waiter.wake()
+
+    def _wake_prefixes_of(self, key: str) -> None:
+        """Wake the waiters of all prefixes of a changed key."""
+        for length in self._prefix_lengths:
+            if length <= len(key):
+                self._wake((KV_PREFIX, key[:length]))
+
+    def _wake_tree(self, prefix: str) -> None:
+        """Wake the waiters of a deleted tree.
+
+        They wait for keys and prefixes in it, or for a prefix around it.
+        """
+        for topic in self._waiters:
+            kind, name = topic
+            inside = kind in {KV, KV_PREFIX} and name.startswith(prefix)
+            if inside or (kind == KV_PREFIX and prefix.startswith(name)):
+                self._wake(topic)
+
+    def _wake_all(self) -> None:
+        for topic in self._waiters:
+            self._wake(topic)
+
+
+class Indexed(Protocol):
+    """A result with an index (`raftreg.core.reads.Found`)."""
+
+    @property
+    def index(self) -> int:
+        """Index of the last change of the data that the result covers."""
+        ...
+
+
+Found = TypeVar("Found", bound=Indexed)
+Rendered = TypeVar("Rendered", bound=Sized)
+
+
+async def block(
+    hub: WatchHub,
+    find: Callable[[], Found],
+    topics: Iterable[Topic],
+    *,
+    index: int,
+    wait_s: float,
+    now: Callable[[], float],
+) -> Found:
+    """Run a query until its index is greater than `index`, or the time is over.
+
+    Args:
+        hub: Notifies of changes.
+        find: The query. It runs again after each change.
+        topics: Topics that the query depends on.
+        index: The client's index. 0 returns at once.
+        wait_s: Longest time to block, with jitter, in seconds.
+        now: Returns monotonic seconds.
+    """
+    found = find()
+    if index == 0 or found.index > index:
+        return found
+    topics = tuple(topics)
+    until = now() + wait_s
+    while await hub.wait(topics, until - now()):
+        found = find()
+        if found.index > index:
+            return found
+    return find()
+
+
+class RenderedCache:
+    """Bounded LRU cache of rendered responses. Each query has one entry, for its latest version.
+
+    A version contains the index of the query's result. That is enough, since the index rises
+    whenever the result changes, which a property test of the core checks.
+
+    Args:
+        entries_max: Largest number of entries.
+        bytes_max: Largest size of all entries. One of more than half of it is not cached.
+
+    Attributes:
+        clearings: Number of calls of `clear`. An index identifies a state only between two of them.
+    """
+
+    def __init__(
+        self,
+        entries_max: int = RENDERED_ENTRIES_MAX,
+        bytes_max: int = RENDERED_BYTES_MAX,
+    ) -> None:
+        self._entries_max = entries_max
+        self._bytes_max = bytes_max
+        self._bytes = 0
+        self._entries: OrderedDict[Hashable, tuple[Hashable, Any]] = OrderedDict()
+        self.clearings = 0
+
+    def get(self, query: Hashable, version: Hashable, render: Callable[[], Rendered]) -> Rendered:
+        """Return the response to a query. It is rendered if the cache has another version.
+
+        Args:
+            query: Identifies the query and the type of the response.
+            version: The index of the result, with all else that the response depends on.
+            render: Makes the response. Its `len` is its size in bytes.
+        """
+        response: Rendered | None = self.find(query, version)
+        if response is None:
+            response = render()
+            self.keep(query, version, response)
+        return response
+
+    def find(self, query: Hashable, version: Hashable) -> Any:
+        """Return the cached response to a query; None if the cache lacks this version."""
+        entry = self._entries.get(query)
+        if entry is None or entry[0] != version:
+            return None
+        self._entries.move_to_end(query)
+        return entry[1]
+
+    def keep(self, query: Hashable, version: Hashable, response: Sized) -> None:
+        """Cache a response in place of the query's other version, unless it is too large."""
+        if (old := self._entries.pop(query, None)) is not None:
+            self._bytes -= len(old[1])
+        if len(response) <= self._bytes_max // 2:
+            self._entries[query] = (version, response)
+            self._bytes += len(response)
+            self._trim()
+
+    def clear(self) -> None:
+        """Remove all entries. Call this when the state was replaced."""
+        self.clearings += 1
+        self._entries.clear()
+        self._bytes = 0
+
+    def _trim(self) -> None:
+        """Drop the entries that were not used for longest, until both limits hold."""
+        while len(self._entries) > self._entries_max or self._bytes > self._bytes_max:
+            _, (_, response) = self._entries.popitem(last=False)
+            self._bytes -= len(response)

@@ -1,0 +1,125 @@
+"""Warnings about settings in configuration entries that have no effect here. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from types import MappingProxyType
+from typing import Any, Final
+
+from raftreg.schema.fields import fold
+
+_NO_GATEWAY: Final = "there are no gateways: run a sidecar for the program at the edge"
+#: Kinds that are stored and validated only, with the reason.
+_KINDS: Final[Mapping[str, str]] = MappingProxyType(
+    {
+        "ingress-gateway": _NO_GATEWAY,
+        "api-gateway": _NO_GATEWAY,
+        "terminating-gateway": "register external services; sidecars call them without TLS",
+        "exported-services": "there are no peers",
+        "sameness-group": "there are no peers",
+        "jwt-provider": "tokens are not validated; intentions that require one always deny",
+        "control-plane-request-limit": "",
+    }
+)
+#: Fields of defaults and resolvers without effect, with their replacement.
+_FIELDS: Final[Mapping[str, str]] = MappingProxyType(
+    {
+        "BalanceInboundConnections": "",
+        "Destination": "",
+        "EnvoyExtensions": "",
+        "MaxRequestHeadersKB": "",
+        "MeshGateway": "",
+        "PrioritizeByLocality": "Raftreg.Balance.NearFirst in service-defaults",
+        "RateLimits": "Raftreg.RateLimit",
+        "TransparentProxy": "",
+    }
+)
+#: Names below `Config` that proxies support.
+_CONFIG: Final = frozenset(
+    {
+        "protocol",
+        "local_connect_timeout_ms",
+        "local_request_timeout_ms",
+        "local_idle_timeout_ms",
+        "max_inbound_connections",
+    }
+)
+_DATACENTERS: Final = frozenset({"datacenter", "datacenters"})
+_TENANCY: Final = frozenset({"namespace", "partition"})
+_FOLDED: Final = MappingProxyType({fold(name): name for name in _FIELDS})
+_WITH_FIELDS: Final = frozenset({"service-defaults", "proxy-defaults", "service-resolver", "mesh"})
+
+
+def config_warnings(entry: Mapping[str, Any], datacenter: str = "") -> Iterator[str]:
+    """Describe each setting without effect in a sentence.
+
+    Args:
+        entry: A valid entry, as written.
+        datacenter: Name of the datacenter; "" if unknown, which omits warnings about other
+            datacenters.
+    """
+    named = {fold(key): value for key, value in entry.items()}
+    kind = named.get("kind", "")
+    if kind in _KINDS:
+        why = f": {_KINDS[kind]}" if _KINDS[kind] else ""
+        yield f"{kind} is stored, but has no effect on requests{why}."
+    if kind in _WITH_FIELDS:
+        yield from _fields(kind, named)
+    if kind == "service-resolver" and datacenter:
+        yield from _other_datacenters(named, datacenter)
+    spaces = {name for each in named.values() for _, name in _texts(each, "", _TENANCY)}
+    if others := sorted(spaces - {"default"}):
+        yield f"{kind}: there is only one namespace and partition; {', '.join(others)} is ignored."
+
+
+def datacenters(entry: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Iterate over the datacenters that a resolver sends calls to, with their fields."""
+    named = {fold(key): value for key, value in entry.items()}
+    for field in ("Redirect", "Failover"):
+        yield from _texts(named.get(fold(field)), field, _DATACENTERS)
+
+
+def _fields(kind: str, named: Mapping[str, Any]) -> Iterator[str]:
+    """Describe the fields of defaults and resolvers without effect.
+
+    `named` has their folded names.
+    """
+    config = named.get("config")
+    protocols = [named.get("protocol")]
+    if isinstance(config, Mapping):
+        protocols.append(config.get("protocol"))
+        for other in sorted(config.keys() - _CONFIG):
+            yield f"{kind}: Config.{other} has no effect."
+    if any(str(protocol).lower() == "udp" for protocol in protocols):
+        yield f"{kind}: the protocol udp is treated as tcp."
+    expose = named.get("expose")
+    if isinstance(expose, Mapping) and any(fold(key) == "checks" and expose[key] for key in expose):
+        yield f"{kind}: Expose.Checks has no effect: checks connect to the service itself."
+    for folded, name in _FOLDED.items():
+        if named.get(folded):
+            instead = f"; {_FIELDS[name]} does that" if _FIELDS[name] else ""
+            yield f"{kind}: {name} has no effect{instead}."
+
+
+def _other_datacenters(named: Mapping[str, Any], datacenter: str) -> Iterator[str]:
+    """Describe redirects and failovers to other datacenters."""
+    for field, other in datacenters(named):
+        if other != datacenter:
+            yield (
+                f"service-resolver: {field} leads to the datacenter {other}; there is only "
+                f"{datacenter}, and such calls fail."
+            )
+
+
+def _texts(value: Any, field: str, names: frozenset[str]) -> Iterator[tuple[str, str]]:
+    """Iterate over the texts in fields with one of these names, at any depth."""
+    if isinstance(value, list):
+        for item in value:
+            yield from _texts(item, field, names)
+    elif isinstance(value, Mapping):
+        for key, inner in value.items():
+            if fold(key) in names:
+                found = inner if isinstance(inner, list) else [inner]
+                yield from ((field, text) for text in found if isinstance(text, str) and text)
+            else:
+                yield from _texts(inner, field, names)

@@ -1,0 +1,150 @@
+"""Observations of the leader for chaos experiments: agreements of hosts, and calls to services."""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import chain
+from typing import Final
+
+import msgspec
+
+from raftreg.clock import Clock
+from raftreg.core.changes import fold
+from raftreg.core.config.entries import SERVICE_DEFAULTS
+from raftreg.core.config.entries.chaos import Experiment
+from raftreg.mesh.chaos.gates import (
+    chaos_settings,
+    instances,
+    is_able,
+    missing_agreements,
+    running_rollout,
+    spare,
+)
+from raftreg.mesh.chaos.measure import ServiceCalls
+from raftreg.mesh.chaos.orders import HostReport
+from raftreg.mesh.stats.traffic import Report
+from raftreg.model import Status
+from raftreg.server.call_records import CallRecords
+from raftreg.server.machine import RegistryMachine
+
+#: A host that has not renewed its lease for this time has no agreement any more.
+HOST_S_MAX: Final = 10.0
+#: Reports that wait for the next tick. The oldest ones are dropped.
+REPORTS_MAX: Final = 10_000
+
+#: Host and id of an instance.
+Place = tuple[str, str]
+
+
+class _Host(msgspec.Struct):
+    """The last report of a host, and when it came."""
+
+    report: HostReport
+    heard_s: float
+
+
+class Observations:
+    """Reports of hosts and callers, in the memory of the leader.
+
+    Args:
+        machine: Holds the agreements of owners and of the cluster.
+        records: Receives the reports of callers.
+        clock: Source of time.
+
+    Attributes:
+        followed: Services whose calls are kept, by folded name: their owners agree to experiments.
+            The thread of `records` reads it.
+    """
+
+    def __init__(self, machine: RegistryMachine, records: CallRecords, clock: Clock) -> None:
+        self._machine = machine
+        self._clock = clock
+        self._hosts: dict[str, _Host] = {}
+        self._calls: dict[str, ServiceCalls] = {}
+        self.followed: frozenset[str] = frozenset()
+        self._reports: deque[Report] = deque(maxlen=REPORTS_MAX)
+        records.on_traffic(self._heard)
+
+    def clear(self) -> None:
+        """Forget everything, as another server leads."""
+        self._hosts, self._calls = {}, {}
+
+    def now_ms(self) -> int:
+        """Return the wall time."""
+        return int(self._clock.wall() * 1000)
+
+    def hear(self, node: str, report: HostReport | None) -> None:
+        """Take the report of a host, which came with the renewal of its lease."""
+        if report is None:
+            self._hosts.pop(node, None)
+        else:
+            self._hosts[node] = _Host(report, self._clock.monotonic())
+
+    def host(self, node: str) -> HostReport | None:
+        """Return the report of a host that renews its lease; None if it agrees to nothing."""
+        host = self._hosts.get(node)
+        if host is None or self._clock.monotonic() - host.heard_s > HOST_S_MAX:
+            return None
+        return host.report
+
+    def withdrawn(self, wanted: Experiment) -> str:
+        """Return a missing agreement, or a rollout that has begun; "" to go on."""
+        state, host = self._machine.state, self.host(wanted.node)
+        missing = missing_agreements(state, wanted, host, self.now_ms())
+        return next(chain(missing, running_rollout(state, wanted.service)), "")
+
+    def places(self, wanted: Experiment) -> list[Place]:
+        """Return the instances that the fault may hit now, in order."""
+        places = []
+        for entry in instances(self._machine.state, wanted.service):
+            row = entry.service
+            each = msgspec.structs.replace(wanted, node=row.node, instance=row.id)
+            host = self.host(row.node)
+            may_be_hit = (
+                entry.status is not Status.CRITICAL
+                and host is not None
+                and wanted.fault.kind.value in host.faults
+                and is_able(each, host)
+                and spare(self._machine.state, each) >= 0
+            )
+            if may_be_hit:
+                places.append((row.node, row.id))
+        return sorted(places)
+
+    def _heard(self, report: Report) -> None:
+        """Keep the rows about followed services. Runs in the thread of `records`."""
+        rows = tuple(
+            row
+            for row in report.rows
+            if fold(row.key.destination) in self.followed or fold(row.key.source) in self.followed
+        )
+        if rows:
+            self._reports.append(msgspec.structs.replace(report, rows=rows))
+
+    def count_calls(self) -> None:
+        """Add the reports since the last time to the calls of services whose owners agree.
+
+        Hosts that are silent and services whose owners no longer agree are forgotten.
+        """
+        config, now_s = self._machine.state.config, self._clock.monotonic()
+        self.followed = frozenset(
+            fold(entry.name)
+            for entry in config.of_kind(SERVICE_DEFAULTS)
+            if "Chaos" in (entry.body.get("Raftreg") or {})
+            and chaos_settings(config, entry.name).enabled
+        )
+        for name in self._calls.keys() - self.followed:
+            del self._calls[name]
+        silent = [name for name in self._hosts if self.host(name) is None]
+        for name in silent:
+            del self._hosts[name]
+        while self._reports:
+            for key, sums in self._reports.popleft().sums():
+                if (name := fold(key.destination)) in self.followed:
+                    self.calls_to(name).add(key.source, sums, now_s)
+                if fold(key.source) in self.followed:
+                    self.calls_to(key.source).add_upstream(key.destination, now_s)
+
+    def calls_to(self, service: str) -> ServiceCalls:
+        """Return the calls to a service; none if it is not followed."""
+        return self._calls.setdefault(fold(service), ServiceCalls())

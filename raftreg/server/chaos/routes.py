@@ -1,0 +1,329 @@
+"""/v1/mesh/chaos: experiments with faults of instances. Not in Consul."""
+
+from __future__ import annotations
+
+from typing import Any, Final, TypeVar
+
+import msgspec
+from aiohttp import web
+
+from raftreg.core import reads
+from raftreg.core.access.records import Mode
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.changes import fold
+from raftreg.core.commands import ConfigSet
+from raftreg.core.config.entries.chaos import CLUSTER, EXPERIMENT, ClusterAgreement, Experiment
+from raftreg.core.reads import Found
+from raftreg.core.state import State
+from raftreg.durations import parse_duration
+from raftreg.errors import Conflict, Forbidden, NotFound
+from raftreg.http.access import (
+    BY_HANDLER,
+    UNCHECKED,
+    Authorization,
+    Need,
+    authorization_of,
+)
+from raftreg.http.operation import DATACENTER, AnyOf, Flag, Param, Raw, operation
+from raftreg.http.params import ReadOptions
+from raftreg.http.reply import Reply
+from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.mesh.chaos.chaos_json import (
+    ClusterJson,
+    EndedJson,
+    ExperimentJson,
+    ExperimentStartJson,
+    PlanJson,
+    cluster_json,
+    experiment_json,
+)
+from raftreg.mesh.chaos.gates import cluster_agreement, experiment, experiments
+from raftreg.mesh.chaos.hours import parse_hours, time_zone
+from raftreg.mesh.chaos.picture import svg
+from raftreg.model import ConfigEntry
+from raftreg.schema.coerce import typed
+from raftreg.schema.json import dumps
+from raftreg.server.api.base import Endpoints, ReadRequest
+from raftreg.server.chaos.leader import stopped, write_experiment
+from raftreg.server.chaos.plan import START, Start
+from raftreg.server.writes import write_head
+
+PREFIX: Final = "/v1/mesh/chaos"
+#: A command is tried again if the leader changes the experiment at the same moment.
+ATTEMPTS: Final = 10
+OPEN_TO_ALL: Final = (
+    "access control is off: anybody who reaches this port could start faults; set [chaos] open = "
+    "true at the servers to accept this"
+)
+_Body = TypeVar("_Body", ExperimentJson, PlanJson)
+_MISSING: Final = {404: "there is no such experiment"}
+
+
+class ChaosExperiments(Endpoints):
+    """Endpoints of chaos experiments."""
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [
+            web.get(PREFIX, self.all),
+            web.put(PREFIX, self.start),
+            web.get(f"{PREFIX}/{CLUSTER}", self.agreement),
+            web.put(f"{PREFIX}/{CLUSTER}", self.agree),
+            web.put(f"{PREFIX}/stop", self.stop_all),
+            web.get(f"{PREFIX}/{{id}}", self.read),
+            web.get(f"{PREFIX}/{{id}}/report.svg", self.picture),
+            web.put(f"{PREFIX}/{{id}}/stop", self.stop),
+        ]
+
+    @operation(
+        "Lists the last 500 experiments, the newest first",
+        tag="mesh",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=list[ExperimentJson],
+    )
+    async def all(self, request: web.Request) -> Reply:
+        """Return the experiments."""
+        reading = ReadRequest(self._context, request)
+
+        def ask(state: State) -> Found[Any]:
+            found = experiments(state.config).items()
+            rows = [experiment_json(number, each) for number, each in found]
+            return Found(reads.config_list(state, EXPERIMENT).index, rows[::-1])
+
+        found = await reading.find(reads.topics_config(EXPERIMENT), ask)
+        rows = reading.access.only(Resource.SERVICE, found.value, lambda row: str(row["Service"]))
+        return reading.reply(found.index, [_visible(reading.access, row) for row in rows])
+
+    @operation(
+        "Reads an experiment, with what the callers of the service saw",
+        tag="mesh",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=ExperimentJson,
+        also=_MISSING,
+    )
+    async def read(self, request: web.Request) -> Reply:
+        """Return the experiment."""
+        number, reading = request.match_info["id"], ReadRequest(self._context, request)
+
+        def ask(state: State) -> Found[Experiment | None]:
+            index = reads.config_get(state, EXPERIMENT, number).index
+            return Found(index, experiment(state.config, number))
+
+        found = await reading.find(reads.topics_config(EXPERIMENT), ask)
+        if found.value is None:
+            raise _unknown(number)
+        reading.access.require(Resource.SERVICE, found.value.service, Level.READ)
+        body = experiment_json(number, found.value)
+        return reading.reply(found.index, _visible(reading.access, body))
+
+    @operation(
+        "Returns the picture of an experiment's report",
+        tag="mesh",
+        needs=BY_HANDLER,
+        query=(DATACENTER,),
+        answer=Raw("image/svg+xml"),
+        also=_MISSING,
+    )
+    async def picture(self, request: web.Request) -> web.Response:
+        """Return what callers saw as an SVG document."""
+        self._check_datacenter(request)
+        await self._context.reads.ready(ReadOptions())
+        number = request.match_info["id"]
+        found = experiment(self._context.reads.state.config, number)
+        if found is None:
+            raise _unknown(number)
+        authorization_of(request).require(Resource.SERVICE, found.service, Level.READ)
+        return web.Response(text=svg(experiment_json(number, found)), content_type="image/svg+xml")
+
+    @operation(
+        "Starts an experiment, or tells what it would do",
+        tag="mesh",
+        needs=BY_HANDLER,
+        about="The owner of the service, the host and the cluster must have agreed. The fault "
+        "begins after 30 seconds in which the calls are measured, and ends by itself.",
+        query=(DATACENTER, Param("dry-run", "only return the plan", Flag), *STAMP),
+        body=ExperimentStartJson,
+        answer=AnyOf((ExperimentJson, PlanJson)),
+        also={403: "an agreement is missing", 404: "no such instance", 409: "not possible now"},
+    )
+    async def start(self, request: web.Request) -> Reply:
+        """Let the leader plan the experiment, and start it."""
+        params = self._params(request)
+        body = typed(ExperimentStartJson, await self._json_body(request))
+        authorization_of(request).require(Resource.SERVICE, body["Service"], Level.WRITE)
+        await self._require_accepted_risk()
+        dry_run = "dry-run" in params
+        stamp = stamp_of(request, self._context.clock.wall())
+        asked = Start(body=msgspec.json.encode(body), dry_run=dry_run, stamp=stamp)
+        started = (await self._context.leader.send(START, asked)).checked()
+        if dry_run:
+            plan = msgspec.json.decode(started.plan, type=PlanJson)
+            return Reply(dumps(_visible(authorization_of(request), plan)))
+        await self._context.reads.ready(ReadOptions())
+        found = experiments(self._context.reads.state.config)[started.number]
+        return Reply(dumps(experiment_json(started.number, found)))
+
+    @operation(
+        "Ends an experiment",
+        tag="mesh",
+        needs=BY_HANDLER,
+        about="The fault ends within two seconds. Any valid token may do this. Without the "
+        "permission to read the service, the response has only the id and the state.",
+        query=(DATACENTER, *STAMP),
+        answer=AnyOf((ExperimentJson, EndedJson)),
+        also=_MISSING,
+    )
+    async def stop(self, request: web.Request) -> Reply:
+        """End the experiment; one that has ended stays as it is."""
+        number = request.match_info["id"]
+        self._require_token(request)
+        found = await self._stop(request, number)
+        if found is None:
+            raise _unknown(number)
+        return Reply(dumps(_ended(authorization_of(request), number, found)))
+
+    @operation(
+        "Ends all experiments, or those of a service",
+        tag="mesh",
+        needs=BY_HANDLER,
+        about="Responses are those for each experiment by itself.",
+        query=(DATACENTER, Param("service", "only experiments of this service"), *STAMP),
+        answer=AnyOf((list[ExperimentJson], list[EndedJson])),
+    )
+    async def stop_all(self, request: web.Request) -> Reply:
+        """End the experiments that have not ended, and return them."""
+        service = self._params(request).get("service", "")
+        self._require_token(request)
+        await self._context.reads.ready(ReadOptions())
+        rows, access = [], authorization_of(request)
+        for number, each in experiments(self._context.reads.state.config).items():
+            if each.is_open and (not service or fold(service) == fold(each.service)):
+                found = await self._stop(request, number)
+                rows += [] if found is None else [_ended(access, number, found)]
+        return Reply(dumps(rows))
+
+    @operation(
+        "Reads the cluster's agreement to experiments",
+        tag="mesh",
+        needs=Need(Resource.OPERATOR, Level.READ),
+        reads=True,
+        answer=ClusterJson,
+    )
+    async def agreement(self, request: web.Request) -> Reply:
+        """Return the agreement."""
+        reading = ReadRequest(self._context, request)
+        found = await reading.find(
+            reads.topics_config(EXPERIMENT),
+            lambda state: Found(
+                reads.config_get(state, EXPERIMENT, CLUSTER).index,
+                cluster_json(cluster_agreement(state.config)),
+            ),
+        )
+        return reading.reply(found.index, found.value)
+
+    @operation(
+        "Turns experiments in this cluster on or off",
+        tag="mesh",
+        needs=Need(Resource.OPERATOR, Level.WRITE),
+        about="Turning them off ends all faults within two seconds.",
+        query=(DATACENTER, *STAMP),
+        body=ClusterJson,
+        answer=ClusterJson,
+    )
+    async def agree(self, request: web.Request) -> Reply:
+        """Write the agreement."""
+        self._check_datacenter(request)
+        body = typed(ClusterJson, await self._json_body(request))
+        now_ms = int(self._context.clock.wall() * 1000)
+        for_s = parse_duration(body.get("For", "0s"))
+        await self._context.reads.ready(ReadOptions())
+        old = cluster_agreement(self._context.reads.state.config)
+        new = ClusterAgreement(
+            enabled=body.get("Enabled", False),
+            until_ms=now_ms + int(for_s * 1000) if for_s > 0 else 0,
+            hours=body.get("Hours", ""),
+            time_zone=body.get("TimeZone", "") or "UTC",
+            seed=body.get("Seed", "") or old.seed or self._context.new_id(),
+        )
+        time_zone(new.time_zone)
+        if new.hours:
+            parse_hours(new.hours)
+        if new.enabled:
+            await self._require_accepted_risk()
+        entry = ConfigEntry(kind=EXPERIMENT, name=CLUSTER, body=msgspec.to_builtins(new))
+        stamp = stamp_of(request, self._context.clock.wall())
+        outcome = await self._context.writes.run(request, ConfigSet(entry=entry, stamp=stamp))
+        return Reply(dumps(cluster_json(new)), head=write_head(outcome))
+
+    # --------------------------------------------------------------------------------------------
+
+    async def _require_accepted_risk(self) -> None:
+        """Check that not everybody can start faults, or that the settings accept this.
+
+        Raises:
+            Forbidden: Access control is not enforced.
+        """
+        if self._context.settings.chaos.open:
+            return
+        await self._context.reads.ready(ReadOptions())
+        if self._context.reads.state.acl.settings.mode is not Mode.ENFORCE:
+            raise Forbidden(OPEN_TO_ALL)
+
+    def _require_token(self, request: web.Request) -> None:
+        """Check that a request has a token, if access control is on.
+
+        Raises:
+            PermissionDenied: It has none.
+        """
+        access = authorization_of(request)
+        if (
+            access is not UNCHECKED
+            and access.principal is not None
+            and access.principal.is_anonymous
+        ):
+            access.require(Resource.OPERATOR, "", Level.WRITE)
+
+    async def _stop(self, request: web.Request, number: str) -> Experiment | None:
+        """End an experiment, and return it; None if it is unknown.
+
+        Raises:
+            RaftregError: It was perhaps not ended.
+        """
+        stamp = stamp_of(request, self._context.clock.wall())
+        for _ in range(ATTEMPTS):
+            await self._context.reads.ready(ReadOptions())
+            config = self._context.reads.state.config
+            found, entry = experiment(config, number), config.get((EXPERIMENT, number))
+            if found is None or entry is None or not found.is_open:
+                return found
+            new = stopped(found, stamp.author)
+            command = write_experiment(number, new, entry.modify_index)
+            # Not under the id of the request: one request may end several experiments.
+            outcome = await self._context.writes.propose(
+                msgspec.structs.replace(command, stamp=stamp)
+            )
+            if outcome.result is True:
+                return new
+        raise Conflict(f"experiment {number} changes all the time: try again")
+
+
+def _visible(access: Authorization, body: _Body) -> _Body:
+    """Return a plan or a report with the callers that the reader may see."""
+    if access is UNCHECKED:
+        return body
+    callers: dict[str, Any] = body["Callers"]
+    shown = {name: each for name, each in callers.items() if access.shows(Resource.SERVICE, name)}
+    return {**body, "Callers": shown}
+
+
+def _ended(access: Authorization, number: str, found: Experiment) -> ExperimentJson | EndedJson:
+    """Return the part of an experiment that the caller, who has ended it, may see."""
+    if access.shows(Resource.SERVICE, found.service):
+        return _visible(access, experiment_json(number, found))
+    return EndedJson(ID=number, State=found.state.value)
+
+
+def _unknown(number: str) -> NotFound:
+    return NotFound(f'there is no experiment "{number[:64]}"')

@@ -1,0 +1,308 @@
+"""TTL checks of nodes without an agent: the leader keeps the heartbeats in memory.
+
+The rules are those of leases (`raftreg.server.expiry.leases`): any server takes a heartbeat and
+sends it to the leader, who confirms its leadership first; a new leader starts all terms anew, and a
+stalled one expires nothing before it could hear heartbeats again. Only a change of a check's status
+is written to the log, on the condition that the check is still at the index that was judged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import msgspec
+import structlog
+
+from raftreg.clock import Clock
+from raftreg.core import commands
+from raftreg.core.changes import ALL, Topic
+from raftreg.core.commands import CatalogVerb, CheckOp, ServiceOp, Txn
+from raftreg.core.lease import LeaseTable
+from raftreg.core.results import Outcome, TxnResult
+from raftreg.errors import InvalidRequest, NoLeader, NotFound, RaftregError, UnknownOutcome
+from raftreg.model import Check, ServiceInstance, Status
+from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.external_checks import external_definition, is_external
+from raftreg.server.expiry.timer import ExpiryTimer, PendingExpiries
+from raftreg.server.leader_channel import LeaderChannel, LeaderRequest, Refusable
+from raftreg.server.machine import RegistryMachine
+
+TTL_EXPIRED: Final = "TTL expired"
+PROPOSAL_TIMEOUT_S = 5.0
+ATTEMPTS_MAX = 4  #: writes for one heartbeat, when its check changes at the same time
+DEREGISTER_CHECK_S = 5.0  #: interval of the search for services that were critical for too long
+
+_log = structlog.get_logger("raftreg.server.external_ttl")
+
+
+class Heartbeat(msgspec.Struct, frozen=True):
+    """Status of a TTL check, as reported by its owner."""
+
+    node: str
+    check_id: str
+    status: Status
+    output: str = ""
+
+    @property
+    def key(self) -> str:
+        """Return the key of the check in the lease table."""
+        return f"{self.node}\0{self.check_id}"
+
+
+_HEARTBEAT: Final = LeaderRequest(b"external-ttl\n", Heartbeat, Refusable)
+
+
+class ExternalTtls:
+    """Sends heartbeats to the leader, and expires TTL checks while this server leads.
+
+    Args:
+        replica: Reports the role, confirms leadership, takes proposals.
+        leader: Sends the heartbeats.
+        machine: Holds the catalog.
+        clock: Source of time.
+        enabled: Servers run the checks of nodes without an agent (`[external_checks]`).
+
+    Attributes:
+        timer: Sleeps until the next expiry.
+    """
+
+    def __init__(
+        self,
+        replica: ReplicaAPI,
+        leader: LeaderChannel,
+        machine: RegistryMachine,
+        clock: Clock,
+        *,
+        enabled: bool,
+    ) -> None:
+        self._replica = replica
+        self._leader = leader
+        self._machine = machine
+        self._clock = clock
+        self._enabled = enabled
+        self._term: int | None = None
+        self._leases = LeaseTable()
+        #: TTL checks by key, for each node without an agent.
+        self._checks: dict[str, dict[str, CheckDefinition]] = {}
+        self._critical_since_s: dict[str, float] = {}
+        self._pending = PendingExpiries()
+        self.timer = ExpiryTimer(clock)
+        replica.on_role_change(self._role_changed)
+        machine.on_change(self._changed)
+        leader.handle(_HEARTBEAT, lambda heartbeat: Refusable.of(self._take(heartbeat)))
+
+    # -- heartbeats ------------------------------------------------------------------------------
+
+    async def beat(self, heartbeat: Heartbeat) -> None:
+        """Send a heartbeat to the leader.
+
+        Raises:
+            NotFound: There is no such check.
+            InvalidRequest: It is no TTL check, or its node has an agent.
+            NoLeader: No leader took it.
+        """
+        if not self._enabled:
+            raise InvalidRequest(
+                "checks of nodes without an agent are disabled: set enabled in [external_checks]"
+            )
+        (await self._leader.send(_HEARTBEAT, heartbeat)).unwrap()
+
+    async def _take(self, heartbeat: Heartbeat) -> bytes:
+        """Handle a heartbeat on the leader, and write the check if its status changes.
+
+        See `beat` for the errors. The result is empty.
+        """
+        term = self._term
+        if term is None:
+            raise NoLeader
+        # Before the confirmation, so that the check does not expire while it is on its way.
+        self._renew(heartbeat.key, self._definition(heartbeat))
+        await self._replica.read_index()
+        for _ in range(ATTEMPTS_MAX):
+            await self._pending.wait((heartbeat.key,))
+            if self._term != term:
+                raise NoLeader
+            definition, row = self._definition(heartbeat), self._row(heartbeat.key)
+            assert row is not None  # or `_definition` had raised
+            if row.status is heartbeat.status:
+                self._renew(heartbeat.key, definition)
+                return b""
+            changed = msgspec.structs.replace(row, status=heartbeat.status, output=heartbeat.output)
+            try:
+                if await self._write((_cas(changed),), term):
+                    return b""
+            except UnknownOutcome:
+                continue  # a heartbeat may be written twice
+        raise NoLeader("the check keeps changing")
+
+    def _definition(self, heartbeat: Heartbeat) -> CheckDefinition:
+        """Return the definition of the heartbeat's check; see `beat` for the errors."""
+        row = self._row(heartbeat.key)
+        name = f'"{heartbeat.check_id}" of node "{heartbeat.node}"'
+        if row is None:
+            raise NotFound(f"Unknown check {name}")
+        definition = self._ttl_definition(row)
+        if definition is None:
+            raise InvalidRequest(f"check {name} is not a TTL check of a node without an agent")
+        return definition
+
+    # -- following the state ---------------------------------------------------------------------
+
+    def _row(self, key: str) -> Check | None:
+        """Return the check with this key; None if it is no longer registered."""
+        node, _, check_id = key.partition("\0")
+        return self._machine.state.catalog.check(node, check_id)
+
+    def _ttl_definition(self, row: Check) -> CheckDefinition | None:
+        """Return the definition of a TTL check on a node without an agent, else None."""
+        node = self._machine.state.catalog.nodes.get(row.node)
+        definition = external_definition(row) if is_external(node) else None
+        return definition if definition and definition.kind is CheckKind.TTL else None
+
+    def _role_changed(self, role: Role, term: int) -> None:
+        self._term = term if role is Role.LEADER else None
+        self._restart_terms()
+
+    def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
+        """Follow the nodes that a log entry changed, while this server leads."""
+        if self._term is None or not self._enabled:
+            return
+        if ALL in topics:
+            self._restart_terms()
+            return
+        for kind, name in topics:
+            if kind in {"node", "node-checks"}:
+                self._follow_node(name)
+
+    def _restart_terms(self) -> None:
+        """Start a full term for every check; forget all checks when this server does not lead."""
+        self._leases.promote({}, self._clock.monotonic())
+        self._checks.clear()
+        self._critical_since_s.clear()
+        self._pending.clear()
+        if self._term is not None and self._enabled:
+            for name in self._machine.state.catalog.nodes:
+                self._follow_node(name)
+        self.timer.wake()
+
+    def _follow_node(self, name: str) -> None:
+        """Update the TTL checks of a node. A node with an agent has none here."""
+        catalog = self._machine.state.catalog
+        before, found = self._checks.pop(name, {}), {}
+        if is_external(catalog.nodes.get(name)):
+            for row in catalog.checks_of(name):
+                definition = self._ttl_definition(row)
+                if definition is not None:
+                    key = f"{name}\0{row.check_id}"
+                    found[key] = definition
+                    self._follow_check(key, row, definition)
+        if found:
+            self._checks[name] = found
+        for key in before.keys() - found.keys():
+            self._leases.forget(key)
+            self._critical_since_s.pop(key, None)
+
+    def _follow_check(self, key: str, row: Check, definition: CheckDefinition) -> None:
+        """Start the TTL of a check. A critical one has no TTL: it waits for a heartbeat."""
+        if row.status is Status.CRITICAL:
+            self._leases.forget(key)
+            self._critical_since_s.setdefault(key, self._clock.monotonic())
+            return
+        self._critical_since_s.pop(key, None)
+        if key not in self._leases:
+            self._renew(key, definition)
+            self.timer.wake()
+
+    def _renew(self, key: str, definition: CheckDefinition) -> None:
+        """Start the TTL of a check again. A critical check has none."""
+        row = self._row(key)
+        if row is not None and row.status is not Status.CRITICAL:
+            self._leases.renew(key, definition.ttl_s, self._clock.monotonic())
+
+    # -- expiry ----------------------------------------------------------------------------------
+
+    async def run(self, tasks: asyncio.TaskGroup) -> None:
+        """Expire checks and deregister services that are due, until cancelled.
+
+        Args:
+            tasks: Runs the proposals.
+        """
+        while True:
+            next_s = self._leases.next_due()
+            left_s = float("inf") if next_s is None else next_s - self._clock.monotonic()
+            await self.timer.sleep(min(left_s, DEREGISTER_CHECK_S))
+            if self._term is None or self.timer.blocked:
+                continue
+            for key in self._leases.due(self._clock.monotonic()):
+                tasks.create_task(self._expire(key, self._term), name="external TTL")
+            for key in self._to_deregister():
+                tasks.create_task(self._deregister(key, self._term), name="external TTL")
+
+    async def _expire(self, key: str, term: int) -> None:
+        """Set a check to critical. If that definitely failed, its TTL starts again."""
+        row, definition = self._row(key), self._known_definition(key)
+        with self._pending.proposing(key):
+            try:
+                while row is not None and row.status is not Status.CRITICAL and self._term == term:
+                    expired = msgspec.structs.replace(
+                        row, status=Status.CRITICAL, output=TTL_EXPIRED
+                    )
+                    try:
+                        if await self._write((_cas(expired),), term):
+                            _log.warning("external_ttl_expired", node=row.node, check=row.check_id)
+                        break
+                    except UnknownOutcome:
+                        # It may still commit: if we stopped here, a heartbeat could be confirmed
+                        # first.
+                        row = self._row(key)
+            except RaftregError as error:
+                _log.info("external_ttl_expires_later", reason=error.message)
+        # No effect after success: applying the expiry has removed the lease.
+        ttl_s = definition.ttl_s if definition is not None else DEREGISTER_CHECK_S
+        self._leases.reopen(key, ttl_s, self._clock.monotonic())
+
+    def _to_deregister(self) -> list[str]:
+        """Return the checks that were critical for longer than `DeregisterCriticalServiceAfter`."""
+        now_s = self._clock.monotonic()
+        found = []
+        for key, since_s in self._critical_since_s.items():
+            definition = self._known_definition(key)
+            after_s = definition.deregister_after_s if definition is not None else 0.0
+            if 0 < after_s <= now_s - since_s and key not in self._pending:
+                found.append(key)
+        return found
+
+    async def _deregister(self, key: str, term: int) -> None:
+        """Delete the service of a check, if the check is still critical."""
+        row = self._row(key)
+        if row is None or not row.service_id or row.status is not Status.CRITICAL:
+            return
+        instance = ServiceInstance(node=row.node, id=row.service_id, name=row.service_name)
+        delete = ServiceOp(verb=CatalogVerb.DELETE, service=instance)
+        with self._pending.proposing(key):
+            try:
+                if await self._write((_cas(row), delete), term):
+                    _log.warning(
+                        "external_service_deregistered", node=row.node, service=instance.id
+                    )
+            except RaftregError as error:
+                _log.info("external_service_not_deregistered", reason=error.message)
+
+    def _known_definition(self, key: str) -> CheckDefinition | None:
+        """Return the definition of a check that this leader follows; None if it no longer does."""
+        return self._checks.get(key.partition("\0")[0], {}).get(key)
+
+    async def _write(self, operations: tuple[CheckOp | ServiceOp, ...], term: int) -> bool:
+        """Propose a transaction in this term; False when its condition did not hold."""
+        outcome = await self._replica.propose(
+            commands.encode(Txn(operations=operations)), timeout_s=PROPOSAL_TIMEOUT_S, in_term=term
+        )
+        result = outcome.result if isinstance(outcome, Outcome) else None
+        return isinstance(result, TxnResult) and result.ok
+
+
+def _cas(row: Check) -> CheckOp:
+    """Write a check on the condition that it is still at the index in `row`."""
+    return CheckOp(verb=CatalogVerb.CAS, check=row, index=row.modify_index)

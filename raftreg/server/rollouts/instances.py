@@ -1,0 +1,101 @@
+"""Instances of the new version of services in a rollout, and of the others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from raftreg.core import mesh_reads, reads
+from raftreg.core.reads import ServiceEntry
+from raftreg.core.state import State
+from raftreg.errors import InvalidRequest
+from raftreg.mesh.rollout.entries import StoredRollout
+from raftreg.model import Status
+from raftreg.schema.catalog_json import health_entry_json
+from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter_fields import HEALTH_ENTRY
+
+
+class Instances(msgspec.Struct, frozen=True):
+    """Instances of both versions.
+
+    Attributes:
+        new: Identities of the new version's instances.
+        healthy: Whether any of them is healthy.
+        others: Number of all other instances.
+    """
+
+    new: frozenset[str]
+    healthy: bool
+    others: int
+
+    @property
+    def is_only_new(self) -> bool:
+        """True if the service has no other instances any more."""
+        return self.healthy and not self.others
+
+
+class InstanceTable:
+    """Finds instances, and remembers them until the service or the configuration changes."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[tuple[int, int], Instances]] = {}
+
+    def get(self, state: State, stored: StoredRollout) -> Instances:
+        """Return the instances of the service of a rollout."""
+        service = stored.service
+        topics = (
+            *reads.topics_health_service(service),
+            *mesh_reads.topics_health_connected(service),
+        )
+        version = state.catalog.last_change(topics), state.config.writes
+        known = self._known.get(service)
+        if known is None or known[0] != version:
+            known = self._known[service] = version, _find(state, stored)
+        return known[1]
+
+    def keep(self, services: set[str]) -> None:
+        """Forget all other services."""
+        for service in self._known.keys() - services:
+            del self._known[service]
+
+
+def has_instances(state: State, service: str, expression: str) -> bool:
+    """Return whether any instance of a service matches a filter."""
+    return any(map(_matcher(expression), _entries(state, service)))
+
+
+def _find(state: State, stored: StoredRollout) -> Instances:
+    """Apply the filter of the new version's subset to the instances of the service."""
+    resolver = state.config.resolver(stored.service)
+    subsets = {} if resolver is None else resolver.get("Subsets", {})
+    matches = _matcher(subsets.get(stored.rollout.new, {}).get("Filter", ""))
+    entries = _entries(state, stored.service)
+    new = [each for each in entries if matches(each)]
+    return Instances(
+        frozenset(map(_identity, new)),
+        any(entry.status is Status.PASSING for entry in new),
+        len(entries) - len(new),
+    )
+
+
+def _entries(state: State, service: str) -> Sequence[ServiceEntry]:
+    """Return the instances of a service, or its sidecars if it has registered only these."""
+    return (
+        reads.health_service(state.catalog, service).value
+        or mesh_reads.health_connected(state.catalog, service).value
+    )
+
+
+def _matcher(expression: str) -> Callable[[ServiceEntry], bool]:
+    """Return the function for the filter of a subset; no instance matches an invalid filter."""
+    try:
+        matches = compile_filter(expression, HEALTH_ENTRY)
+    except InvalidRequest:  # possible after the restore of a foreign snapshot
+        return lambda _: False
+    return lambda each: matches(health_entry_json(each.node, each.service, each.checks))
+
+
+def _identity(entry: ServiceEntry) -> str:
+    return f"{entry.service.node}/{entry.service.id}"

@@ -1,0 +1,1 @@
+"""TLS for listeners: an asyncio transport, and certificates that are reloaded."""

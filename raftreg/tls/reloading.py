@@ -1,0 +1,193 @@
+"""TLS of a process: its certificate and its CAs, read again when the files change."""
+
+from __future__ import annotations
+
+import datetime
+import ssl
+from collections.abc import Iterator
+from functools import lru_cache
+from pathlib import Path
+from typing import Final
+
+import structlog
+from cryptography import x509
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from raftreg.clock import Clock, SystemClock
+from raftreg.config.certificates import client_context, server_context
+from raftreg.config.processes import ProcessSettings
+from raftreg.config.tls import TlsSettings
+from raftreg.errors import ConfigurationError
+
+#: Shortest time between two looks at the files.
+CHECK_EVERY_S: Final = 5.0
+#: Time before the end of a certificate from which on the log warns, and between two warnings.
+EXPIRY_NOTICE: Final = datetime.timedelta(days=14)
+_WARN_EVERY: Final = datetime.timedelta(days=1)
+
+_log = structlog.get_logger("raftreg.http.certificates")
+
+
+class CertificateFiles:
+    """TLS contexts of a process.
+
+    Connections keep the context with which they began, so new files break none.
+
+    Args:
+        settings: The files.
+        server_name: Name in certificates of servers, besides their address.
+        clock: Source of time.
+
+    Raises:
+        ConfigurationError: A file can't be used.
+    """
+
+    def __init__(self, settings: TlsSettings, server_name: str, clock: Clock) -> None:
+        self._settings = settings
+        self._server_name = server_name
+        self._clock = clock
+        self._paths = [
+            Path(each) for each in (settings.cert_file, settings.key_file, settings.ca_file) if each
+        ]
+        self._expires: datetime.datetime | None = None
+        self._warned_at: datetime.datetime | None = None
+        self.reload()
+
+    def reload(self) -> None:
+        """Read the files now.
+
+        Raises:
+            ConfigurationError: A file can't be used. The contexts that were made before stay.
+        """
+        settings = self._settings
+        self._checked_s = self._clock.monotonic()
+        self._seen = self._read_state = self._state()
+        incoming = None
+        if settings.cert_file:
+            client_ca = settings.ca_file if settings.verify_client else ""
+            incoming = server_context(settings.cert_file, settings.key_file, client_ca)
+        self._outgoing = client_context(
+            ca_file=settings.ca_file,
+            cert_file=settings.cert_file,
+            key_file=settings.key_file,
+            further_names=[self._server_name],
+        )
+        self._incoming = incoming
+        if settings.cert_file:
+            self._expires = _expiry(Path(settings.cert_file))
+        self._warned_at = None
+        self._warn_of_expiry()
+
+    def incoming(self) -> ssl.SSLContext:
+        """Return the context for a new connection of a client."""
+        self.check()
+        assert self._incoming is not None
+        return self._incoming
+
+    def outgoing(self) -> ssl.SSLContext:
+        """Return the context for a new connection to a server."""
+        self.check()
+        return self._outgoing
+
+    def check(self) -> None:
+        """Read the files again if they have changed, at most every `CHECK_EVERY_S` seconds.
+
+        Changed files are read at the second look that finds them alike: certificate and key are
+        usually replaced one after the other.
+        """
+        now_s = self._clock.monotonic()
+        if now_s - self._checked_s < CHECK_EVERY_S:
+            return
+        self._checked_s = now_s
+        self._warn_of_expiry()
+        before, self._seen = self._seen, self._state()
+        if self._seen == self._read_state or self._seen != before:
+            return
+        try:
+            self.reload()
+        except ConfigurationError as error:
+            consequence = "the certificate read before stays in use"
+            _log.error("certificate_not_reloaded", reason=error.message, consequence=consequence)
+        else:
+            _log.info("certificate_reloaded", file=self._settings.cert_file)
+
+    def left_s(self) -> float | None:
+        """Return the seconds until the certificate expires; None without a certificate."""
+        return None if self._expires is None else self._expires.timestamp() - self._clock.wall()
+
+    def _state(self) -> list[tuple[int, int, int] | None]:
+        """Return what changes when a file is replaced or written."""
+        return [_stat(path) for path in self._paths]
+
+    def _warn_of_expiry(self) -> None:
+        now = datetime.datetime.fromtimestamp(self._clock.wall(), datetime.UTC)
+        if self._expires is None or now < self._expires - EXPIRY_NOTICE:
+            return
+        if self._warned_at is not None and now - self._warned_at < _WARN_EVERY:
+            return
+        self._warned_at = now
+        expired = now >= self._expires
+        _log.warning(
+            "certificate_has_expired" if expired else "certificate_expires_soon",
+            file=self._settings.cert_file,
+            expires=self._expires.isoformat(),
+            remedy="replace the file; it is read again without a restart",
+        )
+
+
+def _stat(path: Path) -> tuple[int, int, int] | None:
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    return found.st_ino, found.st_size, found.st_mtime_ns
+
+
+def _expiry(path: Path) -> datetime.datetime | None:
+    """Return the end of the first certificate in a file, which is that of the process.
+
+    None for a certificate that OpenSSL accepts, but this stricter reader does not, and for a file
+    that was just removed.
+    """
+    try:
+        return x509.load_pem_x509_certificate(path.read_bytes()).not_valid_after_utc
+    except (OSError, ValueError):
+        return None
+
+
+class CertificateCollector(Collector):
+    """Collects the time until the certificate of the HTTPS listener expires.
+
+    Args:
+        settings: Settings of the process.
+    """
+
+    def __init__(self, settings: ProcessSettings) -> None:
+        self._settings = settings
+
+    def collect(self) -> Iterator[Metric]:
+        """Return the metric; none without HTTPS."""
+        left_s = (
+            None if self._settings.https_port < 0 else certificate_files(self._settings).left_s()
+        )
+        if left_s is not None:
+            yield GaugeMetricFamily(
+                "raftreg_https_certificate_left_seconds",
+                "Time until the certificate of the HTTPS listener expires",
+                left_s,
+            )
+
+
+@lru_cache(maxsize=64)
+def _shared(settings: TlsSettings, server_name: str) -> CertificateFiles:
+    return CertificateFiles(settings, server_name, SystemClock())
+
+
+def certificate_files(settings: ProcessSettings) -> CertificateFiles:
+    """Return the TLS contexts of a process. All parts of the process share them.
+
+    Raises:
+        ConfigurationError: A file can't be used.
+    """
+    return _shared(settings.tls, f"server.{settings.datacenter}.{settings.dns.domain}")

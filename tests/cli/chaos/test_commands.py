@@ -1,0 +1,59 @@
+"""`raftreg chaos` against a running registry."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from raftreg_cli.chaos.text import report_lines
+from tests.cli.conftest import Ran
+
+ATTEMPTS = 1000
+
+
+def test_the_cluster_agrees_and_withdraws(raftreg_here: Callable[..., Ran]) -> None:
+    """`on` may have an end and hours; `off` ends everything."""
+    ran = raftreg_here("chaos", "on", "--for", "8h", "--hours", "Mon-Fri 09:00-15:00")
+    assert ran.out.startswith("Experiments are on until 20")
+    assert ran.out.endswith(", Mon-Fri 09:00-15:00 UTC.\n")
+    assert raftreg_here("chaos", "on", "--hours", "always").code == 2
+    assert raftreg_here("chaos", "off").out == "Experiments are off.\n"
+    assert raftreg_here("chaos", "stop").out == "No experiment runs.\n"
+
+
+def test_nothing_starts_without_agreements(raftreg_here: Callable[..., Ran]) -> None:
+    """The host has agreed, as it runs `raftreg dev`. The others are named with their commands."""
+    assert raftreg_here("services", "register", "--name", "victim", "--port", "80").code == 0
+    for _ in range(ATTEMPTS):  # the first renewal of the host's lease tells that it has agreed
+        ran = raftreg_here("chaos", "start", "victim", "maintenance", "--yes")
+        assert ran.code == 3
+        if "dev-1 has not agreed" not in ran.err:
+            break
+    assert "Raftreg.Chaos.Enabled in its service-defaults" in ran.err
+    assert "the cluster has not agreed: raftreg chaos on" in ran.err
+    assert "[chaos] of its agent's file" not in ran.err
+    assert raftreg_here("chaos", "start", "nobody", "maintenance", "--yes").code == 4
+    assert raftreg_here("chaos", "start", "victim", "delay", "soon", "--yes").code == 2
+    assert raftreg_here("chaos", "list", "--json").json() == []
+    assert raftreg_here("chaos", "report", "7").code == 4
+
+
+def test_a_report_tells_who_noticed_the_fault() -> None:
+    """It begins with the verdict, and ends with the callers."""
+    point = {"Calls": 100, "Errors": 0, "P99Ms": 80.0}
+    found = {
+        "Service": "api",
+        "Instance": "api-2",
+        "Fault": "delay",
+        "Value": "300ms",
+        "For": "1m0s",
+        "State": "done",
+        "Reason": "",
+        "Began": "2026-01-01T00:00:00.000Z",
+        "Before": [point],
+        "During": [point],
+        "After": [point],
+        "Callers": {"web": {"Calls": 12_600, "Errors": 12}},
+    }
+    first, *_, last = report_lines(found)
+    assert first == "api, delay 300ms at api-2, 1m0s: held"
+    assert last == "web: 12 of 12,600 calls failed."

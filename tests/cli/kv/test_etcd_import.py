@@ -1,0 +1,146 @@
+"""`raftreg kv import` from etcd: the real one, and the output of its client."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from raftreg.client.api import RegistryClient
+from raftreg.errors import RaftregError
+from raftreg.model import KV_VALUE_BYTES_MAX
+from raftreg_cli.kv import etcd
+from raftreg_cli.kv.etcd import Etcd
+from raftreg_cli.kv.etcd_import import Copier, Imported
+from tests.cli.conftest import Dev, Ran
+from tests.e2e.addresses import AddressBlock
+from tests.e2e.waiting import until
+from tests.examples.programs import Programs
+from tests.tools import find
+
+
+def text(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def output(*pairs: tuple[bytes, bytes, int]) -> bytes:
+    """Return what `etcdctl get --prefix KEY -w json` prints for key, value and lease."""
+    rows = [{"key": text(k), "value": text(v), "lease": lease} for k, v, lease in pairs]
+    return json.dumps({"header": {"revision": 5}, "kvs": rows, "count": len(rows)}).encode()
+
+
+def test_keys_that_the_registry_can_not_hold_are_named() -> None:
+    """All others are imported, without the slash in front."""
+    found = etcd.from_output(
+        output(
+            (b"/config/a", b"1", 0),
+            (b"b", b"", 0),
+            (b"/b", b"2", 0),
+            (b"/lock", b"x", 7587899761181240841),
+            (b"/\xff", b"x", 0),
+            (b"/", b"x", 0),
+            (b"/large", b"x" * (KV_VALUE_BYTES_MAX + 1), 0),
+        ),
+        "stdin",
+    )
+    assert [(entry.key, entry.value) for entry in found.entries] == [("config/a", b"1"), ("b", b"")]
+    assert found.left_out == {
+        "/b": "'b' exists with and without a slash in front",
+        "/lock": "it has a lease",
+        "/\\xff": "it is not UTF-8",
+        "/": "its name is empty",
+        "/large": f"its value is larger than {KV_VALUE_BYTES_MAX} bytes",
+    }
+
+
+def test_the_output_of_etcdctl_is_imported(raftreg_here: Callable[..., Ran]) -> None:
+    """`etcdctl get --prefix / -w json | raftreg kv import`."""
+    data = output((b"/from-output/a", b"1", 0), (b"/from-output/lock", b"1", 5))
+    ran = raftreg_here("kv", "import", "--prefix", "old/", stdin=data)
+    assert (ran.code, ran.out) == (0, "Imported 1 keys.\n")
+    assert ran.err == "Not imported: /from-output/lock: it has a lease\n"
+    assert raftreg_here("kv", "get", "old/from-output/a").out == "1"
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """Address of a running etcd."""
+    directory = tmp_path_factory.mktemp("etcd")
+    with closing(AddressBlock()) as block:
+        host = f"{block.network()}.1"
+        client, peer = f"http://{host}:2379", f"http://{host}:2380"
+        programs = Programs(directory)
+        programs.start(
+            "etcd",
+            [
+                *(find("etcd"), "--data-dir", str(directory / "data"), "--name", "one"),
+                *("--listen-client-urls", client, "--advertise-client-urls", client),
+                *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
+                *("--initial-cluster", f"one={peer}"),
+            ],
+        )
+        yield client
+        programs.stop_all()
+
+
+@pytest.fixture
+async def members(url: str) -> AsyncIterator[RegistryClient]:
+    """Client of etcd, once that answers."""
+    async with RegistryClient([url], token="") as client:
+
+        async def answers() -> bool:
+            try:
+                return await Etcd(client, "").revision() > 0
+            except RaftregError:
+                return False
+
+        await until("etcd answers", answers)
+        yield client
+
+
+async def change(members: RegistryClient, what: str, key: str, **fields: Any) -> None:
+    """Send a change to etcd."""
+    body = {"key": text(key.encode()), **fields}
+    await members.request("POST", f"/v3/kv/{what}", json=body)
+
+
+async def test_changes_in_etcd_are_followed(members: RegistryClient, dev: Dev) -> None:
+    """Also deletions, but only of keys that came from etcd. More keys than a page has."""
+    number = 450
+    for start in range(0, number, 50):
+        numbers = range(start, start + 50)
+        await asyncio.gather(
+            *(change(members, "put", f"/app/{n:03}", value=text(b"%d" % n)) for n in numbers)
+        )
+    await change(members, "put", "/other", value=text(b"x"))
+    async with RegistryClient([dev.http], token="") as registry:
+        await registry.kv.put("copy/app/own", b"kept")
+        copier = Copier(Etcd(members, "/app/"), registry, "copy/")
+        assert await copier.copy() == Imported(number, 0, {})
+        assert len(await registry.kv.keys("copy/")) == number + 1
+        assert await copier.copy() is None
+
+        await change(members, "deleterange", "/app/000")
+        await change(members, "put", "/app/001", value=text(b"new"))
+        assert await copier.copy() == Imported(1, 1, {})
+        assert await registry.kv.get("copy/app/000") is None
+        assert await registry.kv.value("copy/app/001") == b"new"
+        assert await registry.kv.value("copy/app/own") == b"kept"
+
+
+def test_the_command_imports_from_etcd(url: str, raftreg_here: Callable[..., Ran]) -> None:
+    """Once without --follow."""
+    ran = raftreg_here("kv", "import", "--etcd", url, "--etcd-prefix", "/nothing/")
+    assert (ran.code, ran.out) == (0, "Imported 0 keys.\n")
+    assert raftreg_here("kv", "import", "--follow").code == 2
+
+
+def test_a_range_ends_after_the_last_key_with_the_prefix() -> None:
+    """A prefix of 0xff bytes has no end."""
+    ends = {prefix: etcd.end_of(prefix) for prefix in (b"", b"/a/", b"a\xff", b"\xff")}
+    assert ends == {b"": b"\0", b"/a/": b"/a0", b"a\xff": b"b", b"\xff": b"\0"}

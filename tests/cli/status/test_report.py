@@ -1,0 +1,139 @@
+"""The page of `raftreg status` for clusters in all conditions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftreg_cli.status.report import (
+    FailingCheck,
+    Member,
+    Observation,
+    exit_code,
+    lines,
+    problems,
+    shape,
+)
+
+
+def _server(name: str, **more: Any) -> Member:
+    return Member(id=f"id-{name}", name=name, **more)
+
+
+_ALL_WELL = Observation(
+    asked="host-1",
+    is_server=False,
+    servers=(
+        _server(name="a", address="10.0.0.1:8300", leader=True, contact_s=0.0),
+        _server(name="b", address="10.0.0.2:8300", contact_s=0.1),
+        _server(name="c", address="10.0.0.3:8300", contact_s=0.1),
+    ),
+    hosts=4,
+    services=2,
+    disk_free=0.5,
+    clock_ahead_s=0.3,
+)
+_DEAD = _server(name="c", address="10.0.0.3:8300", alive=False, contact_s=28.4)
+_CHECK = FailingCheck(
+    status="critical", host="host-2", instance="web-1", name="web answers", output="refused"
+)
+
+
+def _with(**changed: object) -> Observation:
+    fields = {name: getattr(_ALL_WELL, name) for name in Observation.__struct_fields__}
+    return Observation(**{**fields, **changed})
+
+
+def test_without_problems() -> None:
+    """The first line says so, and the exit code is 0."""
+    assert next(lines(_ALL_WELL)) == "All is well."
+    assert exit_code(_ALL_WELL) == 0
+    assert shape(_ALL_WELL)["ok"] is True
+
+
+@pytest.mark.parametrize(
+    ("seen", "said"),
+    [
+        (
+            _with(servers=(*_ALL_WELL.servers[:2], _DEAD)),
+            "Server c is silent for 28s. If one more server fails, changes are refused.",
+        ),
+        (
+            _with(silent_hosts=("host-2",)),
+            "Host host-2 is silent: its services are not found. If it will not return, run "
+            "`raftreg forget host-2`.",
+        ),
+        (_with(checks=(_CHECK,)), "web-1 on host-2 is critical (web answers): refused"),
+        (_with(disk_free=0.04), "The disk of host-1 is nearly full: 4% free."),
+        (
+            _with(servers=(*_ALL_WELL.servers[:2], _server("c", address="", disk_free=0.02))),
+            "The disk of c is nearly full: 2% free.",
+        ),
+        (
+            _with(clock_ahead_s=864_000.0),
+            "The clock of host-1 is 10d ahead of the servers': check NTP.",
+        ),
+        (
+            _with(clock_ahead_s=-90.0, clock_of="this host's"),
+            "The clock of host-1 is 1m30s behind this host's: check NTP.",
+        ),
+    ],
+)
+def test_each_fault_is_one_sentence_with_its_place(seen: Observation, said: str) -> None:
+    """And the exit code is 1."""
+    assert problems(seen) == [said]
+    assert exit_code(seen) == 1
+
+
+def test_without_a_leader_the_missing_servers_are_counted() -> None:
+    """The exit code is 6, as for every command that needs a leader."""
+    alone = _server(name="a", address="10.0.0.1:8300")
+    seen = _with(servers=(alone, _DEAD, _server(name="b", address="", alive=False)))
+    assert problems(seen)[0] == (
+        "There is no leader: changes are refused. 1 of 3 servers is alive, 2 are needed."
+    )
+    assert exit_code(seen) == 6
+
+
+def test_without_a_server_the_age_is_shown() -> None:
+    """An agent still knows hosts and services."""
+    seen = _with(servers=(), age_s=510.0)
+    assert "can't reach a server" in problems(seen)[0]
+    assert "8m30s old" in problems(seen)[0]
+    assert exit_code(seen) == 6
+
+
+def test_a_first_server_waits_for_others() -> None:
+    """It is no error that it knows no other server."""
+    seen = _with(servers=(), is_server=True)
+    assert "belongs to no cluster yet" in problems(seen)[0]
+    assert exit_code(seen) == 6
+
+
+def test_a_removed_server_does_not_judge_the_cluster() -> None:
+    """It knows no leader, although the cluster has one."""
+    servers = tuple(_server(name, address="", alive=False) for name in ("a", "b"))
+    seen = _with(asked="c", is_server=True, servers=servers)
+    assert len(problems(seen)) == 1
+    assert "c is not a member of the cluster" in problems(seen)[0]
+    servers = tuple(_server(name, address="") for name in ("a", "b", "c"))
+    (problem,) = problems(_with(asked="c", is_server=True, servers=servers))
+    assert "removed" in problem
+
+
+def test_warnings_and_maintenance_are_shown_and_no_problem() -> None:
+    """Somebody wanted maintenance, and a warning still takes requests."""
+    warning = FailingCheck(status="warning", host="h", instance="", name="load", output="")
+    seen = _with(checks=(warning,), maintenance=("web-2 on h",))
+    text = "\n".join(lines(seen))
+    assert exit_code(seen) == 0
+    assert "host h is warning (load)" in text
+    assert "Paused    web-2 on h" in text
+
+
+def test_a_long_list_of_problems_ends() -> None:
+    """The rest of the page stays on the screen."""
+    seen = _with(checks=(_CHECK,) * 500)
+    assert len(list(lines(seen))) < 40
+    assert "485 more" in "\n".join(lines(seen))
