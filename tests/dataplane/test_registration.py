@@ -329,7 +329,70 @@ async def test_it_leaves_an_instance_to_its_own_sidecar(client: RegistryClient) 
             await again.told("web-sidecar-proxy")
 
 
-async def test_it_stands_for_its_service_until_that_is_registered(
+async def found_by_lookup(client: RegistryClient) -> list[tuple[str, str, int]]:
+    """Return id, address and port of the healthy instances of the service."""
+    entries = await client.health.service("web", passing=True)
+    return [(each.service.id, each.address, each.service.port) for each in entries]
+
+
+async def lookup_gives(client: RegistryClient, *wanted: tuple[str, str, int]) -> None:
+    """Wait until a look-up finds exactly these instances."""
+
+    async def gives() -> bool:
+        return await found_by_lookup(client) == list(wanted)
+
+    await until(f"a look-up gives {wanted}", gives, poll_s=0.005)
+
+
+async def test_a_service_with_only_a_sidecar_is_found_while_it_serves(
+    client: RegistryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The sidecar registers the service, restores that registration, and removes it at the end."""
+    monkeypatch.setattr(registrations, "INTERVAL_S", 0.01)
+    async with sidecar(client, local_port=8080) as web:
+        await web.told("web-sidecar-proxy")
+        assert await found_by_lookup(client) == []
+        web.serves()
+        await lookup_gives(client, ("web", HOST, 8080))
+        assert web.registration.instance == "web"
+        await client.agent.deregister_service("web")
+        await lookup_gives(client, ("web", HOST, 8080))
+        await web.registration.leave(aside=True)
+        await lookup_gives(client)
+        await web.registration.withdraw()
+    assert await client.agent.services() == {}
+
+
+async def test_a_successor_takes_over_the_service_of_a_dead_sidecar(client: RegistryClient) -> None:
+    """The port may have changed."""
+    for port in (8080, 8081):
+        async with sidecar(client, local_port=port) as web:
+            web.serves()
+            await lookup_gives(client, ("web", HOST, port))
+
+
+@pytest.mark.parametrize("id_", ["web", "web-1"])
+async def test_the_registration_of_the_service_gives_way_to_another_one(
+    client: RegistryClient, monkeypatch: pytest.MonkeyPatch, id_: str
+) -> None:
+    """The other registration keeps no check of the sidecar, and stays after its end."""
+    monkeypatch.setattr(registrations, "INTERVAL_S", 0.01)
+    async with sidecar(client, local_port=8080) as web:
+        web.serves()
+        await lookup_gives(client, ("web", HOST, 8080))
+        await client.agent.register_service({**WEB, "ID": id_, "Address": "127.0.0.9"})
+
+        async def gave_way() -> bool:
+            checks = await client.agent.checks()
+            return "raftreg-proxy-service:web" not in checks and web.registration.instance == id_
+
+        await until("the sidecar's registration is gone", gave_way, poll_s=0.005)
+        await web.registration.leave()
+        await web.registration.withdraw()
+    await lookup_gives(client, (id_, "127.0.0.9", 8080))
+
+
+async def test_it_names_its_service_once_that_is_registered(
     client: RegistryClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another instance of the service is not its own."""
@@ -337,14 +400,11 @@ async def test_it_stands_for_its_service_until_that_is_registered(
     async with sidecar(client, local_port=8080) as web:
         web.serves()
         await web.told("web-sidecar-proxy")
-        assert web.registration.instance == "web-sidecar-proxy"
-        await client.agent.register_service(WEB)
+        await client.agent.register_service({**WEB, "Port": 8081})
         await client.agent.register_service({**WEB, "ID": "web"})
 
-        async def serves_it() -> bool:
-            return web.registration.instance == "web"
+        async def named() -> str | None:
+            found = await client.agent.service("web-sidecar-proxy")
+            return found and found["Proxy"].get("DestinationServiceID")
 
-        await until("it serves the registered instance", serves_it, poll_s=0.005)
-        found = await client.agent.service("web-sidecar-proxy")
-        assert found is not None
-        assert found["Proxy"]["DestinationServiceID"] == "web"
+        assert await until("it serves the registered instance", named, poll_s=0.005) == "web"

@@ -27,6 +27,7 @@ from raftreg.config import is_wildcard
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.agent_token import log_refused_token
 from raftreg.dataplane.log import get_logger
+from raftreg.dataplane.sidecar.service_registration import MARK, ServiceRegistration, is_by_sidecar
 from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST, SidecarSettings
 from raftreg.dataplane.sockets import bound, bound_from, is_ip, is_reserved, system_error
 from raftreg.errors import ConfigurationError, NotFound, RaftregError, Unreachable
@@ -44,8 +45,6 @@ LEAVE_S: Final = 3.0
 KEPT_S: Final = 60.0
 #: Start of the agent's output for a check that was not renewed.
 TTL_EXPIRED: Final = "TTL expired"
-#: Marks a registration that a sidecar made itself, in `Proxy.Config`.
-_MARK: Final = {"registered_by": "raftreg proxy"}
 
 _log = get_logger(__name__)
 
@@ -63,8 +62,8 @@ class Registration:
 
     Attributes:
         proxy_id: Id of the registration; "" while there is none.
-        instance: Id of the service instance behind the sidecar; that of the sidecar if the service
-            is not registered itself; "" while there is none.
+        instance: Id of the service instance behind the sidecar; that of the sidecar if a
+            registration by hand has no service; "" while there is none.
         own: The sidecar made the registration itself.
         no_service: The service is not registered. It can call others all the same.
         serving: The sidecar accepts calls. Call `look` after a change.
@@ -88,6 +87,7 @@ class Registration:
         self._agent = agent
         self._settings = settings
         self._registered = registered
+        self._own_service = ServiceRegistration(agent, settings)
         self._id = sidecar_id(settings.instance_id)
         self._port = settings.port
         #: Distinguishes this process from earlier and later sidecars of the same instance.
@@ -161,17 +161,23 @@ class Registration:
                 self.proxy_id = ""  # the agent does not know the check any more
             else:
                 if not await self._is_outdated():
+                    await self._update_own_service()
                     return
         await self._find_or_register()
+
+    async def _update_own_service(self) -> None:
+        """Keep the service registered, if the sidecar has found no registration of it."""
+        if self.own and not self._service_id and not self._leaving:
+            self.instance = await self._own_service.update(self._body)
 
     async def _is_outdated(self) -> bool:
         """Return whether the sidecar must register again, as its service has done so."""
         if not self.own:
             return False
-        if not self.serving:
-            return await self._has_moved()
         # Not `_service`: another instance of the service may have a sidecar of its own.
-        return not self._service_id and await self._instance(self._settings.instance_id) is not None
+        if not self._service_id and await self._named_service() is not None:
+            return True
+        return not self.serving and await self._has_moved()
 
     async def _has_moved(self) -> bool:
         """Return whether the service has a new id; if it has, remove the old registration."""
@@ -199,7 +205,9 @@ class Registration:
             raise ConfigurationError(f"{self._id!r} is registered, but not as a sidecar")
         if found is not None and not self._was_registered:
             await self._check_alone(found)
-        self.own = found is None or _MARK.items() <= _config_of(found).items()
+        if service is not None and found is not None and not _service_id_of(found):
+            await self._own_service.remove_check()
+        self.own = found is None or MARK.items() <= _config_of(found).items()
         if self.own:
             await self._register(service, found)
         else:
@@ -212,6 +220,12 @@ class Registration:
         self.instance = self._id if service is None else str(service["ID"])
         self._registered(self._id)
         _log.info("sidecar_registered", id=self._id, own=self.own)
+        await self._update_own_service()
+
+    async def _named_service(self) -> dict[str, Any] | None:
+        """Return the instance that the settings name; None if only a sidecar has registered it."""
+        found = await self._instance(self._settings.instance_id)
+        return None if found is None or is_by_sidecar(found) else found
 
     async def _service(self) -> dict[str, Any] | None:
         """Return the registration of the service at this agent; None without one.
@@ -220,7 +234,7 @@ class Registration:
             ConfigurationError: There are several, and the settings don't say which one.
         """
         settings = self._settings
-        found = await self._instance(settings.instance_id)
+        found = await self._named_service()
         if found is not None or settings.service_id:
             return found
         response = await self._agent.ask("GET", "/v1/agent/services")
@@ -230,6 +244,7 @@ class Registration:
             for each in services.values()
             if each.get("Service") == settings.service
             and not each.get("Kind")
+            and not is_by_sidecar(each)
             and not self._is_served(each, services.get(sidecar_id(each["ID"])))
         ]
         if len(others) > 1:
@@ -242,7 +257,7 @@ class Registration:
     def _is_served(self, service: dict[str, Any], sidecar: dict[str, Any] | None) -> bool:
         """Return whether an instance has a sidecar that forwards to another port than this one."""
         port = self._settings.local_port
-        if not port or sidecar is None or not _MARK.items() <= _config_of(sidecar).items():
+        if not port or sidecar is None or not MARK.items() <= _config_of(sidecar).items():
             return False
         return port != (sidecar["Proxy"].get("LocalServicePort") or service.get("Port"))
 
@@ -333,7 +348,7 @@ class Registration:
         proxy: dict[str, Any] = {
             "DestinationServiceName": settings.service,
             "LocalServiceAddress": settings.local_address,
-            "Config": {"bind_address": address, "life": self._process_id, **_MARK},
+            "Config": {"bind_address": address, "life": self._process_id, **MARK},
             "Upstreams": [
                 {
                     "DestinationName": each.name,
@@ -367,7 +382,7 @@ class Registration:
     @property
     def _service_id(self) -> str:
         """Id of the service in the sidecar's own registration; "" if it was not registered."""
-        return str(self._body["Proxy"].get("DestinationServiceID", ""))
+        return _service_id_of(self._body)
 
     @property
     def _check_id(self) -> str:
@@ -421,6 +436,8 @@ class Registration:
 
     async def _deregister(self) -> None:
         """Remove the registration; it may be gone already, together with its service."""
+        if not self._service_id:
+            await self._own_service.remove()
         with contextlib.suppress(NotFound):
             await self._put(f"service/deregister/{segment(self._id)}")
 
@@ -487,6 +504,10 @@ class Registration:
 def _ip(address: object) -> str:
     """Return the address if it is an IP address, else "": a name may stand for other hosts."""
     return address if isinstance(address, str) and is_ip(address) else ""
+
+
+def _service_id_of(registration: dict[str, Any]) -> str:
+    return str((registration.get("Proxy") or {}).get("DestinationServiceID") or "")
 
 
 def _config_of(registration: dict[str, Any]) -> dict[str, Any]:
