@@ -212,7 +212,7 @@ async def test_the_last_change_of_the_routing_is_undone(api: Running) -> None:
     newest = (await api.json("GET", f"{SPLITTER}/web/versions"))[0]
     assert (newest["RestoredFrom"], newest["Author"]) == (first["Revision"], "ann@host")
     status, done = await undo(api)
-    assert [(each["Change"], each["Entry"]) for each in done["Changes"]] == [("deleted", None)] * 2
+    assert [each["Entry"] for each in done["Changes"]] == [{"Splits": split(0)["Splits"]}]
     assert (await undo(api))[0] == 404
 
 
@@ -223,7 +223,20 @@ async def test_an_undo_tells_of_rollouts(api: Running) -> None:
     assert (await undo(api, "?dry-run"))[1]["IsOfRollout"] is False
     await api.json("PUT", "/v1/mesh/rollouts/web", json={"New": "v2"})
     await api.json("PUT", "/v1/mesh/rollouts/web/undo")
-    assert (await undo(api, "?dry-run"))[1]["IsOfRollout"] is True
+    trial = (await undo(api, "?dry-run"))[1]
+    assert (trial["IsOfRollout"], trial["Changes"]) == (True, [])
+    status, text = await undo(api)
+    assert (status, "its new version gets no calls" in text) == (409, True)
+
+
+async def test_the_undo_of_a_running_rollout_leaves_the_new_version_no_calls(api: Running) -> None:
+    """Also the failover of the rollout goes, by which calls could reach the new version."""
+    await write(api, **HTTP)
+    await write(api, **SUBSETS)
+    await api.json("PUT", "/v1/mesh/rollouts/web", json={"New": "v2"})
+    entries = {each["Kind"]: each["Entry"] for each in (await undo(api))[1]["Changes"]}
+    assert entries["service-splitter"] == {"Splits": split(0)["Splits"]}
+    assert "Failover" not in entries["service-resolver"]
 
 
 async def test_an_undo_overwrites_no_newer_change(api: Running) -> None:

@@ -134,7 +134,23 @@ async def test_a_new_version_is_taken_back(api: Running, browser: Browser) -> No
     await browser.click(".undo")
     await browser.shows("v2 10 %", ".split")
     assert await shares(api) == [90, 10]
-    await browser.shows("Undo: back to no split", ".routing")
+    await browser.shows("Undo: back to v1 100 %, v2 0 %", ".routing")
+    await browser.click(".undo")
+    await browser.shows("v2 0 %", ".split")
+    assert await shares(api) == [100, 0]
+
+
+async def test_a_first_split_is_not_deleted_from_the_changes(
+    api: Running, browser: Browser
+) -> None:
+    """Without the split the new version would get the calls of all its instances."""
+    await versions(api, 10)
+    await browser.open(f"{api.url}/ui/#/changes")
+    await browser.shows("service-splitter", "tbody tr")
+    await browser.click("tbody tr a")
+    assert "Undo this change" not in await browser.shows("Undo it in the view of api", "main")
+    await browser.click("section p a")
+    await browser.shows("Undo: back to v1 100 %, v2 0 %", ".routing")
 
 
 async def test_a_version_that_a_rollout_took_back(api: Running, browser: Browser) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from raftreg.client.options import segment
+from raftreg.client.requester import ANY_STATUS
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.rollout.split_plan import plan
 from raftreg_cli.author import with_author
@@ -57,7 +58,9 @@ async def split(
     percentages = {name: _percent(name, text) for name, text in map(_pair, shares)}
     if not percentages:
         legs = splitter.get("Splits", [])
-        call.show(legs, f"{service}: {_shown(service, legs)}" if legs else f"{service}: not split")
+        call.show(
+            legs, f"{service}: {shares_text(service, legs)}" if legs else f"{service}: not split"
+        )
         return
     await _require_http(call, service)
     found = plan(
@@ -67,9 +70,10 @@ async def split(
     if found.subsets is not None:
         operations.append(_write("resolver", service, resolver, Subsets=found.subsets))
     result = await send(call, operations, author_headers)
-    shown = f"{service}: {_shown(service, found.splits)} (revision {result['Revision']})"
-    undo = f"To undo: raftreg mesh rollback {service}"
-    call.show({"Revision": result["Revision"], "Splits": found.splits}, f"{shown}\n{undo}")
+    shown = f"{service}: {shares_text(service, found.splits)} (revision {result['Revision']})"
+    if await _can_roll_back(call, service):
+        shown += f"\nTo undo: raftreg mesh rollback {service}"
+    call.show({"Revision": result["Revision"], "Splits": found.splits}, shown)
     chosen = found.subsets if found.subsets is not None else resolver.get("Subsets", {})
     for name in await _without_instances(call, service, found.splits, chosen):
         click.echo(
@@ -77,6 +81,13 @@ async def split(
             f"({chosen[name].get('Filter', '')}): its share of the calls fails.",
             err=True,
         )
+
+
+async def _can_roll_back(call: Call, service: str) -> bool:
+    """Return whether the registry would undo the last change; it must know the old version."""
+    path = f"/v1/mesh/rollback/{segment(service)}"
+    response = await call.client.request("PUT", path, params={"dry-run": ""}, accept=ANY_STATUS)
+    return response.status == 200
 
 
 async def _without_instances(
@@ -142,7 +153,8 @@ def _percent(name: str, text: str) -> float:
     return share
 
 
-def _shown(service: str, legs: list[Entry]) -> str:
+def shares_text(service: str, legs: list[Entry]) -> str:
+    """Describe the parts of a split, as in "90 % others, 10 % v2"."""
     return ", ".join(printable(f"{leg['Weight']:g} % {_leg(service, leg)}") for leg in legs)
 
 

@@ -39,7 +39,7 @@ from raftreg.server.json.config_batch import (
     operations,
     restore_operation,
     restored_entries,
-    undo_operations,
+    rollback_of,
     version_at,
 )
 from raftreg.server.json.config_entry import (
@@ -103,7 +103,7 @@ class RollbackJson(TypedDict):
     """The changes of an undo, and their common revision.
 
     `LastChange` is the revision of the newest change of the three entries before the undo.
-    `IsOfRollout`: a rollout made this change. Undoing it may give calls to a worse version again.
+    `IsOfRollout`: a rollout made this change.
     """
 
     Revision: int
@@ -280,7 +280,7 @@ class ConfigHistory(Endpoints):
         tag="mesh",
         needs=Need(Resource.SERVICE, Level.WRITE, "service"),
         about="Entries that were written together are restored together. Each further undo goes "
-        "one change further back.",
+        "one change further back. The first split stays, with all calls at the old version.",
         query=(
             DATACENTER,
             Param("dry-run", "return the changes, but write nothing", Flag),
@@ -288,19 +288,28 @@ class ConfigHistory(Endpoints):
             *STAMP,
         ),
         answer=RollbackJson,
-        also={404: "no earlier version is known", 409: "there is a newer change"},
+        also={
+            404: "no earlier version is known",
+            409: "there is a newer change, or the undo would give calls to a new version",
+        },
     )
     async def rollback(self, request: web.Request) -> Reply:
         """Restore the versions before the last change, or return what that would change."""
         params, service = self._params(request), request.match_info["service"]
         cas = parse_uint(params["cas"], "Invalid cas value") if params.get("cas") else None
         await self._context.reads.ready(ReadOptions())
-        newest, batch = undo_operations(self._context.reads.state, service)
+        plan = rollback_of(self._context.reads.state, service)
+        newest, batch, is_trial = plan.last_change, plan.operations, "dry-run" in params
         if cas not in (None, newest):
             raise Conflict(f"the routing of {quoted(service)} was changed at index {newest}")
+        if not batch and not is_trial:
+            raise Conflict(
+                f"the rollout of {quoted(service)} was undone, and its new version gets no calls. "
+                "To give it calls again, use raftreg rollout start or raftreg mesh split"
+            )
         for one in batch:
             _require(authorization_of(request), one)
-        done, head = await self._write(request, batch, is_trial="dry-run" in params)
+        done, head = await self._write(request, batch, is_trial=is_trial)
         changes = [
             RestoredJson(
                 **change,

@@ -9,13 +9,14 @@ from msgspec import Meta as Limits
 
 from raftreg.core import reads
 from raftreg.core.commands import ConfigDelete, ConfigSet
-from raftreg.core.config.entries.rollout import ROLLOUT
+from raftreg.core.config.entries.rollout import ROLLOUT, RolloutState
 from raftreg.core.config.entry_history import SECRETS, Version, body_of, in_force
 from raftreg.core.config.entry_writes import OPERATIONS_MAX
 from raftreg.core.results import quoted
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound, RaftregError
-from raftreg.mesh.rollout.rollback_plan import ROUTING_KINDS, last_change, steps_back
+from raftreg.mesh.rollout.entries import ROUTING, read_rollout
+from raftreg.mesh.rollout.rollback_plan import last_change, plan_undo
 from raftreg.model import ConfigEntry
 from raftreg.schema.config_body import config_entry, known_kind, typed
 from raftreg.server.json.config_entry import version_json
@@ -138,38 +139,64 @@ def restore_operation(state: State, kind: str, name: str, revision: int) -> Oper
     return ConfigSet(entry=again, restored=version.revision)
 
 
-def undo_operations(state: State, service: str) -> tuple[int, tuple[Operation, ...]]:
-    """Return the operations that undo the last change of a service's router, splitter and resolver.
+class Rollback(msgspec.Struct, frozen=True):
+    """The undo of the last change of a service's router, splitter and resolver.
 
-    Each requires the present ModifyIndex of its entry.
+    Attributes:
+        last_change: Revision of the newest change of these entries.
+        operations: The writes, each with the present ModifyIndex of its entry. Empty if the change
+            is the undo of a rollout, which stays: the rejected version would get calls again.
+    """
 
-    Args:
-        state: The state.
-        service: Name of the service.
+    last_change: int
+    operations: tuple[Operation, ...]
 
-    Returns:
-        The revision of the newest change of these entries, and the operations.
+
+def rollback_of(state: State, service: str) -> Rollback:
+    """Plan the undo of the last change of a service's routing.
 
     Raises:
         NotFound: No earlier version is known.
-        InvalidRequest: See `restore_operation`.
+        Conflict: See `plan_undo`.
+        InvalidRequest: The earlier version is invalid today.
     """
     known = {
         kind: [version_json(each) for each in reads.config_versions(state, kind, service).value]
-        for kind in ROUTING_KINDS
+        for kind in ROUTING
     }
-    steps = steps_back(known)
-    if not steps:
+    entries = {kind: state.config.get((kind, service)) for kind in ROUTING}
+    present = {kind: None if entry is None else entry.body for kind, entry in entries.items()}
+
+    def body_at(kind: str, revision: int) -> dict[str, Any] | None:
+        entry = version_at(state, kind, service, revision)[1] if revision else None
+        return None if entry is None else entry.body
+
+    undo = plan_undo(service, known, present, body_at)
+    if undo is None:
         raise NotFound(
-            f"no earlier version of the router, splitter or resolver of {quoted(service)} is known"
+            f"no earlier version of the router, splitter or resolver of {quoted(service)} is left"
         )
-    found = []
-    for kind, revision in steps.items():
-        entry = state.config.get((kind, service))
-        operation = restore_operation(state, kind, service, revision)
+    if _is_undo_of_rollout(state, service, undo.undone):
+        return Rollback(last_change(known), ())
+    found: list[Operation] = []
+    for kind, body in undo.bodies.items():
+        entry, origin = entries[kind], undo.origins[kind]
         cas = 0 if entry is None else entry.modify_index
-        found.append(msgspec.structs.replace(operation, cas=cas))
-    return last_change(known), tuple(found)
+        if body is None:
+            found.append(ConfigDelete(kind=kind, name=service, restored=origin, cas=cas))
+        else:
+            again = config_entry({**body, "Kind": kind, "Name": service})
+            found.append(ConfigSet(entry=again, restored=origin, cas=cas))
+    return Rollback(last_change(known), tuple(found))
+
+
+def _is_undo_of_rollout(state: State, service: str, revision: int) -> bool:
+    """Return whether a rollout took the calls from its new version at a revision."""
+    if not is_of_rollout(state, service, revision):
+        return False
+    entry = version_at(state, ROLLOUT, service, revision)[1]
+    rollout = None if entry is None else read_rollout(entry.body)
+    return rollout is not None and rollout.state is RolloutState.UNDONE
 
 
 def is_of_rollout(state: State, service: str, revision: int) -> bool:

@@ -138,7 +138,7 @@ def test_each_step_back_goes_further() -> None:
 
 
 def test_a_rollout_and_back_by_single_commands(raftreg_here: Raftreg) -> None:
-    """Ten percent, half, back, and back to no split at all."""
+    """Ten percent, half, back, and back to no calls at all."""
     service = "cli-api"
     subset = f"v2={V2['Filter']}"
     ran = raftreg_here("mesh", "split", service, "v2=10", "--subset", subset)
@@ -155,10 +155,18 @@ def test_a_rollout_and_back_by_single_commands(raftreg_here: Raftreg) -> None:
     assert raftreg_here("mesh", "rollback", service).code == 0
     assert raftreg_here("mesh", "split", service).out == f"{service}: 90 % others, 10 % v2\n"
     ran = raftreg_here("mesh", "rollback", service)
-    assert ran.out.splitlines()[:2] == [
-        f"service-splitter {service}: deleted",
-        f"service-resolver {service}: deleted",
-    ]
+    assert ran.out.splitlines()[-1] == f"{service}: 100 % others, 0 % v2"
     assert raftreg_here("mesh", "rollback", service).code == 4
     for bad in ("v2", "v2=x", "v2=101"):
         assert raftreg_here("mesh", "split", service, bad).code == 2
+
+
+def test_rollback_is_advised_only_where_it_works(raftreg_here: Raftreg) -> None:
+    """A first split that gives most calls to the named subset does not show the old version."""
+    entry = {"Kind": "service-defaults", "Name": "cli-most", "Protocol": "http"}
+    assert raftreg_here("config", "write", "-", stdin=json.dumps(entry).encode()).code == 0
+    ran = raftreg_here("mesh", "split", "cli-most", "v2=90", "--subset", f"v2={V2['Filter']}")
+    assert (ran.code, "rollback" in ran.out) == (0, False)
+    ran = raftreg_here("mesh", "rollback", "cli-most")
+    assert (ran.code, "raftreg mesh split cli-most SUBSET=0" in ran.err) == (5, True)
+    assert "raftreg mesh rollback" in raftreg_here("mesh", "split", "cli-most", "v2=95").out

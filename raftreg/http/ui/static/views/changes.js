@@ -10,6 +10,7 @@ import { Page, Refused, Search, Some, useLive } from "../parts.js";
 import { Lack, needOf, useLack } from "../rights.js";
 
 const FIELDS_SHOWN = 3;
+const SUBSETS = /^(Subsets|DefaultSubset)\b/; // fields of a resolver that select versions
 
 export function Changes() {
   const live = useLive("mesh/config/versions");
@@ -86,6 +87,7 @@ function Details({ version, before, present }) {
   const [run, outcome] = useWrites();
   const lack = useLack(...needOf(Kind, Name));
   const rows = difference(settings(before), settings(Entry));
+  const isRouting = Kind === "service-splitter" || (Kind === "service-resolver" && rows.some(({ field }) => SUBSETS.test(field)));
   // The version before may no longer be kept.
   const plan = before || change === "created" ? planOf(version, before, present) : { reason: "The version before is no longer kept." };
   return html`<section>
@@ -96,10 +98,12 @@ function Details({ version, before, present }) {
         <th scope="row">${field}</th><td><${Value} value=${old} /></td><td><${Value} value=${after} /></td>
       </tr>`)}</tbody>
     </table>
-    <div class="row">
-      <button disabled=${!plan.write || lack} title=${lack} onClick=${() => run("Undone", plan.write)}>Undo this change</button>
-      ${plan.reason ? html`<span class="quiet">${plan.reason}</span>` : html`<${Lack} text=${lack} />`}
-    </div>
+    ${isRouting
+      ? html`<p>This change moves calls between versions. <a href=${path`#/services/${Name}`}>Undo it in the view of ${Name}</a>, which shows the shares that result.</p>`
+      : html`<div class="row">
+          <button disabled=${!plan.write || lack} title=${lack} onClick=${() => run("Undone", plan.write)}>Undo this change</button>
+          ${plan.reason ? html`<span class="quiet">${plan.reason}</span>` : html`<${Lack} text=${lack} />`}
+        </div>`}
     ${outcome}
   </section>`;
 }
