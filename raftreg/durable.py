@@ -1,16 +1,82 @@
-"""Directories that survive a power loss, for the data of servers and agents."""
+"""Files and directories that survive a power loss. No other module asks the system for a sync."""
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import BinaryIO
 
 from raftreg.errors import ConfigurationError
 
 DIRECTORY_MODE = 0o700
+FILE_MODE = 0o600
+_NOT_SUPPORTED = frozenset({errno.ENOTSUP, errno.ENOTTY, errno.EINVAL})
+
+
+def sync_file(handle: int) -> None:
+    """Sync the content and the metadata of an open file or directory to disk.
+
+    On macOS fsync(2) leaves the data in the drive's cache. F_FULLFSYNC flushes it, on the file
+    systems that support it.
+
+    Raises:
+        OSError: The sync failed. Another sync may succeed although the data is lost.
+    """
+    full_sync = getattr(fcntl, "F_FULLFSYNC", None)
+    if full_sync is not None:
+        try:
+            fcntl.fcntl(handle, full_sync)
+            return
+        except OSError as error:
+            if error.errno not in _NOT_SUPPORTED:
+                raise
+    os.fsync(handle)  # noqa: TID251 - the one place
+
+
+def sync_data(handle: int) -> None:
+    """Sync the content and the size of an open file, which may be faster than `sync_file`."""
+    getattr(os, "fdatasync", sync_file)(handle)  # macOS has no fdatasync
+
+
+@contextmanager
+def replacing(
+    path: Path, mode: int = FILE_MODE, temporary: Path | None = None
+) -> Iterator[BinaryIO]:
+    """Give a new file, which is synced and replaces `path` at the end of the block.
+
+    After an error in the block `path` is unchanged. After a crash it is the old or the new file.
+
+    Args:
+        path: The file to replace, or to create.
+        mode: Permissions of the new file, before the umask.
+        temporary: Name of the file until it is complete; None: `path` with the suffix `.tmp`.
+
+    Raises:
+        OSError: The file can't be written.
+    """
+    temporary = temporary or path.with_suffix(".tmp")
+    # Start with a new file: an earlier failed sync may have left unwritten pages in the old one.
+    temporary.unlink(missing_ok=True)
+    try:
+        handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+        with os.fdopen(handle, "wb") as file:
+            yield file
+            file.flush()
+            sync_data(handle)
+        temporary.replace(path)
+        sync_directory(path.parent)
+    finally:
+        temporary.unlink(missing_ok=True)
+
+
+def write_durably(path: Path, data: bytes) -> None:
+    """Replace the content of a private file; see `replacing`."""
+    with replacing(path) as file:
+        file.write(data)
 
 
 def make_directory_durably(directory: Path) -> None:
@@ -46,7 +112,7 @@ def sync_directory(directory: Path) -> None:
     """
     handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(handle)
+        sync_file(handle)
     finally:
         os.close(handle)
 

@@ -27,13 +27,13 @@ import structlog
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
+from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
 from raftreg.model import Status
 from raftreg.schema.checks import CheckDefinition, CheckKind, check_definition
 from raftreg.schema.node_sync import check_key, service_key
 from raftreg.schema.service_definition import ServiceDefinition, service_definition
 from raftreg_agent.local import LocalAgent, maintenance_check
-from raftreg_agent.registration.record_log import write_durably
 from raftreg_agent.registration.state import KnownStatus, LocalService, Source
 from raftreg_agent.registration.store import RowToken, StoredRegistrations
 

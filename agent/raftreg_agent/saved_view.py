@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import os
 import zlib
 from collections.abc import Hashable, Iterable, Iterator
 from itertools import chain
@@ -19,9 +18,8 @@ import msgspec
 import structlog
 
 from raftreg.clock import Clock
-from raftreg.durable import sync_directory
+from raftreg.durable import replacing
 from raftreg.schema.view_frames import content_frames, reset_frame
-from raftreg_agent.registration.record_log import open_private
 from raftreg_agent.view import CatalogView
 
 FILE_NAME: Final = "view.saved"
@@ -114,26 +112,17 @@ def write_file(path: Path, time: bytes, frames: Iterable[bytes]) -> int:
         OSError: It can't be written.
         ValueError: It is larger than `BYTES_MAX`.
     """
-    aside = path.with_suffix(".tmp")
-    aside.unlink(missing_ok=True)
     digest, size_bytes = hashlib.sha256(), 0
-    try:
-        with open_private(aside, "xb") as file:
-            file.write(_MAGIC + time)
-            for frame in frames:
-                digest.update(frame)
-                size_bytes += len(frame)
-                if size_bytes > BYTES_MAX:
-                    raise ValueError(f"it has more than {BYTES_MAX} bytes")
-                file.write(frame)
-            file.write(digest.digest())
-            file.flush()
-            os.fdatasync(file.fileno())
-        aside.replace(path)
-        sync_directory(path.parent)
-        return size_bytes
-    finally:
-        aside.unlink(missing_ok=True)
+    with replacing(path) as file:
+        file.write(_MAGIC + time)
+        for frame in frames:
+            digest.update(frame)
+            size_bytes += len(frame)
+            if size_bytes > BYTES_MAX:
+                raise ValueError(f"it has more than {BYTES_MAX} bytes")
+            file.write(frame)
+        file.write(digest.digest())
+    return size_bytes
 
 
 def _time_field(current_ms: int) -> bytes:

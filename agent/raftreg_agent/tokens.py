@@ -20,8 +20,8 @@ from raftreg.config.acl import AccessSettings
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import hash_secret
 from raftreg.core.access.rights import Level, Resource, Rights, Rule
+from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, Forbidden, InvalidRequest, RaftregError, Rejected
-from raftreg_agent.registration.record_log import write_durably
 
 FILE_NAME: Final = "tokens.json"
 POLL_S: Final = 5.0

@@ -9,6 +9,7 @@ import time
 
 from bench.measurement import RunSettings, milliseconds
 from bench.report import Row
+from raftreg.durable import sync_data
 
 RECORD_BYTES = 230  #: size of a write of 200 B in the log
 
@@ -29,6 +30,6 @@ def _sync_often(settings: RunSettings, times: int) -> list[float]:
         for _ in range(times):
             began = time.perf_counter()
             os.write(handle, record)
-            os.fdatasync(handle)
+            sync_data(handle)
             taken_s.append(time.perf_counter() - began)
     return sorted(taken_s)

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import errno
-import os
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
 
+from raftreg import durable
 from raftreg.clock import new_id
-from raftreg.durable import sync_directory
 
 
 def replaceable(path: Path) -> Path:
@@ -41,15 +40,8 @@ def replacing(path: Path, mode: int) -> Iterator[tuple[IO[bytes], Path]]:
     """
     real = replaceable(path)
     partial = real.with_name(f".{real.name}.{new_id()}.partial")
-    try:
-        with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-            yield file, partial
-            file.flush()
-            os.fsync(file.fileno())
-        partial.replace(real)
-        sync_directory(real.parent)
-    finally:
-        partial.unlink(missing_ok=True)
+    with durable.replacing(real, mode, partial) as file:
+        yield file, partial
 
 
 @contextmanager

@@ -16,6 +16,7 @@ from pysyncobj.node import Node
 
 from jepsen_like.planted.bug import replace
 from raftreg.clock import SystemClock
+from raftreg.durable import sync_data
 from raftreg.raft import engine, proposals
 from raftreg.raft.api import Role
 from raftreg.raft.dedup import AppliedRequests
@@ -100,7 +101,7 @@ def skipped_fsync() -> None:
         if after:
             self._write_all(after)
         else:
-            disk._fdatasync(self._fd)  # a whole new file, not the log
+            sync_data(self._fd)  # a whole new file, not the log
 
     replace(disk._RealHandle, "commit", commit)
 

@@ -30,7 +30,7 @@ class FragileDisk:
         self._durable: dict[int, bytearray] = {}
         self._lost: dict[int, list[tuple[int, int]]] = {}
         self._pins: list[int] = []
-        monkeypatch.setattr("raftreg_agent.registration.record_log.os.fdatasync", self._sync)
+        monkeypatch.setattr("os.fdatasync", self._sync)
 
     def lose_power(self, path: Path) -> None:
         """Keep the synced parts of a file; replace the others by zeros."""

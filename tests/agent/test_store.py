@@ -39,7 +39,7 @@ def test_the_directory_itself_outlives_a_power_loss(
 ) -> None:
     """Each directory on the way is synced once the one below is in it; else all could vanish."""
     synced: dict[int, set[str]] = {}
-    real = os.fsync
+    real = os.fsync  # noqa: TID251 - wrapped below
 
     def fsync(fd: int) -> None:
         if stat.S_ISDIR(os.fstat(fd).st_mode):

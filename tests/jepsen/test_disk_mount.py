@@ -126,7 +126,7 @@ async def test_calls_on_a_frozen_disk_fail_at_the_power_loss(tmp_path: Path) -> 
             for end, error in ((mounted.thaw(), None), (lost(mounted), "EIO")):
                 await mounted.freeze()
                 before = (await mounted.counts()).get("frozen_calls", 0)
-                call = asyncio.create_task(  # noqa: TID251  # ends in this test
+                call = asyncio.create_task(  # ends in this test
                     asyncio.to_thread(error_of, lambda: os.write(fd, b"x"))
                 )
                 while (await mounted.counts()).get("frozen_calls", 0) == before:

@@ -159,7 +159,7 @@ def test_the_directory_itself_outlives_a_power_loss(
     if made_before:  # by a process that was killed at once
         directory.mkdir(parents=True)
     synced: dict[int, set[str]] = {}
-    real = os.fsync
+    real = os.fsync  # noqa: TID251 - wrapped below
 
     def fsync(fd: int) -> None:
         if stat.S_ISDIR(os.fstat(fd).st_mode):

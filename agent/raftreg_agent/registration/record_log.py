@@ -1,7 +1,7 @@
 """A small key-value table in one file: records are appended, and sometimes the file is rewritten.
 
 Each line is the CRC-32 of its text and a JSON array `[table, key, value]`; a null value removes the
-key. Appending any number of records costs one fdatasync. One file per record would cost a journal
+key. Appending any number of records costs one sync. One file per record would cost a journal
 commit of the file system each. Replaced records make the file grow. When most of it is obsolete,
 the live records are written to a new file that replaces it (temporary file, sync, rename, sync of
 the directory).
@@ -15,11 +15,10 @@ import os
 import zlib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import BinaryIO, Literal
 
 import msgspec
 
-from raftreg.durable import sync_directory
+from raftreg.durable import sync_data, write_durably
 
 RECORD_BYTES_MAX = 4 << 20
 #: A file with fewer obsolete bytes is not rewritten.
@@ -129,7 +128,7 @@ class RecordLog:
         handle = os.open(self._path, os.O_WRONLY | os.O_APPEND)
         try:
             _write_all(handle, lines)
-            os.fdatasync(handle)
+            sync_data(handle)
         finally:
             os.close(handle)
         self._file_bytes += len(lines)
@@ -155,35 +154,6 @@ def _parse(line: bytes) -> tuple[Key, bytes | None] | None:
         return None
     found = bytes(value)
     return (table, key), None if found == _NULL else found
-
-
-def open_private(path: Path, mode: Literal["ab", "xb"]) -> BinaryIO:
-    """Open a file to append to it or to create it; only this user can read a new one.
-
-    Raises:
-        OSError: The file can't be opened, or exists already (`xb`).
-    """
-    how = os.O_APPEND if mode == "ab" else os.O_EXCL
-    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | how, 0o600), "wb")
-
-
-def write_durably(path: Path, data: bytes) -> None:
-    """Write a temporary file, sync it, and rename it to `path`.
-
-    Raises:
-        OSError: The file has either the old or the new content.
-    """
-    aside = path.with_suffix(".tmp")
-    # Start with a new file: an earlier failed sync may have left unwritten pages in the old one.
-    aside.unlink(missing_ok=True)
-    handle = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    try:
-        _write_all(handle, data)
-        os.fdatasync(handle)
-    finally:
-        os.close(handle)
-    aside.replace(path)
-    sync_directory(path.parent)
 
 
 def _write_all(handle: int, data: bytes) -> None:

@@ -27,11 +27,17 @@ import msgspec
 import structlog
 
 from raftreg.clock import new_id
-from raftreg.durable import make_directory_durably, sync_directory
+from raftreg.durable import (
+    FILE_MODE,
+    make_directory_durably,
+    sync_directory,
+    sync_file,
+    write_durably,
+)
 from raftreg.errors import ConfigurationError
 from raftreg.schema.checks import CheckDefinition
 from raftreg.schema.service_definition import ServiceDefinition
-from raftreg_agent.registration.record_log import Key, RecordLog, open_private, write_durably
+from raftreg_agent.registration.record_log import Key, RecordLog
 from raftreg_agent.registration.state import KnownStatus
 
 LOG_NAME = "registrations.log"
@@ -231,11 +237,15 @@ class Store:
         aside = (self._dir or Path()) / ASIDE_NAME
         path = str((self._dir or Path()) / LOG_NAME)
         log.error("damaged_line_moved", path=path, aside=str(aside), error=why)
-        with contextlib.suppress(OSError), open_private(aside, "ab") as file:
-            os.fchmod(file.fileno(), 0o600)  # earlier versions created it for all users
+        with contextlib.suppress(OSError), open(aside, "ab", opener=_private) as file:
+            os.fchmod(file.fileno(), FILE_MODE)  # earlier versions created it for all users
             file.write(line)
             file.flush()
-            os.fsync(file.fileno())  # the log is about to be written without it
+            sync_file(file.fileno())  # the log is about to be written without it
+
+
+def _private(path: str, flags: int) -> int:
+    return os.open(path, flags, FILE_MODE)
 
 
 def _move_aside(path: Path, error: Exception) -> None:

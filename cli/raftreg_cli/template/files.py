@@ -16,7 +16,7 @@ import stat
 import tempfile
 from pathlib import Path
 
-from raftreg.durable import sync_directory
+from raftreg.durable import sync_directory, sync_file
 from raftreg_cli.replacement import replaceable
 
 
@@ -54,7 +54,7 @@ def stage(target: Path, text: bytes, mode: int) -> Path:
             _copy_mode_and_owner(file.fileno(), real, mode)
             file.write(text)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
     except BaseException:
         discard(staged)
         raise

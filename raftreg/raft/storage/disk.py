@@ -28,23 +28,19 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, Protocol, Self, TypeAlias, TypeVar
 
-from raftreg.durable import make_directory_durably
+from raftreg.durable import FILE_MODE, make_directory_durably, sync_data, sync_file
 from raftreg.raft.errors import DirectoryInUse, DiskFailure
 
 Done: TypeAlias = Callable[[OSError | None], None]
 CallSoon: TypeAlias = Callable[[Callable[[], None]], object]
 _T = TypeVar("_T")
 
-FILE_MODE = 0o600
 LOCK_NAME = "LOCK"
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}", re.ASCII)
 
 #: Enough for a new segment, a snapshot with its temporary file, a directory, and other threads.
 DESCRIPTORS_KEPT: Final = 8
 _NONE_LEFT: Final = frozenset({errno.EMFILE, errno.ENFILE})
-
-# macOS has no fdatasync; fsync is the stronger one of the two.
-_fdatasync: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 
 
 def temporary_name(name: str) -> str:
@@ -242,7 +238,7 @@ class _RealHandle:
         """Write and sync `parts`, then write `after` without a sync. May run in another thread."""
         for part in parts:
             self._write_all(part)
-        _fdatasync(self._fd)
+        sync_data(self._fd)
         if after:
             self._write_all(after)
 
@@ -406,7 +402,7 @@ class RealDisk:
 
     def sync_directory(self) -> None:
         """See `Disk.sync_directory`."""
-        os.fsync(self._directory_fd)
+        sync_file(self._directory_fd)
 
     def replace(self, source: str, target: str) -> None:
         """See `Disk.replace`."""
@@ -433,7 +429,7 @@ class RealDisk:
         fd = self._open_fd(name, os.O_WRONLY)
         try:
             os.ftruncate(fd, size)
-            os.fsync(fd)
+            sync_file(fd)
         finally:
             os.close(fd)
 
@@ -444,7 +440,7 @@ class RealDisk:
             written = 0
             while written < len(data):
                 written += os.pwrite(fd, data[written:], offset + written)
-            os.fsync(fd)
+            sync_file(fd)
         finally:
             os.close(fd)
 
