@@ -36,6 +36,7 @@ from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import RaftregError
 from raftreg.model import Check, ConfigEntry, KVEntry, Node, PreparedQuery, ServiceInstance, Session
 
+#: Version of the framing. The data format, which users see, is in `Summary`.
 FORMAT = 1
 MAGIC = b"raftreg snapshot\n"
 CHUNK_BYTES = 64 * 1024
@@ -107,6 +108,18 @@ class TableSummary(msgspec.Struct, frozen=True):
 
     rows: int
     bytes: int
+
+
+class Summary(msgspec.Struct, frozen=True):
+    """Contents of a snapshot.
+
+    Attributes:
+        data_format: Number of the format in docs/operations.md: the feature level plus one.
+        tables: Size of each table by name.
+    """
+
+    data_format: int
+    tables: dict[str, TableSummary]
 
 
 _KVRow = tuple[str, bytes, int, str | None, int, int, int]
@@ -258,8 +271,8 @@ def restore(chunks: Iterable[bytes]) -> State:
         raise SnapshotError(f"the rows of the snapshot contradict each other: {error}") from error
 
 
-def summary(chunks: Iterable[bytes]) -> dict[str, TableSummary]:
-    """Return the size of each table of a snapshot by name, without building a state.
+def summary(chunks: Iterable[bytes]) -> Summary:
+    """Return the format of a snapshot and the size of its tables, without building a state.
 
     Raises:
         SnapshotError: As for `restore`, but the consistency of the rows is not checked.
@@ -270,14 +283,15 @@ def summary(chunks: Iterable[bytes]) -> dict[str, TableSummary]:
         rows = _decode(table, payload)
         count, total_bytes = sizes[table]
         sizes[table] = (count + len(rows), total_bytes + len(payload))
-        if table in (Table.HEADER, Table.TRAILER):
+        if table in (Table.HEADER, Table.LEVEL, Table.TRAILER):
             tables[table].extend(rows)
     _check_header(tables, {table: count for table, (count, _) in sizes.items()})
-    return {
+    named = {
         table.name.lower(): TableSummary(*sizes[table])
         for table in Table
         if table not in (Table.HEADER, Table.LEVEL, Table.TRAILER)
     }
+    return Summary(max(tables[Table.LEVEL], default=FIRST) + 1, named)
 
 
 def header(chunks: Iterable[bytes]) -> Header:

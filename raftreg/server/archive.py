@@ -13,7 +13,9 @@ import hashlib
 import io
 import shutil
 import tarfile
-from collections.abc import Iterable
+import zlib
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import IO, Any, cast
 
 import msgspec
@@ -30,7 +32,7 @@ COMPRESS_LEVEL = 1
 _END = bytes(2 * tarfile.BLOCKSIZE)
 #: First bytes of Consul's state.bin: a msgpack map with one key.
 _CONSUL = b"\x81\xa9LastIndex"
-_NAMES = ("meta.json", "state.bin", "SHA256SUMS")
+_META, _STATE, _SUMS = "meta.json", "state.bin", "SHA256SUMS"
 
 
 class Meta(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,9 +78,9 @@ def write_archive(chunks: Iterable[bytes], meta: Meta, state: IO[bytes], out: IO
     with gzip.GzipFile(
         fileobj=out, mode="wb", compresslevel=COMPRESS_LEVEL, mtime=mtime_s
     ) as packed:
-        _add(packed, "meta.json", io.BytesIO(meta_bytes), len(meta_bytes), mtime_s)
-        _add(packed, "state.bin", state, size_bytes, mtime_s)
-        _add(packed, "SHA256SUMS", io.BytesIO(sums), len(sums), mtime_s)
+        _add(packed, _META, io.BytesIO(meta_bytes), len(meta_bytes), mtime_s)
+        _add(packed, _STATE, state, size_bytes, mtime_s)
+        _add(packed, _SUMS, io.BytesIO(sums), len(sums), mtime_s)
         packed.write(_END)
     return out.tell()
 
@@ -111,46 +113,84 @@ def _add(tar: gzip.GzipFile, name: str, data: IO[bytes], size: int, mtime_s: int
     tar.write(bytes(-size % tarfile.BLOCKSIZE))
 
 
-def extract_state(archive: IO[bytes], state: IO[bytes], bytes_max: int) -> str:
-    """Verify an archive and write its state.bin to a file.
+class BadArchive(InvalidRequest):
+    """A file is not a snapshot archive, or it is damaged.
+
+    Args:
+        message: The cause, as the API reports it.
+        of_file: The cause, to follow the name of the file.
+    """
+
+    def __init__(self, message: str, of_file: str) -> None:
+        super().__init__(f"snapshot: {message}")
+        self.of_file = of_file
+
+
+class Verified(msgspec.Struct, frozen=True):
+    """An archive whose checksums are right.
+
+    Attributes:
+        meta: Content of meta.json.
+        saved_s: Time of its newest member, in seconds since the epoch.
+        state_bytes: Size of state.bin.
+        state_sha256: SHA-256 of state.bin in hex.
+    """
+
+    meta: bytes
+    saved_s: float
+    state_bytes: int
+    state_sha256: str
+
+
+def verify_archive(
+    archive: IO[bytes],
+    bytes_max: int,
+    read_state: Callable[[Iterator[bytes]], object] | None = None,
+) -> Verified:
+    """Verify the members and the checksums of an archive.
 
     Args:
         archive: The archive, at its start.
-        state: Empty file for state.bin.
         bytes_max: Size limit of state.bin.
-
-    Returns:
-        SHA-256 of state.bin in hex.
+        read_state: Gets the chunks of state.bin, before they are verified.
 
     Raises:
-        InvalidRequest: It is no snapshot archive, it is damaged, or a checksum is wrong.
+        BadArchive: It is no snapshot archive, it is damaged, or a checksum is wrong.
         TooLarge: The unpacked data is over the limit.
+        OSError: The file can't be read.
     """
-    found: dict[str, str] = {}
-    sums: dict[str, str] = {}
+    digests: dict[str, str] = {}
+    small: dict[str, bytes] = {}
+    members: dict[str, tarfile.TarInfo] = {}
     try:
-        packed = gzip.GzipFile(fileobj=archive, mode="rb")
-        # tarfile's streaming mode needs no more of a file than `read`.
-        readable = cast("IO[bytes]", _Bounded(packed, bytes_max + 2 * META_BYTES_MAX))
-        with packed, tarfile.open(fileobj=readable, mode="r|") as tar:
-            for member in tar:
-                data = tar.extractfile(member)
-                if member.name not in _NAMES or data is None:
-                    raise InvalidRequest(f"snapshot: unexpected member {member.name[:64]!r}")
-                if member.name == "SHA256SUMS":
-                    sums = _read_sums(data.read(META_BYTES_MAX))
-                else:
-                    sink = state if member.name == "state.bin" else None
-                    found[member.name] = _copy(data, sink)
-    except (OSError, EOFError, tarfile.TarError, ValueError) as error:
+        for member, data in _members(archive, bytes_max):
+            members[member.name] = member
+            if member.name == _STATE:
+                digests[_STATE] = _digest(data, read_state)
+            else:
+                small[member.name] = data.read()
+                digests[member.name] = hashlib.sha256(small[member.name]).hexdigest()
+    except (gzip.BadGzipFile, zlib.error, EOFError, tarfile.TarError, ValueError) as error:
+        raise BadArchive(
+            f"the archive can't be read: {error}", f" is not a complete snapshot archive: {error}"
+        ) from error
+    _compare(digests, small.get(_SUMS, b""))
+    saved_s = max(member.mtime for member in members.values())
+    return Verified(small[_META], saved_s, members[_STATE].size, digests[_STATE])
+
+
+def extract_state(archive: IO[bytes], state: IO[bytes], bytes_max: int) -> str:
+    """Write state.bin of a verified archive to an empty file; return its SHA-256 in hex.
+
+    Raises:
+        InvalidRequest, TooLarge: See `verify_archive`.
+    """
+    try:
+        found = verify_archive(archive, bytes_max, state.writelines)
+    except OSError as error:
         raise InvalidRequest(f"snapshot: the archive can't be read: {error}") from error
-    for name in ("meta.json", "state.bin"):
-        if name not in found:
-            raise InvalidRequest(f"snapshot: the archive holds no {name}")
-        if sums.get(name) != found[name]:
-            raise InvalidRequest(f"snapshot: the SHA-256 of {name} differs from SHA256SUMS")
     state.seek(0)
-    return found["state.bin"]
+    return found.state_sha256
 
 
 def check_format(state: IO[bytes]) -> None:
@@ -194,20 +234,55 @@ class _Bounded:
         return data
 
 
-def _copy(data: IO[bytes], out: IO[bytes] | None) -> str:
-    """Copy to `out`, if it is given, and return the SHA-256 of the data in hex."""
+def _members(archive: IO[bytes], bytes_max: int) -> Iterator[tuple[tarfile.TarInfo, IO[bytes]]]:
+    """Yield header and content of each member. Raises `BadArchive` for an unexpected one."""
+    expected = {_META, _STATE, _SUMS}
+    # Not tarfile's own "r|gz", which raises TypeError for a truncated gzip header.
+    packed = gzip.GzipFile(fileobj=archive, mode="rb")
+    # tarfile's streaming mode needs no more of a file than `read`.
+    readable = cast("IO[bytes]", _Bounded(packed, bytes_max + 2 * META_BYTES_MAX))
+    with packed, tarfile.open(fileobj=readable, mode="r|") as tar:
+        for member in tar:
+            name = member.name[:64]
+            data = tar.extractfile(member) if member.isfile() else None
+            if name not in expected or data is None:
+                raise BadArchive(
+                    f"unexpected member {name!r}", f": {name!r} does not belong in a snapshot"
+                )
+            if name != _STATE and member.size > META_BYTES_MAX:
+                raise BadArchive(f"{name} is too large", f": {name} is too large")
+            expected.remove(name)
+            yield member, data
+
+
+def _digest(data: IO[bytes], read: Callable[[Iterator[bytes]], object] | None) -> str:
+    """Return the SHA-256 of all data in hex; `read` may consume any part of it meanwhile."""
     digest = hashlib.sha256()
-    while chunk := data.read(COPY_BYTES):
-        digest.update(chunk)
-        if out is not None:
-            out.write(chunk)
+
+    def chunks() -> Iterator[bytes]:
+        while chunk := data.read(COPY_BYTES):
+            digest.update(chunk)
+            yield chunk
+
+    if read is not None:
+        read(chunks())
+    deque(chunks(), maxlen=0)
     return digest.hexdigest()
 
 
-def _read_sums(text: bytes) -> dict[str, str]:
-    """Parse lines of the form `<hex>  <name>`."""
-    sums: dict[str, str] = {}
-    for line in text.decode("ascii").splitlines():
-        digest, _, name = line.partition("  ")
-        sums[name.strip()] = digest.strip().lower()
-    return sums
+def _compare(digests: Mapping[str, str], sums: bytes) -> None:
+    """Compare digests with the lines `HEX  NAME` of SHA256SUMS. Raises `BadArchive`."""
+    lines = (line.split(None, 1) for line in sums.decode("ascii", "replace").splitlines())
+    expected = {pair[1].strip(): pair[0].lower() for pair in lines if len(pair) == 2}
+    for name in (_META, _STATE):
+        if name not in digests:
+            raise BadArchive(
+                f"the archive holds no {name}", f" is not a snapshot archive: it holds no {name}"
+            )
+        if digests[name] != expected.get(name):
+            raise BadArchive(
+                f"the SHA-256 of {name} differs from {_SUMS}",
+                f" is damaged: {name} does not match its digest"
+                if name in expected
+                else f" is not a snapshot archive: {_SUMS} does not name {name}",
+            )

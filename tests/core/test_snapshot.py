@@ -89,7 +89,7 @@ def test_how_chunks_are_cut_carries_no_meaning(size: int) -> None:
 
 def test_every_table_is_kept_and_counted() -> None:
     """The summary shows what an operator wants to know before a restore."""
-    sizes = summary([IMAGE])
+    sizes = summary([IMAGE]).tables
     assert {name: size.rows for name, size in sizes.items()} == {
         "kv": 3,
         "kv_deadlines": 1,
@@ -263,7 +263,7 @@ def test_a_lock_delay_that_passed_is_no_part_of_the_state() -> None:
     registry.now_ms += 15_000
     registry.kv(KVVerb.SET, "later")
     assert registry.state.lock_delays.keys() == {"freed"}
-    assert summary(snapshot(registry.state))["lock_delays"].rows == 0
+    assert summary(snapshot(registry.state)).tables["lock_delays"].rows == 0
 
 
 def test_chunks_are_small_unless_a_value_is_large() -> None:

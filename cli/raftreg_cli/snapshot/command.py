@@ -101,10 +101,12 @@ def inspect(file: Path, output: Output) -> None:
     """Verify FILE and show its contents, offline."""
     found = snapshot_file.inspect(file)
     tables = {
-        name: {"rows": table.rows, "bytes": table.bytes} for name, table in found.tables.items()
+        name: {"rows": table.rows, "bytes": table.bytes}
+        for name, table in found.state.tables.items()
     }
     label = found.label
     data = {
+        "format": found.state.data_format,
         "meta": label.meta,
         "index": label.index,
         "saved_s": label.saved_s,
@@ -112,7 +114,7 @@ def inspect(file: Path, output: Output) -> None:
         "tables": tables,
     }
     rows = [(name, table["rows"], table["bytes"]) for name, table in tables.items()]
-    head = f"Format {label.meta.get('Version')}, {label.text(SystemClock().wall())}"
+    head = f"Format {found.state.data_format}, {label.text(SystemClock().wall())}"
     show(output, data, "\n".join((head, *plain_lines(columns(("TABLE", "ROWS", "BYTES"), rows)))))
 
 

@@ -70,6 +70,14 @@ def test_a_missing_member_is_named(tmp_path: Path, name: str) -> None:
         snapshot_file.verify(file)
 
 
+def test_a_member_that_a_server_refuses_is_refused(tmp_path: Path) -> None:
+    """An archive that passes the check of the command can be restored."""
+    file = tmp_path / "backup.snap"
+    file.write_bytes(_archive(_members() | {"notes.txt": b"x"}))
+    with pytest.raises(RaftregError, match=r"'notes\.txt' does not belong in a snapshot"):
+        snapshot_file.verify(file)
+
+
 def test_a_changed_state_is_damage(tmp_path: Path) -> None:
     """The digest reveals a single flipped bit."""
     members = _members()
