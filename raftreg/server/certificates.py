@@ -14,16 +14,16 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from raftreg.core.connect_ca import Root, SecretText
 from raftreg.core.spiffe import ServiceIdentity, parse_service
 from raftreg.errors import InvalidRequest, Rejected
 from raftreg.mesh.clock_offset import BACKDATED_S
+from raftreg.tls.builder import certificate_builder, common_name
 
 RSA_BITS_MIN = 2048
 PEM_BYTES_MAX = 64 * 1024
-COMMON_NAME_BYTES_MAX = 64  #: RFC 5280, A.1: ub-common-name
 
 _CURVES: dict[int, type[ec.EllipticCurve]] = {256: ec.SECP256R1, 384: ec.SECP384R1}
 _PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
@@ -61,12 +61,9 @@ def new_root(
     subject = _subject(cluster_id)
     uri = x509.UniformResourceIdentifier(f"spiffe://{cluster_id}.consul")
     certificate = (
-        _builder(subject, key.public_key(), now_s, now_s + ttl_s)
+        _builder(subject, key.public_key(), now_s, now_s + ttl_s, authority=True)
         .issuer_name(subject)
         .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(_usage(authority=True), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .sign(key, hashes.SHA256())
     )
     return _root(certificate, key, previous)
@@ -128,19 +125,15 @@ def sign_leaf(
     key = _signing_key(root)
     issuer = x509.load_pem_x509_certificate(root.certificate.encode())
     ends_s = min(now_s + ttl_s, root.not_after)
-    common_name = identity.service.encode()[:COMMON_NAME_BYTES_MAX].decode(errors="ignore")
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     public_key = csr.public_key()
     assert isinstance(public_key, _PublicKey)
     certificate = (
-        _builder(subject, public_key, now_s, ends_s)
+        _builder(common_name(identity.service), public_key, now_s, ends_s, authority=False)
         .issuer_name(issuer.subject)
         .add_extension(
             x509.SubjectAlternativeName([x509.UniformResourceIdentifier(identity.uri)]),
             critical=False,
         )
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(authority=False), critical=True)
         .add_extension(
             x509.ExtendedKeyUsage(
                 [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]
@@ -148,7 +141,6 @@ def sign_leaf(
             critical=False,
         )
         .add_extension(_signed_by(issuer), critical=False)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
         .sign(key, hashes.SHA256())
     )
     return Leaf(
@@ -216,8 +208,7 @@ def _cross_signed(certificate: x509.Certificate, previous: Root) -> str:
 
 
 def _subject(cluster_id: str) -> x509.Name:
-    name = f"raftreg CA {cluster_id.partition('-')[0]}"
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    return common_name(f"raftreg CA {cluster_id.partition('-')[0]}")
 
 
 def _key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:
@@ -237,34 +228,12 @@ def _signed_by(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
 
 
 def _builder(
-    subject: x509.Name, public_key: _PublicKey, starts_s: float, ends_s: float
+    subject: x509.Name, public_key: _PublicKey, starts_s: float, ends_s: float, *, authority: bool
 ) -> x509.CertificateBuilder:
-    """Start a certificate.
-
-    The certificate is valid a little earlier than asked, for hosts whose clock is behind.
-    """
-    return (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .public_key(public_key)
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(_datetime(starts_s - BACKDATED_S))
-        .not_valid_after(_datetime(ends_s))
-    )
-
-
-def _usage(*, authority: bool) -> x509.KeyUsage:
-    """Return the permitted uses of a key. Key encipherment is for leaves with RSA keys."""
-    return x509.KeyUsage(
-        digital_signature=True,
-        content_commitment=False,
-        key_encipherment=not authority,
-        data_encipherment=False,
-        key_agreement=False,
-        key_cert_sign=authority,
-        crl_sign=authority,
-        encipher_only=False,
-        decipher_only=False,
+    """Start a certificate. It is valid a little earlier, for hosts whose clock is behind."""
+    starts, ends = _datetime(starts_s - BACKDATED_S), _datetime(ends_s)
+    return certificate_builder(
+        subject, public_key, starts, ends, authority=authority, key_encipherment=not authority
     )
 
 

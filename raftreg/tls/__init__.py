@@ -1,1 +1,1 @@
-"""TLS for listeners: an asyncio transport, and certificates that are reloaded."""
+"""TLS: new certificates, certificates that are reloaded, and an asyncio transport."""

@@ -18,11 +18,11 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
     load_pem_private_key,
 )
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from raftreg.errors import ConfigurationError
+from raftreg.tls.builder import certificate_builder, common_name
 
-_COMMON_NAME_CHARS_MAX: Final = 64  #: RFC 5280, A.1: ub-common-name
 #: Certificates begin a little earlier, for hosts whose clock is behind.
 _BACKDATED: Final = datetime.timedelta(hours=1)
 _SigningKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
@@ -49,6 +49,16 @@ class Validity(NamedTuple):
     now: datetime.datetime
     days: int
 
+    @property
+    def starts(self) -> datetime.datetime:
+        """Start of the validity."""
+        return self.now - _BACKDATED
+
+    @property
+    def ends(self) -> datetime.datetime:
+        """End of the validity."""
+        return self.now + datetime.timedelta(days=self.days)
+
 
 def make_authority(domain: str, validity: Validity, permitted: Sequence[str] = ()) -> Pair:
     """Make a CA.
@@ -59,12 +69,10 @@ def make_authority(domain: str, validity: Validity, permitted: Sequence[str] = (
         permitted: DNS domains to which its certificates are limited; () for no limit.
     """
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = _name(f"{domain[:32]} agent CA {x509.random_serial_number() % 10**16}")
-    builder = (
-        _builder(subject, key, validity, authority=True)
-        .issuer_name(subject)
-        .not_valid_after(validity.now + datetime.timedelta(days=validity.days))
-    )
+    subject = common_name(f"{domain[:32]} agent CA {x509.random_serial_number() % 10**16}")
+    builder = certificate_builder(
+        subject, key.public_key(), validity.starts, validity.ends, authority=True
+    ).issuer_name(subject)
     if permitted:
         limits = x509.NameConstraints([x509.DNSName(each) for each in permitted], None)
         builder = builder.add_extension(limits, critical=True)
@@ -87,15 +95,14 @@ def make_certificate(authority: Pair, role: Role, names: Sequence[str], validity
     if validity.now >= issuer.not_valid_after_utc:
         raise ConfigurationError(f"the CA expired on {issuer.not_valid_after_utc:%Y-%m-%d}")
     key = ec.generate_private_key(ec.SECP256R1())
-    ends = validity.now + datetime.timedelta(days=validity.days)
+    subject, ends = common_name(names[0]), min(validity.ends, issuer.not_valid_after_utc)
     # An agent also serves HTTPS on its own host.
     purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]
     if role is not Role.CLI:
         purposes.append(ExtendedKeyUsageOID.SERVER_AUTH)
     builder = (
-        _builder(_name(names[0]), key, validity, authority=False)
+        certificate_builder(subject, key.public_key(), validity.starts, ends, authority=False)
         .issuer_name(issuer.subject)
-        .not_valid_after(min(ends, issuer.not_valid_after_utc))
         .add_extension(x509.SubjectAlternativeName(_general_names(names)), critical=False)
         .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
         .add_extension(
@@ -103,37 +110,6 @@ def make_certificate(authority: Pair, role: Role, names: Sequence[str], validity
         )
     )
     return _pair(builder.sign(signer, hashes.SHA256()), key)
-
-
-def _builder(
-    subject: x509.Name, key: ec.EllipticCurvePrivateKey, validity: Validity, *, authority: bool
-) -> x509.CertificateBuilder:
-    usage = x509.KeyUsage(
-        digital_signature=True,
-        content_commitment=False,
-        key_encipherment=False,
-        data_encipherment=False,
-        key_agreement=False,
-        key_cert_sign=authority,
-        crl_sign=authority,
-        encipher_only=False,
-        decipher_only=False,
-    )
-    return (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(validity.now - _BACKDATED)
-        .add_extension(x509.BasicConstraints(ca=authority, path_length=None), critical=True)
-        .add_extension(usage, critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-    )
-
-
-def _name(common_name: str) -> x509.Name:
-    text = common_name[:_COMMON_NAME_CHARS_MAX]
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
 
 
 def _general_names(names: Sequence[str]) -> list[x509.GeneralName]:
