@@ -5,6 +5,8 @@ See https://developer.hashicorp.com/consul/api-docs/acl/policies and …/acl/rol
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 from aiohttp import web
 
 from raftreg.core.access.commands import AclPolicyDelete, AclPolicySet, AclRoleDelete, AclRoleSet
@@ -40,22 +42,15 @@ from raftreg.server.acl.json import (
 )
 from raftreg.server.writes import write_head
 
+_Row = TypeVar("_Row")
+
 
 class Policies(AclEndpoints):
     """Endpoints of policies."""
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
-        return route_table(
-            {
-                "GET policies": self.all,
-                "PUT policy": self.write,
-                "GET policy/name/{name}": self.named,
-                "GET policy/{id:[^/]*}": self.one,
-                "PUT policy/{id:[^/]*}": self.write,
-                "DELETE policy/{id:[^/]*}": self.delete,
-            }
-        )
+        return _routes(self, "policy", "policies")
 
     @operation(
         "Creates a policy, or replaces the one that the path names",
@@ -75,9 +70,7 @@ class Policies(AclEndpoints):
         policy = policy_of(fields, path_id or self._context.new_id())
         command = AclPolicySet(policy=policy, update=not creates(request, path_id))
         outcome = await self._context.writes.run(request, command)
-        row = self.table.policies.get(str(outcome.result))
-        if row is None:  # deleted meanwhile
-            raise not_found("policy", str(outcome.result))
+        row = _existing(self.table.policies.get(str(outcome.result)), "policy", str(outcome.result))
         return Reply(json.dumps(policy_json(row, self.table)), head=write_head(outcome))
 
     @operation(
@@ -125,9 +118,7 @@ class Policies(AclEndpoints):
         """Return a policy by its id."""
         reading, index = await self._read(request)
         policy_id = id_of(request, "policy")
-        row = self.table.policies.get(policy_id)
-        if row is None:
-            raise not_found("policy", policy_id)
+        row = _existing(self.table.policies.get(policy_id), "policy", policy_id)
         return reading.reply(index, policy_json(row, self.table))
 
     @operation(
@@ -142,9 +133,8 @@ class Policies(AclEndpoints):
     async def named(self, request: web.Request) -> Reply:
         """Return a policy by its name."""
         reading, index = await self._read(request)
-        row = self.table.policy_named(request.match_info["name"])
-        if row is None:
-            raise not_found("policy", request.match_info["name"])
+        name = request.match_info["name"]
+        row = _existing(self.table.policy_named(name), "policy", name)
         return reading.reply(index, policy_json(row, self.table))
 
 
@@ -153,16 +143,7 @@ class Roles(AclEndpoints):
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
-        return route_table(
-            {
-                "GET roles": self.all,
-                "PUT role": self.write,
-                "GET role/name/{name}": self.named,
-                "GET role/{id:[^/]*}": self.one,
-                "PUT role/{id:[^/]*}": self.write,
-                "DELETE role/{id:[^/]*}": self.delete,
-            }
-        )
+        return _routes(self, "role", "roles")
 
     @operation(
         "Creates a role, or replaces the one that the path names",
@@ -182,9 +163,7 @@ class Roles(AclEndpoints):
         role = role_of(fields, self.table, path_id or self._context.new_id())
         command = AclRoleSet(role=role, update=not creates(request, path_id))
         outcome = await self._context.writes.run(request, command)
-        row = self.table.roles.get(str(outcome.result))
-        if row is None:  # deleted meanwhile
-            raise not_found("role", str(outcome.result))
+        row = _existing(self.table.roles.get(str(outcome.result)), "role", str(outcome.result))
         return Reply(json.dumps(role_json(row, self.table)), head=write_head(outcome))
 
     @operation(
@@ -232,9 +211,7 @@ class Roles(AclEndpoints):
         """Return a role by its id."""
         reading, index = await self._read(request)
         role_id = id_of(request, "role")
-        row = self.table.roles.get(role_id)
-        if row is None:
-            raise not_found("role", role_id)
+        row = _existing(self.table.roles.get(role_id), "role", role_id)
         return reading.reply(index, role_json(row, self.table))
 
     @operation(
@@ -249,7 +226,28 @@ class Roles(AclEndpoints):
     async def named(self, request: web.Request) -> Reply:
         """Return a role by its name."""
         reading, index = await self._read(request)
-        row = self.table.role_named(request.match_info["name"])
-        if row is None:
-            raise not_found("role", request.match_info["name"])
+        name = request.match_info["name"]
+        row = _existing(self.table.role_named(name), "role", name)
         return reading.reply(index, role_json(row, self.table))
+
+
+def _routes(endpoints: Policies | Roles, kind: str, plural: str) -> list[web.RouteDef]:
+    """Return the routes, which have the same form for policies and roles."""
+    by_id = f"{kind}/{{id:[^/]*}}"
+    return route_table(
+        {
+            f"GET {plural}": endpoints.all,
+            f"PUT {kind}": endpoints.write,
+            f"GET {kind}/name/{{name}}": endpoints.named,
+            f"GET {by_id}": endpoints.one,
+            f"PUT {by_id}": endpoints.write,
+            f"DELETE {by_id}": endpoints.delete,
+        }
+    )
+
+
+def _existing(row: _Row | None, kind: str, id_or_name: str) -> _Row:
+    """Return a row. Raises `NotFound` for None, also if it was deleted right after its write."""
+    if row is None:
+        raise not_found(kind, id_or_name)
+    return row
