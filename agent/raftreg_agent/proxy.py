@@ -36,7 +36,6 @@ from raftreg.http.operation import undocumented
 from raftreg.http.params import read_options
 from raftreg.http.problems import TooManyWatches
 from raftreg.http.reads.delta_streams import BEAT_S, relay, wants_events
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import (
     AGENT_HEADER,
     GZIP_BYTES_MIN,
@@ -47,6 +46,7 @@ from raftreg.http.reply import (
     header_value,
     wants_gzip,
 )
+from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import FORWARDED_HEADER, address_of
 from raftreg.schema import json
 from raftreg.schema.author import AUTHOR_HEADER, MESSAGE_HEADER

@@ -22,8 +22,8 @@ from raftreg.durations import format_duration
 from raftreg.errors import NotProposed, RaftregError, Rejected, UnknownOutcome
 from raftreg.http.authorizer import AUTHORIZER
 from raftreg.http.problems import TooManyWatches
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import TEXT, Reply, header, json_reply
+from raftreg.http.request_options import query_of
 from raftreg.model import SERF_HEALTH, Session
 
 Json = dict[str, Any]

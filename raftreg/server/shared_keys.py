@@ -48,8 +48,8 @@ from raftreg.errors import (
     UnknownOutcome,
 )
 from raftreg.http.params import DEFAULT_READ, Consistency, read_options
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reads.watch import ALL
+from raftreg.http.request_options import query_of
 from raftreg.model import Session
 from raftreg.server.consul import Consul, Json, check_not_forwarded, consul_reply
 from raftreg.server.reads import Reads

@@ -15,7 +15,7 @@ from raftreg_agent.xds.update_order import (
     REPEAT_S,
     WHOLE,
     DiscoveryRequest,
-    Rollout,
+    UpdateOrder,
 )
 
 
@@ -37,7 +37,7 @@ def leading(routes: Mapping[str, Sequence[str]], body: int = 0) -> Resources:
 class FakeEnvoy:
     """Sends requests like Envoy, and keeps the resources."""
 
-    def __init__(self, rollout: Rollout) -> None:
+    def __init__(self, rollout: UpdateOrder) -> None:
         self.rollout = rollout
         self.now_s = 0.0
         self.versions: dict[tuple[Kind, tuple[str, ...]], str] = {}
@@ -105,7 +105,7 @@ STEPS = st.lists(st.one_of(ROUTES, st.integers(0, 20)), max_size=60)
 @given(STEPS)
 def test_no_route_leads_where_nothing_is(steps: list[Any]) -> None:
     """Whatever changes, and in whichever order Envoy requests; in the end it has what is wanted."""
-    envoy = FakeEnvoy(Rollout())
+    envoy = FakeEnvoy(UpdateOrder())
     wanted: Mapping[str, Sequence[str]] = {"x": ["a"]}
     envoy.rollout.update(leading(wanted), 0.0)
     for step in steps:
@@ -129,7 +129,7 @@ def test_no_route_leads_where_nothing_is(steps: list[Any]) -> None:
 
 def test_routes_wait_for_clusters_but_not_for_ever() -> None:
     """An Envoy that never says that it has a cluster gets the routes late, and not never."""
-    envoy = FakeEnvoy(Rollout())
+    envoy = FakeEnvoy(UpdateOrder())
     envoy.rollout.update(leading({"x": ["a"]}), 0.0)
     envoy.request(Kind.LISTENER)
     assert not envoy.request(Kind.ROUTES, ("x",))
@@ -140,7 +140,7 @@ def test_routes_wait_for_clusters_but_not_for_ever() -> None:
 
 def test_what_is_refused_is_told_and_given_again_much_later() -> None:
     """A single miss may be chance; after the second, nothing is sent in a tight loop."""
-    envoy = FakeEnvoy(Rollout())
+    envoy = FakeEnvoy(UpdateOrder())
     envoy.refuses = {Kind.CLUSTER}
     envoy.rollout.update(leading({"x": ["a"]}), 0.0)
     assert [envoy.request(Kind.CLUSTER) for _ in range(4)] == [True, True, False, False]
@@ -155,7 +155,7 @@ def test_what_is_refused_is_told_and_given_again_much_later() -> None:
 
 def test_another_change_is_tried_at_once() -> None:
     """A refused version does not delay later ones."""
-    envoy = FakeEnvoy(Rollout())
+    envoy = FakeEnvoy(UpdateOrder())
     envoy.refuses = {Kind.CLUSTER}
     envoy.rollout.update(leading({"x": ["a"]}), 0.0)
     while envoy.request(Kind.CLUSTER):
@@ -169,10 +169,10 @@ def test_another_change_is_tried_at_once() -> None:
 
 def test_an_agent_that_is_new_knows_what_envoy_has() -> None:
     """After a restart of the agent nothing is sent again, and nothing is held up."""
-    envoy = FakeEnvoy(Rollout())
+    envoy = FakeEnvoy(UpdateOrder())
     envoy.rollout.update(leading({"x": ["a"]}), 0.0)
     envoy.settle()
-    envoy.rollout = Rollout()
+    envoy.rollout = UpdateOrder()
     envoy.rollout.update(leading({"x": ["a"]}), 0.0)
     assert not envoy.request_all()
     envoy.rollout.update(leading({"x": ["a", "b"]}), 0.0)
@@ -182,7 +182,7 @@ def test_an_agent_that_is_new_knows_what_envoy_has() -> None:
 
 def test_endpoints_change_alone() -> None:
     """A new instance is told by the endpoints and by nothing else."""
-    envoy = FakeEnvoy(Rollout())
+    envoy = FakeEnvoy(UpdateOrder())
     envoy.rollout.update(leading({"x": ["a"]}), 0.0)
     envoy.settle()
     envoy.rollout.update(leading({"x": ["a"]}, body=1), 0.0)

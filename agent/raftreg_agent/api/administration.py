@@ -19,7 +19,7 @@ from raftreg.http.authorizer import TOKEN_HEADER, WaitingCaller, token_of
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import PLAIN, Flag, Param, operation
 from raftreg.http.problems import AclDisabled
-from raftreg.http.reads.discovery import options_of, query_of
+from raftreg.http.request_options import options_of, query_of
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema import json
 from raftreg.schema.fields import Fields

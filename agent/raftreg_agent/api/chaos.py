@@ -15,7 +15,7 @@ from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Param, operation
 from raftreg.http.params import read_options
-from raftreg.http.reads.discovery import query_of
+from raftreg.http.request_options import query_of
 from raftreg.mesh.chaos.orders import Order
 from raftreg.schema.fields import Duration
 from raftreg_agent.api.common import HandlerTable, json_response

@@ -11,7 +11,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.authorizer import token_of
 from raftreg.http.operation import Param, operation
-from raftreg.http.reads.discovery import options_of
+from raftreg.http.request_options import options_of
 from raftreg.model import Status
 from raftreg.schema import catalog_json, json
 from raftreg.schema.catalog_json import CheckJson

@@ -20,7 +20,7 @@ from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http.access import BY_HANDLER, PUBLIC
 from raftreg.http.operation import operation
 from raftreg.http.params import ReadOptions
-from raftreg.http.reads.discovery import options_of
+from raftreg.http.request_options import options_of
 from raftreg.schema import json
 from raftreg.schema.certificate_json import AuthorizeJson, LeafJson, RootsJson
 from raftreg.schema.config_body import typed

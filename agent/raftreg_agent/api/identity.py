@@ -13,7 +13,7 @@ from raftreg.errors import Rejected
 from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.authorizer import AUTHORIZER
 from raftreg.http.operation import Flag, Param, operation
-from raftreg.http.reads.discovery import query_of
+from raftreg.http.request_options import query_of
 from raftreg.schema.coordinate_json import coord_json
 from raftreg.version import CONSUL_API_VERSION, build
 from raftreg_agent.api.common import HandlerTable, json_response

@@ -15,7 +15,7 @@ from raftreg.http.access import BY_HANDLER, OWN_NODE, Need, authorization_of
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import PLAIN, Param, operation
 from raftreg.http.params import read_options
-from raftreg.http.reads.discovery import query_of
+from raftreg.http.request_options import query_of
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX, ConfigRequest, ProxyConfig, read_request
 from raftreg.mesh.stats.report import MeshPlans, MeshReport, decode_report
 from raftreg.schema import json

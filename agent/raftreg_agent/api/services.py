@@ -15,8 +15,8 @@ from raftreg.http.access import BY_HANDLER, UNCHECKED, authorization_of
 from raftreg.http.authorizer import WaitingCaller, token_of
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import parse_bool
-from raftreg.http.reads.discovery import options_of, query_of
 from raftreg.http.reads.watch import WatchHub
+from raftreg.http.request_options import options_of, query_of
 from raftreg.model import ServiceInstance
 from raftreg.schema import catalog_json, json
 from raftreg.schema.catalog_json import AgentServiceHashJson, AgentServiceJson

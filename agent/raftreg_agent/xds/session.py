@@ -22,7 +22,7 @@ from raftreg_agent.xds.refusal import refusal_reason
 from raftreg_agent.xds.resources.build import Resources, resources
 from raftreg_agent.xds.resources.messages import SOURCE
 from raftreg_agent.xds.resources.secrets import Certificates
-from raftreg_agent.xds.update_order import DiscoveryRequest, DiscoveryResponse, Rollout
+from raftreg_agent.xds.update_order import DiscoveryRequest, DiscoveryResponse, UpdateOrder
 
 FOLLOW_S: Final = 60.0
 RETRY_S: Final = 1.0
@@ -83,7 +83,7 @@ class EnvoySession:
         self._leaf: LeafJson | None = None
         self._roots: Roots | None = None
         self._resources: Resources | None = None
-        self._rollout = Rollout()
+        self._order = UpdateOrder()
         self._changed = asyncio.Event()
         self._config_wait: asyncio.Timeout | None = None
 
@@ -106,7 +106,7 @@ class EnvoySession:
             while True:
                 self._end_faults()
                 now_s = self._heard_s = self._local.now()
-                found = self._rollout.answer(request, now_s)
+                found = self._order.answer(request, now_s)
                 if found is not None or now_s >= until_s:
                     return found
                 await self._wait(min(until_s, self._due_s()) - now_s)
@@ -115,9 +115,9 @@ class EnvoySession:
 
     def _observe(self, request: DiscoveryRequest) -> None:
         """Record the version that Envoy has. Wake waiting requests if that releases resources."""
-        if self._rollout.observe(request, self._local.now()):
+        if self._order.observe(request, self._local.now()):
             self._notify()
-        if self._rollout.refused() != self._refused and self._config_wait is not None:
+        if self._order.refused() != self._refused and self._config_wait is not None:
             self._config_wait.reschedule(0)  # send a new request, which reports the refusal
 
     async def _wait(self, wait_s: float) -> None:
@@ -186,7 +186,7 @@ class EnvoySession:
         It reports an error if Envoy refused the present one.
         """
         revision = self._config.revision if self._config is not None else ""
-        self._refused = self._rollout.refused()
+        self._refused = self._order.refused()
         error = self._error
         if self._refused:
             error = await refusal_reason(self._refused, self._node.admin)
@@ -224,7 +224,7 @@ class EnvoySession:
             self._error = text
             return
         self._resources, self._error = built, ""
-        self._rollout.update(built, self._local.now())
+        self._order.update(built, self._local.now())
         self._notify()
 
     def _secrets(self) -> Certificates | None:
@@ -246,7 +246,7 @@ class EnvoySession:
         """Return the monotonic time at which resources change by themselves; infinite for never."""
         until_s = self._resources.until_unix_s if self._resources is not None else None
         left_s = math.inf if until_s is None else until_s - self._local.wall()
-        return min(self._rollout.due_s(), self._local.now() + left_s)
+        return min(self._order.due_s(), self._local.now() + left_s)
 
 
 def with_ports(config: ProxyConfig, ports: Mapping[str, int]) -> ProxyConfig:

@@ -93,7 +93,7 @@ _Items = Mapping[str, _Item]
 _Topic = tuple[Kind, tuple[str, ...]]
 
 
-class Rollout:
+class UpdateOrder:
     """The resources that one Envoy has, and the next ones to send."""
 
     def __init__(self) -> None:

@@ -36,9 +36,9 @@ from raftreg.http.metrics.consul_metrics import Recent, translated
 from raftreg.http.metrics.consul_metrics import text as consul_text
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import PLAIN, Flag, Param, operation
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import Reply, json_reply
+from raftreg.http.request_options import query_of
 from raftreg.schema.json import dumps
 
 _TEXT = CONTENT_TYPE_LATEST.encode()

@@ -23,12 +23,10 @@ from raftreg.http.access import (
     authorization_of,
 )
 from raftreg.http.authorizer import WaitingCaller
-from raftreg.http.cache_control import read_cache_control
 from raftreg.http.denials import Missing
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Flag, Operation, Param, describe, operation
-from raftreg.http.params import NO_QUERY, Consistency, Query, ReadOptions, read_options
-from raftreg.http.problems import check_datacenter
+from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.catalog_queries import (
     CatalogQuery,
     catalog_connect_query,
@@ -46,7 +44,6 @@ from raftreg.http.reads.catalog_queries import (
 from raftreg.http.reads.delta_streams import wants_events
 from raftreg.http.reads.watch import RenderedCache, WatchHub, block
 from raftreg.http.reply import (
-    AGENT_HEADER,
     GZIP_BYTES_MIN,
     GZIP_HEAD,
     Reply,
@@ -54,6 +51,7 @@ from raftreg.http.reply import (
     header,
     wants_gzip,
 )
+from raftreg.http.request_options import options_of, query_of
 from raftreg.schema.catalog_json import (
     CatalogNodeJson,
     CatalogServiceJson,
@@ -162,33 +160,6 @@ def source_lines(head: ReadHead) -> bytes:
     if head.cache_age_s is not None:
         lines += b"X-Cache: HIT\r\nAge: %d\r\n" % int(head.cache_age_s)
     return lines
-
-
-def query_of(request: web.Request) -> Query:
-    """Return the parsed query string of a request."""
-    if not request.query_string:
-        return NO_QUERY
-    return Query(request.query.items())
-
-
-def options_of(request: web.Request, datacenter: str) -> ReadOptions:
-    """Parse and check the options of a request.
-
-    Raises:
-        InvalidRequest: An option is invalid.
-        NoPathToDatacenter: The request is for another datacenter.
-    """
-    options = read_options(query_of(request))
-    check_datacenter(options.dc, datacenter)
-    if options.cached:
-        # Agents of earlier versions forward requests without the field, and only those whose client
-        # wants newer data than their view has.
-        default = "must-revalidate" if AGENT_HEADER in request.headers else ""
-        control = read_cache_control(request.headers.get("Cache-Control", default))
-        max_age_s = control.max_age_s
-        if max_age_s is not None:
-            return msgspec.structs.replace(options, max_age_s=max_age_s)
-    return options
 
 
 class _At(msgspec.Struct, frozen=True):

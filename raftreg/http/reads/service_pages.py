@@ -28,7 +28,7 @@ from raftreg.http.params import Query, ReadOptions, parse_bool, parse_uint
 from raftreg.http.reads.catalog_queries import CatalogQuery, Rows
 from raftreg.http.reads.delta_queries import follow_query
 from raftreg.http.reads.delta_streams import DeltaStreams, wants_events
-from raftreg.http.reads.discovery import CatalogSource, answer, options_of, query_of
+from raftreg.http.reads.discovery import CatalogSource, answer
 from raftreg.http.reads.service_summaries import (
     SUMMARY,
     Selection,
@@ -39,6 +39,7 @@ from raftreg.http.reads.service_summaries import (
     topics,
 )
 from raftreg.http.reads.watch import RenderedCache
+from raftreg.http.request_options import options_of, query_of
 from raftreg.model import Status
 from raftreg.schema import catalog_json
 from raftreg.schema.fields import status_of

@@ -15,7 +15,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.http.access import Need
 from raftreg.http.operation import Param
 from raftreg.http.problems import AclDisabled
-from raftreg.http.reads.discovery import query_of
+from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.server.acl.json import BODY_BYTES_MAX, is_uuid

@@ -11,8 +11,8 @@ from aiohttp import web
 
 from raftreg.core.access.commands import AclPolicyDelete, AclPolicySet, AclRoleDelete, AclRoleSet
 from raftreg.http.operation import DATACENTER, Param, operation
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import Reply
+from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.server.acl.base import (
     CREATES,

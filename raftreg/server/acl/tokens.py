@@ -24,8 +24,8 @@ from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER, PUBLIC, AclNotFound, authorization_of
 from raftreg.http.authorizer import token_of as token_of_request
 from raftreg.http.operation import DATACENTER, Param, operation
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import Reply
+from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.server.acl.base import (

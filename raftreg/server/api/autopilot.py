@@ -22,8 +22,8 @@ from raftreg.errors import InvalidRequest
 from raftreg.http.access import Need
 from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import Consistency, ReadOptions, parse_uint
-from raftreg.http.reads.discovery import options_of, query_of
 from raftreg.http.reply import FALSE, TRUE, Reply
+from raftreg.http.request_options import options_of, query_of
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaStatus, Role, Server
 from raftreg.schema import json

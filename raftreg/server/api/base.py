@@ -22,8 +22,9 @@ from raftreg.http.middleware import UNTIMED
 from raftreg.http.params import DEFAULT_READ, Query, ReadOptions, uncached
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reads.delta_streams import DeltaStreams
-from raftreg.http.reads.discovery import options_of, query_of, read_head_bytes
+from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import Reply, json_reply
+from raftreg.http.request_options import options_of, query_of
 from raftreg.raft.api import ReplicaAPI
 from raftreg.schema import json
 from raftreg.server.access_reports import AccessReports

@@ -18,8 +18,8 @@ from raftreg.http.access import Need
 from raftreg.http.operation import Param, operation
 from raftreg.http.params import Consistency
 from raftreg.http.problems import check_datacenter
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import Reply
+from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.schema.config_body import typed
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body

@@ -25,8 +25,8 @@ from raftreg.errors import Conflict, InvalidRequest, NotFound
 from raftreg.http.access import BY_HANDLER, Authorization, Need, authorization_of
 from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import ReadOptions, parse_uint
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
+from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.schema.config_body import known_kind
 from raftreg.schema.json import dumps

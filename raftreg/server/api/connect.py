@@ -22,8 +22,8 @@ from raftreg.http.access import BY_HANDLER, PUBLIC, UNCHECKED, Need, authorizati
 from raftreg.http.operation import DATACENTER, Param, Raw, operation, undocumented
 from raftreg.http.params import Consistency, parse_bool
 from raftreg.http.problems import check_datacenter
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import TEXT, Reply
+from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.schema.certificate_json import LeafJson, RootJson, RootsJson
 from raftreg.schema.config_body import typed

@@ -13,8 +13,8 @@ from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import Param, operation
 from raftreg.http.problems import check_datacenter
-from raftreg.http.reads.discovery import options_of, query_of
 from raftreg.http.reply import TEXT, Reply, json_reply
+from raftreg.http.request_options import options_of, query_of
 from raftreg.model import SERVER_SERVICE, NodeCoordinate
 from raftreg.schema import json
 from raftreg.schema.coordinate_json import (

@@ -17,8 +17,8 @@ from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.operation import BYTES, DATACENTER, Param, operation
 from raftreg.http.params import ReadOptions
-from raftreg.http.reads.discovery import options_of, query_of
 from raftreg.http.reply import AGENT_HEADER, Reply
+from raftreg.http.request_options import options_of, query_of
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.event_filter import check_filters, concerns, list_index

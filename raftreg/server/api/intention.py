@@ -26,8 +26,8 @@ from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.operation import DATACENTER, IdJson, Param, operation
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import TEXT, TRUE, Reply
+from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.schema import json
 from raftreg.schema.config_body import typed

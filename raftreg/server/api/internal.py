@@ -25,8 +25,8 @@ from raftreg.http.authorizer import AUTHORIZER, Authorizer, Token, WaitingCaller
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
 from raftreg.http.params import parse_uint
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import Node
 from raftreg.schema.json import dumps

@@ -17,7 +17,7 @@ from raftreg.errors import InvalidRequest, Rejected
 from raftreg.http.access import Need
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.params import parse_bool, parse_uint
-from raftreg.http.reads.discovery import options_of, query_of
+from raftreg.http.request_options import options_of, query_of
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.server.api.base import Endpoints

@@ -11,8 +11,8 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, Need, authorization_of
 from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
 from raftreg.http.params import ReadOptions
-from raftreg.http.reads.discovery import options_of, query_of
 from raftreg.http.reply import Reply, json_reply
+from raftreg.http.request_options import options_of, query_of
 from raftreg.http.request_origin import agent_of
 from raftreg.mesh.stats.breaker_view import BreakerCountJson, BreakerJson, BreakersJson
 from raftreg.mesh.stats.report import REPORT_BYTES_MAX

@@ -11,8 +11,8 @@ from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER, Authorization, authorization_of
 from raftreg.http.operation import Flag, IdJson, Param, Unsigned, operation
 from raftreg.http.problems import check_datacenter
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import TEXT, Reply
+from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import PreparedQuery
 from raftreg.schema import json

@@ -25,8 +25,8 @@ from raftreg.errors import Conflict, InvalidRequest, TooLarge
 from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.operation import undocumented
 from raftreg.http.params import parse_uint
-from raftreg.http.reads.discovery import query_of
 from raftreg.http.reply import FALSE, TRUE, Reply
+from raftreg.http.request_options import query_of
 from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
 from raftreg.server.api.base import Endpoints, ReadRequest
 from raftreg.server.consul import UNKNOWN

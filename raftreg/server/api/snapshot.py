@@ -15,8 +15,9 @@ from raftreg.errors import TooLarge
 from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.middleware import BEGUN
 from raftreg.http.operation import DATACENTER, Flag, Param, Raw, operation
-from raftreg.http.reads.discovery import options_of, query_of, read_head_bytes
+from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import TEXT, Reply
+from raftreg.http.request_options import options_of, query_of
 from raftreg.server.api.base import Context, Endpoints
 from raftreg.server.archive import Meta, check_format, extract_state, write_archive
 

@@ -9,8 +9,8 @@ from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access import PUBLIC, Need
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import Consistency, ReadOptions
-from raftreg.http.reads.discovery import options_of, query_of
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_options import options_of, query_of
 from raftreg.raft.api import ReplicaStatus, Server
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context, Endpoints

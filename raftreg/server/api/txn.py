@@ -34,8 +34,9 @@ from raftreg.http.access import (
 from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import Consistency, ReadOptions
-from raftreg.http.reads.discovery import options_of, read_head_bytes
+from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import Reply, json_reply
+from raftreg.http.request_options import options_of
 from raftreg.model import (
     KV_KEY_BYTES_MAX,
     KV_VALUE_BYTES_MAX,

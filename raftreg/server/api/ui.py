@@ -24,8 +24,9 @@ from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Param, operation
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.catalog_queries import CatalogQuery
-from raftreg.http.reads.discovery import answer, options_of, query_of
+from raftreg.http.reads.discovery import answer
 from raftreg.http.reply import TEXT, Reply
+from raftreg.http.request_options import options_of, query_of
 from raftreg.schema.catalog_json import health_entry_json, node_json
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, NODE

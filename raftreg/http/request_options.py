@@ -1,0 +1,38 @@
+"""The query string and the read options of an aiohttp request; `params` has the parsers."""
+
+from __future__ import annotations
+
+import msgspec
+from aiohttp import web
+
+from raftreg.http.cache_control import read_cache_control
+from raftreg.http.params import NO_QUERY, Query, ReadOptions, read_options
+from raftreg.http.problems import check_datacenter
+from raftreg.http.reply import AGENT_HEADER
+
+
+def query_of(request: web.Request) -> Query:
+    """Return the parsed query string of a request."""
+    if not request.query_string:
+        return NO_QUERY
+    return Query(request.query.items())
+
+
+def options_of(request: web.Request, datacenter: str) -> ReadOptions:
+    """Parse and check the options of a request.
+
+    Raises:
+        InvalidRequest: An option is invalid.
+        NoPathToDatacenter: The request is for another datacenter.
+    """
+    options = read_options(query_of(request))
+    check_datacenter(options.dc, datacenter)
+    if options.cached:
+        # Agents of earlier versions forward requests without the field, and only those whose client
+        # wants newer data than their view has.
+        default = "must-revalidate" if AGENT_HEADER in request.headers else ""
+        control = read_cache_control(request.headers.get("Cache-Control", default))
+        max_age_s = control.max_age_s
+        if max_age_s is not None:
+            return msgspec.structs.replace(options, max_age_s=max_age_s)
+    return options
