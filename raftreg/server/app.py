@@ -61,6 +61,7 @@ from raftreg.server.api.snapshot import Snapshots
 from raftreg.server.api.status import Operator
 from raftreg.server.api.txn import Transactions
 from raftreg.server.api.ui import UserInterface
+from raftreg.server.background import keep_running
 from raftreg.server.call_records import CallRecords
 from raftreg.server.certificate_issuer import CertificateIssuer
 from raftreg.server.chaos.dates import DateKeeper
@@ -331,23 +332,28 @@ class RegistryServer:
             self._work.cancel()
             await asyncio.wait((self._work,))
             self._work = None
+        self.records.close()
         await self._context.shared_keys.close()
 
     async def _run(self) -> None:
-        """Run the background tasks."""
+        """Run the background tasks; see `raftreg.server.background` for their errors."""
+        optional = {
+            "call records": self.records.run,
+            "disks": self._disks.run,
+            "access reports": self.access_reports.run,
+            "rollouts": self.rollouts.run,
+            "dates": self.dates.run,
+            "chaos experiments": self.chaos.run,
+            "coordinates": self._coordinates.run,
+        }
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.leases.run(tasks), name="leases")
             tasks.create_task(self._context.renewals.run(tasks), name="renewals")
             tasks.create_task(self._maintenance.run(), name="maintenance")
-            tasks.create_task(self._coordinates.run(), name="coordinates")
             tasks.create_task(self.expiry.run(), name="key expiry")
             tasks.create_task(self.external_ttls.run(tasks), name="external TTLs")
-            tasks.create_task(self.records.run(), name="call records")
-            tasks.create_task(self._disks.run(), name="disks")
-            tasks.create_task(self.access_reports.run(), name="access reports")
-            tasks.create_task(self.rollouts.run(), name="rollouts")
-            tasks.create_task(self.dates.run(), name="dates")
-            tasks.create_task(self.chaos.run(), name="chaos experiments")
+            for name, run in optional.items():
+                tasks.create_task(keep_running(name, run), name=name)
 
     def application(self) -> web.Application:
         """Build the aiohttp application with all routes."""

@@ -200,13 +200,14 @@ class CallRecords:
 
     async def run(self) -> None:
         """Plan retries from the reports, until cancelled."""
-        try:
-            while True:
-                spent_s = await self._plan_retries()
-                await asyncio.sleep(IDLE_S if spent_s is None else spent_s * REST_SHARE)
-        finally:
-            self._statistics = None
-            self._thread.shutdown(wait=False, cancel_futures=True)
+        while True:
+            spent_s = await self._plan_retries()
+            await asyncio.sleep(IDLE_S if spent_s is None else spent_s * REST_SHARE)
+
+    def close(self) -> None:
+        """Drop the statistics, and end their thread."""
+        self._statistics = None
+        self._thread.shutdown(wait=False, cancel_futures=True)
 
     async def _plan_retries(self) -> float | None:
         """Plan the retries of one service; return the seconds spent, None when none was due."""

@@ -37,8 +37,8 @@ def leading(routes: Mapping[str, Sequence[str]], body: int = 0) -> Resources:
 class FakeEnvoy:
     """Sends requests like Envoy, and keeps the resources."""
 
-    def __init__(self, rollout: UpdateOrder) -> None:
-        self.rollout = rollout
+    def __init__(self, order: UpdateOrder) -> None:
+        self.order = order
         self.now_s = 0.0
         self.versions: dict[tuple[Kind, tuple[str, ...]], str] = {}
         self.has: dict[Kind, dict[str, Any]] = {kind: {} for kind in Kind}
@@ -58,8 +58,8 @@ class FakeEnvoy:
         request = DiscoveryRequest(
             kind=kind, names=names, version=self.versions.get((kind, names), "")
         )
-        self.rollout.observe(request, self.now_s)
-        answer = self.rollout.answer(request, self.now_s)
+        self.order.observe(request, self.now_s)
+        answer = self.order.answer(request, self.now_s)
         if answer is None:
             return False
         if kind in self.refuses:
@@ -107,12 +107,12 @@ def test_no_route_leads_where_nothing_is(steps: list[Any]) -> None:
     """Whatever changes, and in whichever order Envoy requests; in the end it has what is wanted."""
     envoy = FakeEnvoy(UpdateOrder())
     wanted: Mapping[str, Sequence[str]] = {"x": ["a"]}
-    envoy.rollout.update(leading(wanted), 0.0)
+    envoy.order.update(leading(wanted), 0.0)
     for step in steps:
         envoy.now_s += 0.01
         if isinstance(step, dict):
             wanted = step
-            envoy.rollout.update(leading(wanted), envoy.now_s)
+            envoy.order.update(leading(wanted), envoy.now_s)
         else:
             requests = envoy.requests()
             envoy.request(*requests[step % len(requests)])
@@ -124,16 +124,16 @@ def test_no_route_leads_where_nothing_is(steps: list[Any]) -> None:
     routes = {name: each["to"] for name, each in envoy.has[Kind.ROUTES].items()}
     assert routes == {name: sorted(to) for name, to in wanted.items()}
     assert envoy.has[Kind.CLUSTER].keys() == {name for to in wanted.values() for name in to}
-    assert not envoy.rollout.refused()
+    assert not envoy.order.refused()
 
 
 def test_routes_wait_for_clusters_but_not_for_ever() -> None:
     """An Envoy that never says that it has a cluster gets the routes late, and not never."""
     envoy = FakeEnvoy(UpdateOrder())
-    envoy.rollout.update(leading({"x": ["a"]}), 0.0)
+    envoy.order.update(leading({"x": ["a"]}), 0.0)
     envoy.request(Kind.LISTENER)
     assert not envoy.request(Kind.ROUTES, ("x",))
-    assert envoy.rollout.due_s() == CLUSTER_WAIT_S
+    assert envoy.order.due_s() == CLUSTER_WAIT_S
     envoy.now_s = CLUSTER_WAIT_S
     assert envoy.request(Kind.ROUTES, ("x",))
 
@@ -142,40 +142,40 @@ def test_what_is_refused_is_told_and_given_again_much_later() -> None:
     """A single miss may be chance; after the second, nothing is sent in a tight loop."""
     envoy = FakeEnvoy(UpdateOrder())
     envoy.refuses = {Kind.CLUSTER}
-    envoy.rollout.update(leading({"x": ["a"]}), 0.0)
+    envoy.order.update(leading({"x": ["a"]}), 0.0)
     assert [envoy.request(Kind.CLUSTER) for _ in range(4)] == [True, True, False, False]
-    assert envoy.rollout.refused() == ["cluster"]
+    assert envoy.order.refused() == ["cluster"]
     envoy.now_s = REPEAT_S
     envoy.refuses = set()
-    assert envoy.rollout.due_s() <= REPEAT_S
+    assert envoy.order.due_s() <= REPEAT_S
     assert envoy.request(Kind.CLUSTER)
     envoy.settle()
-    assert not envoy.rollout.refused()
+    assert not envoy.order.refused()
 
 
 def test_another_change_is_tried_at_once() -> None:
     """A refused version does not delay later ones."""
     envoy = FakeEnvoy(UpdateOrder())
     envoy.refuses = {Kind.CLUSTER}
-    envoy.rollout.update(leading({"x": ["a"]}), 0.0)
+    envoy.order.update(leading({"x": ["a"]}), 0.0)
     while envoy.request(Kind.CLUSTER):
         pass
     envoy.refuses = set()
-    envoy.rollout.update(leading({"x": ["b"]}), 0.0)
+    envoy.order.update(leading({"x": ["b"]}), 0.0)
     envoy.settle()
     assert "b" in envoy.has[Kind.CLUSTER]
-    assert not envoy.rollout.refused()
+    assert not envoy.order.refused()
 
 
 def test_an_agent_that_is_new_knows_what_envoy_has() -> None:
     """After a restart of the agent nothing is sent again, and nothing is held up."""
     envoy = FakeEnvoy(UpdateOrder())
-    envoy.rollout.update(leading({"x": ["a"]}), 0.0)
+    envoy.order.update(leading({"x": ["a"]}), 0.0)
     envoy.settle()
-    envoy.rollout = UpdateOrder()
-    envoy.rollout.update(leading({"x": ["a"]}), 0.0)
+    envoy.order = UpdateOrder()
+    envoy.order.update(leading({"x": ["a"]}), 0.0)
     assert not envoy.request_all()
-    envoy.rollout.update(leading({"x": ["a", "b"]}), 0.0)
+    envoy.order.update(leading({"x": ["a", "b"]}), 0.0)
     envoy.settle()
     assert envoy.has[Kind.ROUTES]["x"]["to"] == ["a", "b"]
 
@@ -183,7 +183,7 @@ def test_an_agent_that_is_new_knows_what_envoy_has() -> None:
 def test_endpoints_change_alone() -> None:
     """A new instance is told by the endpoints and by nothing else."""
     envoy = FakeEnvoy(UpdateOrder())
-    envoy.rollout.update(leading({"x": ["a"]}), 0.0)
+    envoy.order.update(leading({"x": ["a"]}), 0.0)
     envoy.settle()
-    envoy.rollout.update(leading({"x": ["a"]}, body=1), 0.0)
+    envoy.order.update(leading({"x": ["a"]}, body=1), 0.0)
     assert envoy.request_all() == [(Kind.ENDPOINTS, ("a",))]

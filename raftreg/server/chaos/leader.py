@@ -220,6 +220,7 @@ class ChaosLeader:
 
     async def run(self) -> None:
         """Look at all experiments every `TICK_S`, until cancelled."""
+        self._runs = {}  # after a run that has failed, no order is renewed until a tick succeeds
         while True:
             await asyncio.sleep(TICK_S)
             if self._term is None:

@@ -110,6 +110,7 @@ class RolloutLeader:
 
     async def run(self) -> None:
         """Judge every `TICK_S`, until cancelled."""
+        self._progress = {}  # a run that has failed may have left it inconsistent
         while True:
             await asyncio.sleep(TICK_S)
             if self._term is None:
@@ -118,9 +119,6 @@ class RolloutLeader:
                 await self.tick(self._term)
             except RaftregError as error:
                 _log.info("rollouts_judged_later", reason=error.message)
-            except Exception:  # noqa: BLE001 - must not end the leader; the next tick begins anew
-                _log.exception("rollouts_not_judged")
-                self._progress = {}
 
     async def tick(self, term: int) -> None:
         """Judge all running rollouts, change those that are due, and store the others' records.

@@ -14,6 +14,7 @@ from raftreg.mesh.rollout.legs import BAD
 from raftreg.mesh.rollout.watch import SETTLE_S
 from raftreg.mesh.stats.report import ReportBuffer
 from raftreg.raft.api import Role
+from raftreg.server.background import keep_running
 from raftreg.server.reserved_keys import ROLLOUTS
 from raftreg.server.rollouts.leader import SAVE_EVERY_S
 from tests.mesh.rollout.leg_rows import new, old
@@ -341,8 +342,9 @@ async def test_a_fault_in_the_judge_does_not_end_the_leader(service, monkeypatch
 
     monkeypatch.setattr(rollouts, "tick", tick)
     monkeypatch.setattr("raftreg.server.rollouts.leader.TICK_S", 0.0)
+    monkeypatch.setattr("raftreg.server.background.RESTART_AFTER_S", 0.0)
     async with asyncio.TaskGroup() as tasks:
-        running = tasks.create_task(rollouts.run())
+        running = tasks.create_task(keep_running("rollouts", rollouts.run))
         await until(lambda: len(ticks) > 1)
         assert not running.done()
         running.cancel()
