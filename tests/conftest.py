@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, settings
 
 # Before any test imports the engine by itself: see there what importing it does to `socket`.
 import raftreg.raft  # noqa: F401
-from tests.tools import NOT_INSTALLED
+from tests.support.tools import NOT_INSTALLED
 
 # pytest-asyncio asks which event loop is set before it sets its own. If none ever was, Python makes
 # one to answer that, and nobody closes it.

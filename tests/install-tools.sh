@@ -8,6 +8,7 @@ declare -A PACKAGE_OF=(
   [cc]=build-essential
   [chromedriver]=chromium-driver
   [chromium]=chromium
+  [curl]=curl
   [dig]=dnsutils
   [dnsmasq]=dnsmasq-base
   [docker-compose]=docker-compose

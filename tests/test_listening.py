@@ -13,7 +13,7 @@ from raftreg.clock import SystemClock
 from raftreg.http.fastpath.listener import HttpListener
 from raftreg.listening import AppRunner
 from tests.dns.test_server import serving
-from tests.streams import stream_server
+from tests.support.streams import stream_server
 
 HOST = "127.0.0.1"
 

@@ -2,33 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 import aiohttp
 import pytest
 
-
-class Eventually:
-    """Wait for a condition: `await eventually(lambda: …)`.
-
-    After the timeout the condition is asserted.
-    """
-
-    async def __call__(self, condition: Callable[[], object], timeout_s: float = 15.0) -> None:
-        """Return once the condition holds."""
-        try:
-            async with asyncio.timeout(timeout_s):
-                while not condition():  # noqa: ASYNC110 - any condition can be waited for
-                    await asyncio.sleep(0.01)
-        except TimeoutError:
-            assert condition(), "the condition did not come true"
+from tests.support import waiting
 
 
 @pytest.fixture
-def eventually() -> Eventually:
+def eventually() -> Callable[..., Awaitable[None]]:
     """Return a function that waits for a condition."""
-    return Eventually()
+    return waiting.eventually
 
 
 @pytest.fixture

@@ -41,13 +41,6 @@ BEAT_S = 0.05
 _seeds = itertools.count(1)
 
 
-def free_port(kind: socket.SocketKind = socket.SOCK_STREAM) -> int:
-    """Return a port without a listener."""
-    with socket.socket(socket.AF_INET, kind) as sock:
-        sock.bind(("127.0.0.1", 0))
-        return int(sock.getsockname()[1])
-
-
 class Mood(enum.Enum):
     """Behaviour of a server towards requests."""
 

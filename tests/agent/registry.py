@@ -21,7 +21,7 @@ from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.metrics import AgentCollector
 from raftreg_cli.processes.adapters import mesh_registry
-from tests.agent.mesh import free_port
+from tests.support.ports import free_port
 
 #: Lets the agent inside the server do everything, also with access control.
 OWN_TOKEN = "own"

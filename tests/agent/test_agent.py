@@ -72,7 +72,7 @@ async def test_many_registrations_at_once_share_log_entries(session: Any) -> Non
         assert len(server.history.syncs) < 100
 
 
-async def test_wish_01_no_ghosts_on_an_agents_host(session: Any, eventually: Any) -> None:
+async def test_no_ghosts_on_an_agents_host(session: Any, eventually: Any) -> None:
     """Rows that others wrote for this host in the catalog are removed; deleted ones come back."""
     async with servers() as (server,), running(settings_for(server)) as app:
         http = Http(app.http_address, session)
@@ -87,7 +87,7 @@ async def test_wish_01_no_ghosts_on_an_agents_host(session: Any, eventually: Any
         assert catalog.service("n1", "web1") is None
 
 
-async def test_wish_01_a_host_that_leaves_is_gone_at_once() -> None:
+async def test_a_host_that_leaves_is_gone_at_once() -> None:
     """Node, services and checks go with SIGTERM, without waiting for the lease."""
     async with servers() as (server,):
         async with running(settings_for(server), leave=True) as app:
@@ -96,7 +96,7 @@ async def test_wish_01_a_host_that_leaves_is_gone_at_once() -> None:
         assert server.history.catalog.nodes == {}
 
 
-async def test_wish_05_register_again_keeps_health(session: Any) -> None:
+async def test_register_again_keeps_health(session: Any) -> None:
     """A healthy service that is registered again, also with another definition, stays healthy."""
     async with servers() as (server,), running(settings_for(server)) as app:
         http = Http(app.http_address, session)
@@ -111,7 +111,7 @@ async def test_wish_05_register_again_keeps_health(session: Any) -> None:
         assert outputs[outputs.index(Status.PASSING) :].count(Status.CRITICAL) == 0
 
 
-async def test_wish_05_restart_keeps_health(
+async def test_restart_keeps_health(
     session: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A restarted agent knows its services and their last health; nothing turns critical.
@@ -159,7 +159,7 @@ async def test_what_was_deregistered_does_not_come_back(session: Any, tmp_path: 
             assert list(app.local.state.checks) == []
 
 
-async def test_wish_10_a_reinstalled_host_takes_its_name_back(tmp_path: Path) -> None:
+async def test_a_reinstalled_host_takes_its_name_back(tmp_path: Path) -> None:
     """A new node id under the old name needs no clean-up, and neither does a new name.
 
     The lease of the former self has to end first.

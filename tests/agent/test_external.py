@@ -27,7 +27,7 @@ from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.external_checks import HOST_CHECK, external_definition, host_definition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.external import ExternalChecks, owner_of
-from tests.server.conftest import until
+from tests.support.waiting import eventually
 
 Listener = Callable[[tuple[Topic, ...], tuple[CatalogDelta, ...], int], None]
 PASSING = CheckResult(Status.PASSING, "well")
@@ -177,15 +177,15 @@ async def test_every_check_is_probed_by_one_server_and_taken_over_when_it_dies()
         def counts() -> list[int]:
             return [checks.count for _, checks in servers.values()]
 
-        await until(lambda: sum(counts()) == 30)
+        await eventually(lambda: sum(counts()) == 30)
         shares = counts()
         assert all(shares)
         world.alive.discard("s1")
-        await until(lambda: servers["s1"][1].count == 0 and sum(counts()) == 30)
+        await eventually(lambda: servers["s1"][1].count == 0 and sum(counts()) == 30)
         assert counts()[1] >= shares[1]
         assert counts()[2] >= shares[2]
         world.alive.add("s1")
-        await until(lambda: counts() == shares)
+        await eventually(lambda: counts() == shares)
 
 
 async def test_only_edges_are_written_on_the_row_that_was_judged() -> None:
@@ -223,7 +223,7 @@ async def test_a_check_that_fails_from_the_start_shows_why() -> None:
 
 
 async def test_who_takes_over_begins_with_what_the_registry_shows() -> None:
-    """A healthy instance does not become critical because its server died (wish 5)."""
+    """A healthy instance does not become critical because its server died."""
     world = World()
     world.host("n1", _check("n1", SuccessBeforePassing=2, FailuresBeforeCritical=3))
     async with serving(world, "s1"):
@@ -264,11 +264,11 @@ async def test_a_server_that_is_cut_off_probes_no_more() -> None:
     world.host("n1", _check("n1"))
     async with serving(world, "s1") as servers:
         seat, checks = servers["s1"]
-        await until(lambda: checks.count == 1)
+        await eventually(lambda: checks.count == 1)
         seat.connected = False
-        await until(lambda: checks.count == 0)
+        await eventually(lambda: checks.count == 0)
         seat.connected = True
-        await until(lambda: checks.count == 1)
+        await eventually(lambda: checks.count == 1)
 
 
 async def test_hosts_and_checks_come_and_go() -> None:
@@ -277,20 +277,20 @@ async def test_hosts_and_checks_come_and_go() -> None:
     async with serving(world, "s1") as servers:
         _, checks = servers["s1"]
         world.host("n1", _check("n1"))
-        await until(lambda: checks.count == 1)
+        await eventually(lambda: checks.count == 1)
         world.host("n1", _check("n1", "d"))
-        await until(lambda: checks.count == 2)
+        await eventually(lambda: checks.count == 2)
         world.run(Deregister(node="n1", check_id="c"))
-        await until(lambda: checks.count == 1)
+        await eventually(lambda: checks.count == 1)
         world.run(Register(node=Node(name="n1", address="10.0.0.9")))
-        await until(lambda: checks.count == 0)
+        await eventually(lambda: checks.count == 0)
         world.host("n1")
         world.host("n2", _check("n2"))
-        await until(lambda: checks.count == 2)
+        await eventually(lambda: checks.count == 2)
         world.state = State()
         for listener in world.listeners:
             listener((ALL,), (), 1)
-        await until(lambda: checks.count == 0)
+        await eventually(lambda: checks.count == 0)
 
 
 async def test_a_service_that_stays_critical_goes_and_a_host_too() -> None:
@@ -326,10 +326,10 @@ async def test_the_number_of_checks_is_bounded() -> None:
         world.host(f"n{number}", _check(f"n{number}"))
     async with serving(world, "s1", checks_max=3) as servers:
         _, checks = servers["s1"]
-        await until(lambda: checks.count == 3)
+        await eventually(lambda: checks.count == 3)
         world.run(Deregister(node="n0"))
         world.host("n9", _check("n9"))
-        await until(lambda: checks.count == 3)
+        await eventually(lambda: checks.count == 3)
         assert "n0" not in {key.partition("\0")[0] for _, key in world.probed[-3:]}
 
 

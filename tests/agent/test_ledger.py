@@ -186,7 +186,7 @@ def test_a_definite_failure_sends_the_same_again() -> None:
     assert [row.id for row in command.services] == ["a", "b"]
 
 
-def test_wish_01_no_ghosts_after_an_unknown_outcome() -> None:
+def test_no_ghosts_after_an_unknown_outcome() -> None:
     """A registration that took effect unheard, and was taken back meanwhile, does not stay."""
     world = World()
     world.sync()

@@ -104,7 +104,7 @@ def test_deregistration_is_due_after_being_critical_for_at_least_a_minute() -> N
     assert not check.deregister_due(10.0, 259.0)
 
 
-def test_wish_04_flap_damping_holds_a_flapping_check_critical() -> None:
+def test_flap_damping_holds_a_flapping_check_critical() -> None:
     """The fifth fall within a minute holds the check; one outage, or four, hold nothing."""
     check = machine(PASSING)
     for at_s in range(4):
@@ -113,7 +113,7 @@ def test_wish_04_flap_damping_holds_a_flapping_check_critical() -> None:
     assert "flapping: held critical" in check.output
 
 
-def test_wish_04_flap_damping_lets_go_when_the_check_is_calm() -> None:
+def test_flap_damping_lets_go_when_the_check_is_calm() -> None:
     """Passing is shown again once the penalty has decayed, and within the longest hold."""
     damping = Damping()
     check = machine(PASSING, damping=damping)
@@ -125,7 +125,7 @@ def test_wish_04_flap_damping_lets_go_when_the_check_is_calm() -> None:
     assert check.output == "seen"
 
 
-def test_wish_04_flap_damping_counts_falls_that_it_hides() -> None:
+def test_flap_damping_counts_falls_that_it_hides() -> None:
     """A check that goes on flapping while it is held stays held."""
     check = machine(PASSING)
     shown = [see(check, CRITICAL, PASSING, at_s=float(at_s))[1] for at_s in range(0, 3600, 10)]
@@ -133,7 +133,7 @@ def test_wish_04_flap_damping_counts_falls_that_it_hides() -> None:
     assert set(shown[first_held:]) == {CRITICAL}
 
 
-def test_wish_05_registering_again_keeps_health_and_counts() -> None:
+def test_registering_again_keeps_health_and_counts() -> None:
     """A new definition changes the rules, not what is known of the check."""
     check = machine(PASSING, critical=3)
     see(check, CRITICAL, CRITICAL)
@@ -180,7 +180,7 @@ def _run_of(seen: list[Status], *, failing: bool) -> int:
 
 
 @given(st.lists(st.tuples(st.sampled_from(list(Status)), st.floats(0, 120)), max_size=80))
-def test_wish_04_flap_damping_never_hides_bad_news(steps: list[tuple[Status, float]]) -> None:
+def test_flap_damping_never_hides_bad_news(steps: list[tuple[Status, float]]) -> None:
     """The published status is never better than the last result, and not held for too long."""
     order = [PASSING, WARNING, CRITICAL]
     damping = Damping()

@@ -20,10 +20,10 @@ from raftreg.dataplane.sidecar.app import Sidecar
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.listening import AppRunner
 from raftreg.mesh.stats.report import ReportBuffer
-from tests.agent.mesh import free_port
 from tests.agent.registry import Registry, registry
-from tests.e2e.waiting import until
 from tests.server.access_rig import MANAGEMENT, put_policy, token, turn_on
+from tests.support.ports import free_port
+from tests.support.waiting import until
 
 LEAF = "/v1/agent/connect/ca/leaf/web"
 _DISCOVERY = ' service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'

@@ -33,7 +33,7 @@ from raftreg_agent.checks.http import HttpRunner
 from raftreg_agent.checks.os_service import OsServiceRunner
 from raftreg_agent.checks.tcp import TcpRunner
 from tests.agent.test_runners import GrpcHealth, check, http_server
-from tests.streams import stream_server
+from tests.support.streams import stream_server
 
 PASSING, WARNING, CRITICAL = Status.PASSING, Status.WARNING, Status.CRITICAL
 

@@ -25,9 +25,9 @@ from raftreg_agent.checks.grpc import GrpcRunner, decode_response, encode_reques
 from raftreg_agent.checks.http import HttpRunner
 from raftreg_agent.checks.script import ScriptRunner
 from raftreg_agent.checks.tcp import TcpRunner, UdpRunner
-from tests.agent.mesh import free_port
-from tests.processes import runs
-from tests.streams import stream_server
+from tests.support.ports import free_port
+from tests.support.processes import runs
+from tests.support.streams import stream_server
 
 PASSING, WARNING, CRITICAL = Status.PASSING, Status.WARNING, Status.CRITICAL
 
@@ -215,7 +215,7 @@ async def test_a_udp_check_is_critical_only_when_the_port_is_closed() -> None:
         definition = check(CheckKind.UDP, udp=f"127.0.0.1:{port}", timeout_s=0.1)
         results.append((await UdpRunner().run(definition)).status)
         transport.close()
-    closed = check(CheckKind.UDP, udp=f"127.0.0.1:{free_port(socket.SOCK_DGRAM)}")
+    closed = check(CheckKind.UDP, udp=f"127.0.0.1:{free_port(kind=socket.SOCK_DGRAM)}")
     results.append((await UdpRunner().run(closed)).status)
     assert results == [PASSING, PASSING, CRITICAL]
 
@@ -223,7 +223,7 @@ async def test_a_udp_check_is_critical_only_when_the_port_is_closed() -> None:
 async def test_a_probe_that_reaches_itself_is_critical(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel may choose the port of a dead service as that of the probe."""
     loop = asyncio.get_running_loop()
-    tcp, udp = free_port(), free_port(socket.SOCK_DGRAM)
+    tcp, udp = free_port(), free_port(kind=socket.SOCK_DGRAM)
     for name, port in (("create_connection", tcp), ("create_datagram_endpoint", udp)):
         from_port = partial(getattr(loop, name), local_addr=("127.0.0.1", port))
         monkeypatch.setattr(loop, name, from_port)

@@ -141,7 +141,7 @@ async def test_programs_that_hang_do_not_hold_up_other_checks() -> None:
         gate.let_through()
 
 
-async def test_wish_05_registering_again_does_not_put_a_probe_off() -> None:
+async def test_registering_again_does_not_put_a_probe_off() -> None:
     """A client that registers the same check every few seconds is checked all the same."""
     async with asyncio.TaskGroup() as tasks:
         gate = Gate()

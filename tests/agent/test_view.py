@@ -150,7 +150,7 @@ async def test_a_lagging_server_is_kept_when_there_is_no_better_one(eventually: 
         assert app.view.address == address
 
 
-async def test_wish_08_a_server_that_is_behind_does_not_set_the_view_back(
+async def test_a_server_that_is_behind_does_not_set_the_view_back(
     eventually: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A view never shows an older catalog than before, unless the registry itself was set back."""
@@ -213,7 +213,7 @@ async def test_a_blocking_read_of_the_view_wakes(session: Any, eventually: Any) 
         assert sorted(await watching) == ["a", "b"]
 
 
-async def test_wish_11_dns_keeps_answering(session: Any, eventually: Any) -> None:
+async def test_dns_keeps_answering(session: Any, eventually: Any) -> None:
     """With all servers away, names and ?stale reads are answered from the last view."""
     async with servers() as (server,), running(settings_for(server, dns_port=0)) as app:
         row = ServiceInstance(node="n1", id="web", name="web", port=80)
@@ -236,7 +236,7 @@ async def test_wish_11_dns_keeps_answering(session: Any, eventually: Any) -> Non
         await eventually(lambda: (app.view.age_s or 0.0) > age_s)
 
 
-async def test_wish_11_no_name_is_denied_before_the_view_is_there(eventually: Any) -> None:
+async def test_no_name_is_denied_before_the_view_is_there(eventually: Any) -> None:
     """An agent that has not seen the catalog yet does not say that a name does not exist."""
     async with servers() as (server,):
         await server.stop()

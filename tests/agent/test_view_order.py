@@ -34,7 +34,7 @@ def view(clock: ManualClock) -> CatalogView:
     return view
 
 
-def test_wish_11_two_outages_are_not_one_long_one(view: CatalogView, clock: ManualClock) -> None:
+def test_two_outages_are_not_one_long_one(view: CatalogView, clock: ManualClock) -> None:
     """A server behind was refused, a good one resumed the view: the next outage starts anew."""
     behind = Frame(kind="reset", index=1, epoch="e1")
     with pytest.raises(ConnectionLost):
@@ -45,7 +45,7 @@ def test_wish_11_two_outages_are_not_one_long_one(view: CatalogView, clock: Manu
         view._take(behind, "behind")
 
 
-def test_wish_11_a_server_without_a_history_is_never_followed(
+def test_a_server_without_a_history_is_never_followed(
     view: CatalogView, clock: ManualClock
 ) -> None:
     """A server that still reads its log has nothing to say, however long that takes."""

@@ -156,7 +156,7 @@ async def test_snapshots_pass_through_an_agent() -> None:
             assert answer.status >= 400
 
 
-async def test_wish_10_a_renamed_host_with_a_new_address(tmp_path: Path, eventually: Any) -> None:
+async def test_a_renamed_host_with_a_new_address(tmp_path: Path, eventually: Any) -> None:
     """Another name and address under the same data directory: the old row is gone, no clean-up."""
     async with registry() as found:
         nodes = found.machine.state.catalog.nodes

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import Self
 
-from tests.streams import stream_server
+from tests.support.streams import stream_server
 
 _CHUNK_BYTES = 64 * 1024
 

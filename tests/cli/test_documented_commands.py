@@ -15,7 +15,7 @@ from raftreg_cli.main import cli
 ROOT = Path(__file__).parents[2]
 #: Start of a command: in an indented block, after `|` or `&&`, in a unit file, or as inline code.
 _START = re.compile(
-    r"(?:^ {4,}(?:\$ )?(?:\w+=\S+ )*|[|&] |^ExecStart=/opt/raftreg/bin/)"
+    r"(?:^(?: {4,}(?:\$ )?|\$ )(?:\w+=\S+ )*|[|&] |^ExecStart=/opt/raftreg/bin/)"
     r"raftreg (?P<line>[a-z][^`\n]*)"
     r"|`raftreg (?P<inline>[a-z][^`…]*)`",
     re.MULTILINE,
@@ -32,7 +32,7 @@ def documents() -> list[Path]:
 def commands() -> Iterator[tuple[str, list[str]]]:
     """Yield the arguments of each command, with its place."""
     for file in documents():
-        text = file.read_text()
+        text = file.read_text().replace("\\\n", "")
         for found in _START.finditer(text):
             place = f"{file.relative_to(ROOT)}:{text.count(chr(10), 0, found.start()) + 1}"
             yield place, arguments(found["line"] or found["inline"])

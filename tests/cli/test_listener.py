@@ -17,7 +17,7 @@ from raftreg_cli.main import cli
 from tests.cli.conftest import free_address
 from tests.http.tls_rig import Authority, listening
 from tests.server.conftest import running
-from tests.streams import stream_server
+from tests.support.streams import stream_server
 
 
 async def _hangs_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

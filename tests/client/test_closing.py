@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 
 from raftreg.client.api import RegistryClient
-from tests.streams import stream_server
+from tests.support.streams import stream_server
 
 RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 

@@ -13,7 +13,8 @@ from raftreg.client.tokens import token_from_environment
 from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings
 from raftreg.errors import ConfigurationError, Forbidden
-from tests.server.conftest import running, until
+from tests.server.conftest import running
+from tests.support.waiting import eventually
 
 ROOT = Path(__file__).parents[2]
 #: Programs that forward requests of others, or connect to addresses that others name.
@@ -59,7 +60,7 @@ async def test_access_control_by_the_clients(tmp_path):
 
     acl = AccessSettings(enabled=True)
     async with running(SystemClock(), acl=acl, data_dir=str(tmp_path)) as server:
-        await until(lambda: server.machine.state.acl.is_on)
+        await eventually(lambda: server.machine.state.acl.is_on)
         async with RegistryClient([server.url], token="") as nobody:
             first = await nobody.acl.bootstrap()
             with pytest.raises(Forbidden, match="no longer allowed"):

@@ -13,7 +13,7 @@ import msgspec
 
 from tests.e2e.addresses import AddressBlock
 from tests.examples.programs import Program, Programs
-from tests.tools import find
+from tests.support.tools import find
 
 HTTP_PORT = 8500
 NODE = "one"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.compat.compare import plain_text
 from tests.compat.sides import HTTP_PORT, Side
-from tests.tools import find
+from tests.support.tools import find
 
 _COMMAND_S_MAX = 20.0
 _SHORT_ID = re.compile(r"\b[0-9a-f]{8}\b")

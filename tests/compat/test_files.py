@@ -13,7 +13,7 @@ from tests.compat.files import DEFINITIONS, ENTRIES
 from tests.compat.requests import get, put
 from tests.compat.reset import KINDS
 from tests.compat.sides import HTTP_PORT, RAFTREG, Side
-from tests.tools import find
+from tests.support.tools import find
 
 
 @pytest.mark.parametrize("name", DEFINITIONS)

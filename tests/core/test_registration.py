@@ -1,4 +1,4 @@
-"""Registration: what a host has, who wins, who is told; with the wishes of users."""
+"""Registration: what a host has, who wins, who is told."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ def test_liveness_of_a_host_without_a_lease_is_no_news() -> None:
     assert applied.topics == ()
 
 
-def test_wish_01_no_ghosts_a_full_sync_removes_what_the_agent_does_not_have() -> None:
+def test_no_ghosts_a_full_sync_removes_what_the_agent_does_not_have() -> None:
     """Instances and checks put there by others, or left from before, go."""
     registry = Registry()
     registry.host("n1", web(), checks=(web_check(),))
@@ -156,7 +156,7 @@ def test_wish_01_no_ghosts_a_full_sync_removes_what_the_agent_does_not_have() ->
     assert ids(registry) == (["web-1"], [SERF_HEALTH, "service:web-1"])
 
 
-def test_wish_02_a_watch_wakes_only_for_what_changed() -> None:
+def test_a_watch_wakes_only_for_what_changed() -> None:
     """Another service on the same host, or its check, is none of the watcher's business."""
     registry = Registry()
     api = ServiceInstance(node="n1", id="api-1", name="api")
@@ -178,7 +178,7 @@ def test_wish_02_a_watch_wakes_only_for_what_changed() -> None:
     ).topics
 
 
-def test_wish_05_registering_again_changes_and_wakes_nothing() -> None:
+def test_registering_again_changes_and_wakes_nothing() -> None:
     """The same rows keep their indexes."""
     registry = Registry()
     registry.host("n1", web(), checks=(web_check(),))
@@ -189,7 +189,7 @@ def test_wish_05_registering_again_changes_and_wakes_nothing() -> None:
     assert reads.health_service(registry.state.catalog, "web") == before
 
 
-def test_wish_08_a_service_that_goes_and_returns_never_lowers_its_index() -> None:
+def test_a_service_that_goes_and_returns_never_lowers_its_index() -> None:
     """A watcher of the name learns of its end and of its return."""
     registry = Registry()
     registry.host("n1", web())
@@ -206,7 +206,7 @@ def test_wish_08_a_service_that_goes_and_returns_never_lowers_its_index() -> Non
     assert reads.node(catalog, "n1").index == registry.state.index
 
 
-def test_wish_10_a_renamed_node_leaves_nothing_of_its_old_name() -> None:
+def test_a_renamed_node_leaves_nothing_of_its_old_name() -> None:
     """Same id, other name: the old row goes with its instances and checks."""
     registry = Registry()
     registry.host("n1", web(), checks=(web_check(),))
@@ -220,7 +220,7 @@ def test_wish_10_a_renamed_node_leaves_nothing_of_its_old_name() -> None:
     assert found.node.name == "n9"
 
 
-def test_wish_10_a_reinstalled_node_takes_its_name_over() -> None:
+def test_a_reinstalled_node_takes_its_name_over() -> None:
     """Same name, other id and address: no "name reserved", the id points to the new host."""
     registry = Registry()
     registry.host("n1", web())

@@ -22,7 +22,7 @@ from raftreg.mesh.proxy_config import (
     read_request,
 )
 from raftreg.model import ConfigEntry
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 def target_id(service: str) -> str:

@@ -17,7 +17,7 @@ from raftreg.dataplane.telemetry import access_log
 from raftreg.dataplane.telemetry.access_log import AccessLog, line
 from raftreg.dataplane.telemetry.observer import CallObserver
 from tests.dataplane.mesh_stand import config
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 CALL = Exchange(
     direction="outbound",

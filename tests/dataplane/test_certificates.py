@@ -23,7 +23,7 @@ from raftreg.dataplane.listener import Listener
 from raftreg.dataplane.sockets import bound
 from raftreg.errors import Rejected, Unreachable
 from tests.dataplane.authority_stand import AuthorityStand, authority_stand
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 class Echo(asyncio.Protocol):

@@ -10,7 +10,8 @@ from structlog.testing import capture_logs
 from raftreg.dataplane.clock_faults import clock_fault
 from raftreg.mesh.clock_offset import Validity, offset_text, span_text
 from tests.dataplane.http.pair import between
-from tests.dataplane.http.rig import echo, field, status_of, until
+from tests.dataplane.http.rig import echo, field, status_of
+from tests.support.waiting import eventually
 
 DAY_S = 86_400.0
 NOW_S = 1_800_000_000.0
@@ -29,7 +30,7 @@ async def test_a_clock_that_is_ten_days_ahead_is_named() -> None:
 
         async with between(echo, api_block={}, behind_s=10 * DAY_S) as (calling, _):
             head, body = await calling.ask(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-            await until(lambda: len(differ()) == 2)
+            await eventually(lambda: len(differ()) == 2)
     assert (status_of(head), field(head, "x-raftreg-reason")) == (502, "upstream-failed")
     off = "10 days ahead of the registry's"
     assert off in body.decode()

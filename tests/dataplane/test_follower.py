@@ -21,7 +21,7 @@ from raftreg.dataplane.follower import ASKED_MAX, ConfigFollower
 from raftreg.errors import DeadlineExceeded, NotFound
 from raftreg.mesh.proxy_config import ConfigRequest, Endpoint, ProxyConfig, Wanted
 from tests.dataplane.agent_stand import AgentStand, agent_stand, document
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 API = {"api": [Endpoint(key="n/api", address="127.0.0.1", port=1)]}
 

@@ -18,7 +18,7 @@ from raftreg.dataplane.sidecar.registration import Registration
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg_agent import local
 from tests.agent.mesh import Mood, Server, running, servers, settings_for
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 WEB = {"Name": "web", "ID": "web-1", "Port": 8080}
 ID = "web-1-sidecar-proxy"

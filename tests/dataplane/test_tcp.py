@@ -30,7 +30,7 @@ from raftreg.mesh.proxy_config import Endpoint, InboundBody, SettingsBody
 from raftreg.mesh.resilience.fault import Outage
 from tests.dataplane.agent_stand import document
 from tests.dataplane.authority_stand import authority_stand
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 HOST = "127.0.0.1"
 BIG = bytes(range(256)) * 4 * 4096  # 4 MiB

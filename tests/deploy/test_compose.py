@@ -10,7 +10,7 @@ from typing import Any
 import yaml
 
 from raftreg.config import AgentSettings, ServerSettings, load
-from tests.tools import find
+from tests.support.tools import find
 
 ROOT = Path(__file__).parents[2]
 DOCKER = ROOT / "deploy" / "docker"

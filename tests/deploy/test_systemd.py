@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tools import find
+from tests.support.tools import find
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 UNITS = sorted((DEPLOY / "systemd").glob("*.service"))

@@ -21,7 +21,7 @@ from raftreg.dns.external_data import HostKey
 from raftreg.dns.recursor import Recursors
 from raftreg.errors import ConfigurationError
 from tests.dns.test_server import HOST, addresses, query_count, serving
-from tests.streams import stream_server
+from tests.support.streams import stream_server
 
 Reply = Callable[[dns.message.Message, str], dns.message.Message | bytes | None]
 

@@ -22,7 +22,7 @@ from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError
 from tests.dns.catalogs import sample
-from tests.tools import find
+from tests.support.tools import find
 
 WEB = {"127.0.0.21", "127.0.0.22", "127.0.0.23"}
 HOST = "127.0.0.1"

@@ -17,7 +17,7 @@ import dns.message
 import dns.rcode
 
 from tests.e2e.cluster import DNS_PORT, Cluster, Member
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _REQUEST_S_MAX = 30.0
 _DNS_S_MAX = 2.0

@@ -14,7 +14,7 @@ from raftreg.core.delta import CatalogDelta, decode_deltas
 from raftreg.errors import ConnectionLost, RaftregError
 from raftreg.model import Check
 from tests.e2e.cluster import HTTP_PORT, Member
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _VIEW_PATH = "/v1/internal/view"
 _RETRY_S = 0.05

@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _TABLES = {
     "kv": "/v1/kv/?recurse&stale",

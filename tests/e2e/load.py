@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _WRITERS = 12
 _NODES_EVERY = 5

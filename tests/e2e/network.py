@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.e2e.cluster import RAFT_PORT, Cluster, Member
-from tests.streams import stream_server
+from tests.support.streams import stream_server
 
 _CHUNK_BYTES = 64 * 1024
 _CHUNKS_MAX = 10_000

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from bench.earlier import unpack
 from bench.failure import BenchFailure
-from tests.tools import missing
+from tests.support.tools import missing
 
 #: Version 0.1, the last one without feature levels.
 RELEASED = "c154c9fe11fba9ed1d08c26c1dd997c0dc4d8c05"

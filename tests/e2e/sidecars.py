@@ -14,7 +14,7 @@ from aiohttp import web
 from raftreg.listening import AppRunner
 from tests.e2e.api import Api
 from tests.e2e.cluster import HTTP_PORT, Member, raftreg
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 PROXY_PORT, ADMIN_PORT, UPSTREAM_PORT, SERVICE_PORT = 18_000, 19_000, 9191, 8080
 WORKERS = 4

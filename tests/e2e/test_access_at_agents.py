@@ -9,7 +9,7 @@ from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
 from tests.e2e.released import unpack_released
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 BY_ADMIN = {"X-Consul-Token": MANAGEMENT}

@@ -18,7 +18,7 @@ from tests.e2e.api import Api, Response
 from tests.e2e.cluster import Cluster, Member, clean_environment
 from tests.e2e.conftest import NewCluster
 from tests.e2e.released import unpack_released
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 PROGRAM = Path(__file__).parent / "upgrade_client.py"
 OPERATOR = "6f1b6a0e-0a1e-4d5a-8c1a-444444444444"

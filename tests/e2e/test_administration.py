@@ -10,7 +10,7 @@ import aiohttp
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member
 from tests.e2e.conftest import NewCluster
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 async def _ends(member: Member) -> int:

@@ -8,8 +8,8 @@ from typing import Any
 from raftreg.mesh.stats.report import REPORT_PATH
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
-from tests.e2e.waiting import until
 from tests.mesh.report_stand import BAD, OK, Proxy
+from tests.support.waiting import until
 
 
 async def test_every_member_tells_of_calls_and_a_new_leader_begins_anew(

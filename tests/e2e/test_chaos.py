@@ -23,7 +23,7 @@ from tests.e2e import cluster as clusters
 from tests.e2e import short_chaos
 from tests.e2e.cluster import HTTP_PORT, Member
 from tests.e2e.sidecars import SERVICE_PORT, sidecars
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 PATH = "/v1/mesh/chaos"
 SETTINGS = "[chaos]\nenabled = true\nopen = true\n"

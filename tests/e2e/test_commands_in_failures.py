@@ -7,7 +7,7 @@ import asyncio
 from tests.cli.conftest import Ran
 from tests.e2e.api import Api
 from tests.e2e.cluster import HTTP_PORT, Cluster, Member, clean_environment, raftreg
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 async def _run(member: Member, command: str) -> Ran:

@@ -7,7 +7,7 @@ from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
 from tests.e2e.dump import same_everywhere
 from tests.e2e.network import relayed
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _PRE_VOTES_ENOUGH_BYTES = 4000
 

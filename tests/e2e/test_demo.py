@@ -16,7 +16,7 @@ import pytest
 
 from raftreg.clock import new_id
 from tests.e2e.cluster import clean_environment, raftreg
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ import pytest
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import DNS_PORT, Cluster, Member
-from tests.e2e.waiting import until
-from tests.tools import find
+from tests.support.tools import find
+from tests.support.waiting import until
 
 
 async def _dig(member: Member, *arguments: str) -> str:

@@ -9,7 +9,7 @@ from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster
 from tests.e2e.conftest import NewCluster
 from tests.e2e.released import unpack_released
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 SECRET = "6f1b6a0e-0a1e-4d5a-8c1a-111111111111"
 OWN = {"X-Consul-Token": SECRET}

@@ -13,7 +13,7 @@ import pytest
 from raftreg.clock import new_id
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _KV_BYTES_MAX = 512 * 1024
 

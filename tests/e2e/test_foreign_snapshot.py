@@ -12,7 +12,7 @@ from functools import partial
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 async def _save(api: Api, member: Member) -> bytes:

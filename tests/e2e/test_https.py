@@ -14,8 +14,8 @@ import pytest
 from raftreg.client import TlsOptions
 from tests.e2e.cluster import HTTP_PORT, Cluster, clean_environment
 from tests.e2e.conftest import NewCluster
-from tests.e2e.waiting import until
-from tests.tools import find
+from tests.support.tools import find
+from tests.support.waiting import until
 
 SETTINGS = """
 http_port = -1

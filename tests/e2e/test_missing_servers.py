@@ -6,7 +6,7 @@ import signal
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 async def test_a_write_through_an_agent_outlives_the_leader(cluster: Cluster, api: Api) -> None:

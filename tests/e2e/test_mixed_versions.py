@@ -19,7 +19,7 @@ from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
 from tests.e2e.released import unpack_released
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,7 @@ import asyncio
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster
 from tests.e2e.conftest import NewCluster
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 async def test_a_server_with_another_key_stays_out(new_cluster: NewCluster, api: Api) -> None:

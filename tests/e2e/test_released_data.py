@@ -19,8 +19,8 @@ import pytest
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
-from tests.e2e.waiting import until
-from tests.tools import extract
+from tests.support.tools import extract
+from tests.support.waiting import until
 
 ARCHIVE = Path(__file__).parents[1] / "released" / "format-1.tar.gz"
 KINDS = ("proxy-defaults", "service-defaults", "service-intentions", "service-resolver")

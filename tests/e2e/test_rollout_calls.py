@@ -10,7 +10,7 @@ import pytest
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.sidecars import WORKERS, Calls, Hosts, sidecars
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 PATH = "/v1/mesh/rollouts/rolled"
 #: Short steps. The latency of two processes on a busy machine can differ by much.

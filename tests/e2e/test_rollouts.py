@@ -8,8 +8,8 @@ import contextlib
 from raftreg.mesh.stats.report import ReportBuffer
 from tests.e2e.released import unpack_released
 from tests.e2e.test_mixed_versions import same_state
-from tests.e2e.waiting import until
 from tests.mesh.rollout.leg_rows import new, old
+from tests.support.waiting import until
 
 V2 = 'Service.Meta.version == "v2"'
 LIMITS = {"StepMin": "1s", "WarmUp": "0s"}

@@ -20,7 +20,7 @@ from tests.e2e.sidecars import (
     Hosts,
     sidecars,
 )
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

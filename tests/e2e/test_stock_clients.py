@@ -15,7 +15,7 @@ import consul
 import pytest
 
 from tests.e2e.cluster import HTTP_PORT, Cluster, Member, clean_environment
-from tests.tools import find
+from tests.support.tools import find
 
 _NPM = Path(__file__).parent / "npm"
 _INSTALL_S_MAX = 90.0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from random import Random
@@ -22,8 +22,10 @@ from raftreg.listening import AppRunner
 from raftreg_agent.app import AgentApp
 from raftreg_cli.envoy.bootstrap import Identity, arguments, bootstrap
 from raftreg_cli.envoy.sidecar import written
-from tests.agent.mesh import free_port, running
+from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
+from tests.support.ports import free_port
+from tests.support.waiting import eventually
 
 ENVOY = Path(sys.executable).with_name("envoy")
 PATIENCE_S = 20.0
@@ -113,7 +115,7 @@ class Environment:
             entry = self.agent.view.config.get((kind, name))
             return entry is not None and entry.modify_index >= written
 
-        await until(known)
+        await eventually(known)
 
     async def instance(self, service: str, name: str = "", **body: Any) -> Instance:
         """Start an instance and register it.
@@ -272,14 +274,7 @@ async def connected(port: int) -> None:
         writer.close()
         return True
 
-    await until(listening)
-
-
-async def until(condition: Callable[[], Awaitable[object]]) -> None:
-    """Wait until a condition holds."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not await condition():  # noqa: ASYNC110 - any condition can be waited for
-            await asyncio.sleep(0.02)
+    await eventually(listening)
 
 
 @asynccontextmanager

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.envoy.environment import Answer, Environment, Instance, Sidecar, until
+from tests.envoy.environment import Answer, Environment, Instance, Sidecar
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -97,7 +98,7 @@ async def test_calls_are_shared_by_weight(caller: Sidecar, env: Environment, api
     async def all_on_two() -> bool:
         return set(await split(100)) == {f"{api}-2"}
 
-    await until(all_on_two)
+    await eventually(all_on_two)
 
 
 async def test_headers_and_paths_are_changed_on_the_way(
@@ -168,7 +169,7 @@ async def test_an_instance_that_fails_is_left_out(
         await calls(caller, api, 20)
         return len(bad.asked) == before
 
-    await until(left_out)
+    await eventually(left_out)
     assert len(bad.asked) >= 3
 
 
@@ -192,7 +193,7 @@ async def test_the_breaker_opens_and_closes(caller: Sidecar, env: Environment, a
     async def well() -> bool:
         return (await caller.call(api)).status == 200
 
-    await until(well)
+    await eventually(well)
     assert {each.status for each in await calls(caller, api, 5)} == {200}
 
 
@@ -208,7 +209,7 @@ async def test_no_more_calls_than_allowed(caller: Sidecar, env: Environment, api
         async def two_held() -> bool:
             return instance.busy == 2 and sum(each.done() for each in under_way) == 6
 
-        await until(two_held)
+        await eventually(two_held)
         instance.open.set()
     found = Counter((each.result().status, each.result().reason) for each in under_way)
     assert found == {(200, ""): 2, (503, "overload"): 6}
@@ -241,7 +242,7 @@ async def test_others_stand_in(caller: Sidecar, env: Environment, api: str) -> N
         async def moved(expected: str = expected) -> bool:
             return {each.by for each in await calls(caller, api, 3)} == {expected}
 
-        await until(moved)
+        await eventually(moved)
 
 
 def unix_time(later_s: float) -> str:

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from tests.agent.mesh import free_port
-from tests.envoy.environment import Environment, Sidecar, connected, until
+from tests.envoy.environment import Environment, Sidecar, connected
+from tests.support.ports import free_port
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -25,7 +26,7 @@ async def answered(caller: Sidecar, callee: Sidecar, path: str, status: int, **a
     async def found() -> bool:
         return (await caller.call(callee.service, path, **asked)).status == status
 
-    await until(found)
+    await eventually(found)
 
 
 async def test_who_may_call_what(caller: Sidecar, callee: Sidecar, env: Environment) -> None:
@@ -98,11 +99,11 @@ async def test_the_route_s_time_limit_counts_on_both_sides(
     async def is_answered() -> bool:
         return await held_status() == 200
 
-    await until(is_cut_off)
+    await eventually(is_cut_off)
     destination = {"RequestTimeout": "10s"}
     routes = [{"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": destination}]
     await env.configure("service-router", callee.service, Routes=routes)
-    await until(is_answered)
+    await eventually(is_answered)
     await env.configure(
         "service-defaults",
         callee.service,
@@ -110,7 +111,7 @@ async def test_the_route_s_time_limit_counts_on_both_sides(
         Raftreg=block,
         LocalRequestTimeoutMs=200,
     )
-    await until(is_cut_off)
+    await eventually(is_cut_off)
     await env.ask("DELETE", f"/v1/config/service-router/{callee.service}")
     await env.configure("service-defaults", callee.service, Protocol="http")
     await answered(caller, callee, "/", 200)

@@ -29,8 +29,9 @@ from raftreg_cli.envoy.sidecar import (
     written,
 )
 from raftreg_cli.main import cli
-from tests.agent.mesh import free_port
-from tests.envoy.environment import Environment, Sidecar, connected, until
+from tests.envoy.environment import Environment, Sidecar, connected
+from tests.support.ports import free_port
+from tests.support.waiting import eventually
 
 in_session = pytest.mark.asyncio(loop_scope="session")
 
@@ -74,21 +75,21 @@ async def test_from_registration_to_drained_end(shared: dict[str, Sidecar]) -> N
             await connected(port)
             async with env.http.get(f"http://127.0.0.1:{port}/") as answer:
                 assert answer.headers["x-by"] == api.name
-            await until(lambda: passing(env, "shop"))
-            await until(lambda: _answers(caller))
+            await eventually(lambda: passing(env, "shop"))
+            await eventually(lambda: _answers(caller))
         assert set(statuses) == {200}  # whether there was a sidecar yet or not
         behind.open.clear()
         last = tasks.create_task(caller.call("shop", "/last"))
-        await until(lambda: _busy(behind))
+        await eventually(lambda: _busy(behind))
         process.send_signal(signal.SIGTERM)
-        await until(lambda: _left(env))
+        await eventually(lambda: _left(env))
         behind.open.set()
         assert (await last).status == 200
         assert await process.wait() == 0
     assert not await passing(env, "shop")
-    await until(lambda: _told(env, "shop", "shop-api"))
+    await eventually(lambda: _told(env, "shop", "shop-api"))
     async with running(env, *flags):  # again, while its env is kept
-        await until(lambda: passing(env, "shop"))
+        await eventually(lambda: passing(env, "shop"))
 
 
 async def _told(env: Environment, source: str, destination: str) -> bool:
@@ -116,10 +117,10 @@ async def test_what_envoy_refuses_is_shown(shared: dict[str, Sidecar]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         envoy.ports["refused-api"] = taken.getsockname()[1]
         await envoy.register()
-        await until(told)
+        await eventually(told)
     await envoy.reach("another-api")  # the next change
     assert (await envoy.call("refused-api")).by == "refused-api"
-    await until(untold)
+    await eventually(untold)
 
 
 async def _answers(caller: Sidecar) -> bool:
@@ -188,7 +189,7 @@ async def test_a_missing_agent_is_told() -> None:
     with capture_logs() as told:
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(EnvoySidecar(settings, "envoy", ()).run(stop, stop.set))
-            await until(heard)
+            await eventually(heard)
             stop.set()
     assert running.result() == 0
     assert (told[0]["event"], "--http-addr" in told[0]["remedy"]) == ("agent_missed", True)
@@ -213,4 +214,4 @@ async def test_its_figures_are_on_the_agent_s_page(shared: dict[str, Sidecar]) -
         name = f'proxy="{envoy.service}-sidecar-proxy"'
         return f"raftreg_mesh_proxy_up{{{name}}} 1" in page and "envoy_server_live{" in page
 
-    await until(there)
+    await eventually(there)

@@ -10,8 +10,9 @@ import pytest
 from raftreg.clock import SystemClock
 from raftreg.dataplane.sidecar import app as dataplane
 from raftreg.dataplane.sidecar.settings import SidecarSettings
-from tests.envoy.environment import Environment, Sidecar, until
+from tests.envoy.environment import Environment, Sidecar
 from tests.envoy.test_between_sidecars import intend
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -30,9 +31,9 @@ async def test_instances_with_a_sidecar_and_without(
             found = [await caller.call(service) for _ in range(10)]
             return {(each.status, each.by) for each in found} == set(wanted)
 
-        await until(lambda: answers((403, ""), (200, plain.name)))
+        await eventually(lambda: answers((403, ""), (200, plain.name)))
         await env.configure("service-defaults", service, Protocol="http", MutualTLSMode="strict")
-        await until(lambda: answers((403, "")))
+        await eventually(lambda: answers((403, "")))
     finally:
         await env.ask("PUT", f"/v1/agent/service/deregister/{plain.name}")
         await env.configure("service-defaults", service, Protocol="http")
@@ -55,7 +56,7 @@ async def test_a_sidecar_comes_and_goes(caller: Sidecar, env: Environment, api: 
     sidecar = dataplane.Sidecar(settings, SystemClock(), Random(1))
     async with caller.calling(api) as statuses, asyncio.TaskGroup() as tasks:
         tasks.create_task(sidecar.run(lambda: None))
-        await until(through_it)
+        await eventually(through_it)
         sidecar.stop()
-        await until(past_it)
+        await eventually(past_it)
     assert set(statuses) == {200}

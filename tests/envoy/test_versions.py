@@ -13,11 +13,12 @@ from raftreg.mesh.types import Outcome
 from raftreg_agent.xds.resources.build import Kind, resources
 from raftreg_agent.xds.resources.version_log import NAME
 from raftreg_cli.envoy.version_log import VersionLog, events
-from tests.agent.mesh import free_port
 from tests.envoy.configs import at, config, entry
-from tests.envoy.environment import Environment, Sidecar, connected, until
+from tests.envoy.environment import Environment, Sidecar, connected
 from tests.envoy.test_command import running
 from tests.envoy.test_resources import SOURCE, check
+from tests.support.ports import free_port
+from tests.support.waiting import eventually
 
 V2 = 'Service.Meta.version == "v2"'
 SPLITS = [
@@ -147,8 +148,8 @@ async def test_a_worse_version_is_undone_by_the_calls_of_envoy(shared: dict[str,
     async with running(env, "--service", "buyer", *flags):
         await connected(stock)
         await connected(parts)
-        await until(undone)
-        await until(taken_over)
+        await eventually(undone)
+        await eventually(taken_over)
         for service in ("stock", "parts"):
             calls = await calls_of(env, service)
             assert (calls["new"]["Source"], calls["new"]["Route"]) == ("buyer", "/")

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from raftreg_cli.supervise import die_with_parent
 from tests.e2e.cluster import clean_environment
-from tests.tools import find
+from tests.support.tools import find
 
 EXAMPLES = Path(__file__).parents[2] / "deploy" / "examples"
 _STOP_S_MAX = 10.0

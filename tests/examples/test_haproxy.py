@@ -10,9 +10,9 @@ import aiohttp
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member
-from tests.e2e.waiting import until
 from tests.examples.backends import backend
 from tests.examples.programs import Programs, install
+from tests.support.waiting import until
 
 #: srv_admin_state: forced, inherited or configured maintenance, or no answer of the resolver
 #: (HAProxy Management Guide, "show servers state").

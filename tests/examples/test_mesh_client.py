@@ -9,8 +9,8 @@ import aiohttp
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member
-from tests.e2e.waiting import until
 from tests.examples.programs import EXAMPLES, Programs
+from tests.support.waiting import until
 
 _REQUESTS = 20
 

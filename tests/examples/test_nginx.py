@@ -9,9 +9,9 @@ import aiohttp
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member
-from tests.e2e.waiting import until
 from tests.examples.backends import backend
 from tests.examples.programs import Programs, install
+from tests.support.waiting import until
 
 #: So many requests that a random choice among two leaves none of them out.
 _REQUESTS = 30

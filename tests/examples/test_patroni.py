@@ -18,9 +18,9 @@ import pytest
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member, clean_environment
-from tests.e2e.waiting import until
 from tests.examples.programs import Program, Programs, demoted, install
-from tests.tools import find, missing
+from tests.support.tools import find, missing
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

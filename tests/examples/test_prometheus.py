@@ -20,9 +20,9 @@ import pytest
 
 from tests.e2e.api import Api, Response
 from tests.e2e.cluster import Cluster, Member
-from tests.e2e.waiting import until
 from tests.examples.backends import backend
 from tests.examples.programs import EXAMPLES, Programs, install
+from tests.support.waiting import until
 
 Command = Callable[[Path, Path, str], list[str]]
 

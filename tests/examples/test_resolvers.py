@@ -14,8 +14,8 @@ import pytest
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member
-from tests.e2e.waiting import until
 from tests.examples.programs import Program, Programs, install
+from tests.support.waiting import until
 
 PORT = 5300
 _ANSWER_S_MAX = 2.0

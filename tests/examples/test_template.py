@@ -9,10 +9,10 @@ import aiohttp
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member, raftreg
-from tests.e2e.waiting import until
 from tests.examples.backends import backend
 from tests.examples.programs import Programs, install
-from tests.tools import find
+from tests.support.tools import find
+from tests.support.waiting import until
 
 _REQUESTS = 12
 

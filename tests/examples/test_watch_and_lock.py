@@ -12,9 +12,9 @@ import pytest
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import HTTP_PORT, Cluster, Member, raftreg
-from tests.e2e.waiting import until
 from tests.examples.programs import EXAMPLES, Program, Programs
-from tests.tools import find
+from tests.support.tools import find
+from tests.support.waiting import until
 
 UNITS = sorted(EXAMPLES.rglob("*.service"))
 

@@ -14,6 +14,7 @@ import pytest
 
 from jepsen_like.environment.clock import Clock, ClockUnavailable, available
 from raftreg.clock import SystemClock
+from tests.support.tools import unable
 
 TELL = """
 import datetime, sys, time
@@ -58,22 +59,20 @@ async def teller(moved: Clock) -> AsyncIterator[Teller]:
         await process.communicate()
 
 
-def a_clock(folder: Path) -> Clock | None:
-    """A clock; None where none can be moved, and then asking for one was refused."""
+def a_clock(folder: Path) -> Clock:
+    """Return a clock. Where none can be moved, check the refusal and skip the test."""
     why_not = available()
-    if why_not is None:
-        return Clock(folder / "clock")
-    with pytest.raises(ClockUnavailable) as refused:
-        Clock(folder / "clock")
-    assert why_not in str(refused.value)
-    return None
+    if why_not is not None:
+        with pytest.raises(ClockUnavailable) as refused:
+            Clock(folder / "clock")
+        assert why_not in str(refused.value)
+        unable(why_not)
+    return Clock(folder / "clock")
 
 
 async def test_jumps_are_seen_at_once_and_only_by_the_wall_clock(tmp_path: Path) -> None:
     """Forward, back, and true again; `time` and `datetime` agree, the monotonic clock is true."""
     moved = a_clock(tmp_path)
-    if moved is None:
-        return
     async with teller(moved) as process:
         for offset_s in (0.0, 86_400.0, -3600.5, 0.0):
             await moved.set(offset_s=offset_s)
@@ -86,8 +85,6 @@ async def test_jumps_are_seen_at_once_and_only_by_the_wall_clock(tmp_path: Path)
 async def test_a_rate_counts_from_the_instant_at_which_it_was_set(tmp_path: Path) -> None:
     """A clock that runs a thousand times as fast is soon ahead, and more so later."""
     moved = a_clock(tmp_path)
-    if moved is None:
-        return
     async with teller(moved) as process:
         await moved.set(rate=1000.0)
         first_s, _, _ = await process.ahead_s()
@@ -99,8 +96,6 @@ async def test_a_rate_counts_from_the_instant_at_which_it_was_set(tmp_path: Path
 async def test_a_process_that_is_started_later_has_the_same_wrong_clock(tmp_path: Path) -> None:
     """A restart does not set a host's clock right."""
     moved = a_clock(tmp_path)
-    if moved is None:
-        return
     await moved.set(offset_s=1e6)
     async with teller(moved) as process:
         assert (await process.ahead_s())[0] == pytest.approx(1e6, abs=NEAR_S)
@@ -111,8 +106,6 @@ async def test_a_process_that_is_started_later_has_the_same_wrong_clock(tmp_path
 async def test_a_strobe_shows_both_times(tmp_path: Path) -> None:
     """It continues until the clock is set."""
     moved = a_clock(tmp_path)
-    if moved is None:
-        return
     async with teller(moved) as process:
         await moved.strobe(offset_s=5000.0, period_s=0.005)
         seen: set[int] = set()
@@ -126,8 +119,6 @@ async def test_a_strobe_shows_both_times(tmp_path: Path) -> None:
 async def test_impossible_settings_are_refused(tmp_path: Path) -> None:
     """A clock that stands or runs back is no skew; a strobe needs a period."""
     moved = a_clock(tmp_path)
-    if moved is None:
-        return
     with pytest.raises(ValueError, match="rate 0"):
         await moved.set(rate=0)
     with pytest.raises(ValueError, match="period"):

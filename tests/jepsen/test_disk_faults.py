@@ -26,7 +26,8 @@ from jepsen_like.nemeses.disk import (
     _outcome,
 )
 from jepsen_like.nemeses.membership import TransferLeader, WipeOne
-from tests.e2e.waiting import until
+from tests.support.tools import unable
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
@@ -77,7 +78,7 @@ async def test_a_fault_acts_and_loses_no_acknowledged_write(
     if kind.needs and control is None:
         with pytest.raises(RuntimeError, match="without"):
             await kind().inject(cast("Environment", environment), Random(1))
-        return
+        unable((disk if "disk" in kind.__module__ else clock).available())
     fault = kind()
     await write(environment, kind.name)
     done = await fault.inject(cast("Environment", environment), Random(1))

@@ -15,13 +15,14 @@ from random import Random
 import pytest
 
 from jepsen_like.environment.disk import DiskGone, MountedDisk, available, mount
+from tests.support.tools import unable
 
 APPEND = os.O_RDWR | os.O_CREAT | os.O_APPEND
 
 
 @asynccontextmanager
-async def a_disk(folder: Path) -> AsyncIterator[MountedDisk | None]:
-    """A mounted disk; None where none can be mounted, and then asking for one was refused."""
+async def a_disk(folder: Path) -> AsyncIterator[MountedDisk]:
+    """Mount a disk. Where none can be mounted, check the refusal and skip the test."""
     where = (folder / "backing", folder / "mount", folder / "log")
     why_not = available()
     if why_not is None:
@@ -32,7 +33,7 @@ async def a_disk(folder: Path) -> AsyncIterator[MountedDisk | None]:
         async with mount("n1", *where):
             pass
     assert why_not in str(refused.value)
-    yield None
+    unable(why_not)
 
 
 @contextmanager
@@ -58,8 +59,6 @@ def error_of(call: Callable[[], object]) -> str | None:
 async def test_it_is_a_file_system(tmp_path: Path) -> None:
     """Directories, appends, reads at an offset, cuts, renames, removals and room are as usual."""
     async with a_disk(tmp_path) as mounted:
-        if mounted is None:
-            return
         folder = mounted.at / "d"
         folder.mkdir(0o700)
         with opened(folder / "a") as fd:
@@ -84,8 +83,6 @@ async def test_it_is_a_file_system(tmp_path: Path) -> None:
 async def test_a_lock_is_held_against_another_opener(tmp_path: Path) -> None:
     """A server locks its directory, also on this disk."""
     async with a_disk(tmp_path) as mounted:
-        if mounted is None:
-            return
         exclusive = fcntl.LOCK_EX | fcntl.LOCK_NB
         with opened(mounted.at / "LOCK") as first, opened(mounted.at / "LOCK") as second:
             fcntl.flock(first, exclusive)
@@ -97,8 +94,6 @@ async def test_a_lock_is_held_against_another_opener(tmp_path: Path) -> None:
 async def test_a_power_loss_discards_only_unsynced_data(tmp_path: Path) -> None:
     """Synced data is read from the same path. Files that the old process had open are unusable."""
     async with a_disk(tmp_path) as mounted:
-        if mounted is None:
-            return
         with opened(mounted.at / "log") as fd, opened(mounted.at, os.O_RDONLY) as folder:
             os.write(fd, b"durable")
             os.fsync(fd)
@@ -120,8 +115,6 @@ async def test_a_power_loss_discards_only_unsynced_data(tmp_path: Path) -> None:
 async def test_calls_on_a_frozen_disk_fail_at_the_power_loss(tmp_path: Path) -> None:
     """If the disk is thawed instead, they continue."""
     async with a_disk(tmp_path) as mounted:
-        if mounted is None:
-            return
         with opened(mounted.at / "log") as fd:
             for end, error in ((mounted.thaw(), None), (lost(mounted), "EIO")):
                 await mounted.freeze()
@@ -143,8 +136,6 @@ async def lost(mounted: MountedDisk) -> None:
 async def test_faults_act_are_counted_and_end(tmp_path: Path) -> None:
     """A full disk refuses what grows, syncs and writes fail on demand, all of it can be late."""
     async with a_disk(tmp_path) as mounted:
-        if mounted is None:
-            return
         with opened(mounted.at / "log") as fd:
             os.write(fd, b"x")
             await mounted.set_faults(full=True)
@@ -172,8 +163,6 @@ async def test_one_bit_flips(tmp_path: Path) -> None:
     Without a durable byte it is an error.
     """
     async with a_disk(tmp_path) as mounted:
-        if mounted is None:
-            return
         path = mounted.at / "wal-1.seg"
         path.write_bytes(b"0" * 100)
         with pytest.raises(DiskGone, match="no durable byte"):
@@ -191,8 +180,6 @@ async def test_at_the_end_the_mount_is_gone_even_if_it_is_in_use(tmp_path: Path)
     """Whoever still has a file open gets errors instead of waiting for ever, frozen or not."""
     with contextlib.ExitStack() as files:
         async with a_disk(tmp_path) as mounted:
-            if mounted is None:
-                return
             fd = files.enter_context(opened(mounted.at / "log"))
             assert error_of(lambda: os.write(fd, b"x")) is None
             await mounted.freeze()
@@ -203,8 +190,6 @@ async def test_at_the_end_the_mount_is_gone_even_if_it_is_in_use(tmp_path: Path)
 async def test_commands_fail_after_the_end_of_the_disk(tmp_path: Path) -> None:
     """The error names the host of the disk."""
     async with a_disk(tmp_path) as mounted:
-        if mounted is None:
-            return
         await mounted.counts()
     with pytest.raises(DiskGone, match="n1"):
         await mounted.counts()

@@ -19,9 +19,9 @@ from jepsen_like.environment.capabilities import capabilities, loopback_only
 from jepsen_like.environment.hosts import Busy
 from jepsen_like.http import Endpoint, HttpClient
 from jepsen_like.nemeses import network
-from tests.e2e.waiting import until
-from tests.jepsen.test_environment_sandbox import ENTER, is_refused
-from tests.processes import runs
+from tests.jepsen.test_environment_sandbox import ENTER, REFUSED, require_sandbox
+from tests.support.processes import runs
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -203,10 +203,10 @@ async def test_every_fault_of_the_network_acts_on_a_real_cluster(tmp_path: Path)
 
     Where the machine permits no namespaces, build() gives an environment on loopback instead.
     """
-    if is_refused():
+    if REFUSED is not None:
         async with build(settings(tmp_path, loopback=False)) as environment:
             assert_fallback(environment)
-        return
+    require_sandbox()
     command = [*ENTER, sys.executable, "-m", "tests.jepsen.in_sandbox.faults", str(tmp_path)]
     result = await asyncio.to_thread(
         subprocess.run, command, capture_output=True, check=False, timeout=SLOW_S

@@ -16,20 +16,20 @@ import pytest
 
 from jepsen_like.environment import sandbox
 from jepsen_like.environment.capabilities import capabilities
-from tests.e2e.waiting import until
+from tests.support.tools import unable
+from tests.support.waiting import until
 
 ENTER = (sys.executable, "-m", "tests.jepsen.in_sandbox.enter")
-#: Why this machine permits no sandbox; None if it does. Then the tests check only this reason.
+#: Why this machine permits no sandbox; None if it does.
 REFUSED = capabilities().network
 END_S = 40.0
 
 
-def is_refused() -> bool:
-    """Return True if this machine permits no sandbox, after checking that there is a reason."""
-    if REFUSED is None:
-        return False
-    assert len(REFUSED.split()) > 3
-    return True
+def require_sandbox() -> None:
+    """Skip the test if this machine permits no sandbox, after checking that there is a reason."""
+    if REFUSED is not None:
+        assert len(REFUSED.split()) > 3
+        unable(REFUSED)
 
 
 def run(*command: str) -> subprocess.CompletedProcess[str]:
@@ -103,19 +103,16 @@ def _names() -> list[str]:
 
 
 @pytest.fixture
-def idle_host(tmp_path: Path) -> Iterator[IdleHost | None]:
-    """Start a sandbox; None if the machine permits none."""
-    if is_refused():
-        yield None
-        return
+def idle_host(tmp_path: Path) -> Iterator[IdleHost]:
+    """Start a sandbox."""
+    require_sandbox()
     with contextlib.closing(IdleHost(tmp_path)) as host:
         yield host
 
 
 async def test_only_files_are_shared() -> None:
     """The sandbox has its own processes and names, and a network with only the loopback."""
-    if is_refused():
-        return
+    require_sandbox()
     script = "ps -e -o pid= | wc -l; ip -o link | wc -l; ip route; ls /run/netns; pwd; echo $HOME"
     result = run("sh", "-c", script)
     processes, links, folder, home = result.stdout.split()
@@ -130,14 +127,13 @@ async def test_only_files_are_shared() -> None:
 )
 async def test_the_exit_code_is_that_of_the_command(script: str, code: int) -> None:
     """For signal N it is 128 + N, as in shells."""
-    if not is_refused():
-        assert run("sh", "-c", script).returncode == code
+    require_sandbox()
+    assert run("sh", "-c", script).returncode == code
 
 
 async def test_an_unknown_command_is_reported() -> None:
     """The exit code is 127, and stderr names the command."""
-    if is_refused():
-        return
+    require_sandbox()
     result = run("/no/such/program")
     assert (result.returncode, result.stderr) == (
         127,
@@ -147,19 +143,16 @@ async def test_an_unknown_command_is_reported() -> None:
 
 async def test_orphans_are_reaped_and_do_not_end_the_sandbox() -> None:
     """Only the end of the command ends the sandbox."""
-    if is_refused():
-        return
+    require_sandbox()
     script = "(sh -c 'exit 3' & ) ; while ps -e -o stat= | grep -q Z; do :; done; exit 5"
     assert run("sh", "-c", script).returncode == 5
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 async def test_a_signal_to_the_outside_ends_the_run_in_order(
-    idle_host: IdleHost | None, number: signal.Signals
+    idle_host: IdleHost, number: signal.Signals
 ) -> None:
     """The command gets it once and can write its files. Then nothing is left."""
-    if idle_host is None:
-        return
     idle_host.outer.send_signal(number)
     expected = signal.SIGINT if number == signal.SIGINT else signal.SIGTERM
     assert idle_host.outer.wait(END_S) == 128 + expected
@@ -169,11 +162,9 @@ async def test_a_signal_to_the_outside_ends_the_run_in_order(
 
 @pytest.mark.parametrize("depth", [0, 1, 2, 3], ids=["outer", "unshare", "init", "command"])
 async def test_a_kill_of_any_of_its_processes_leaves_nothing(
-    idle_host: IdleHost | None, depth: int
+    idle_host: IdleHost, depth: int
 ) -> None:
     """After SIGKILL the kernel removes all processes, namespaces, mounts and devices."""
-    if idle_host is None:
-        return
     assert any("process" in one for one in idle_host.left())
     assert any("namespace" in one for one in idle_host.left())
     idle_host.chain()[depth].send_signal(signal.SIGKILL)

@@ -24,8 +24,9 @@ from raftreg.core.results import Refused
 from raftreg.errors import RaftregError
 from raftreg.http import problems
 from raftreg.server.writes import RefusedByRules
-from tests.jepsen.workload_rig import free_port, registry
-from tests.streams import stream_server
+from tests.jepsen.workload_rig import registry
+from tests.support.ports import free_port
+from tests.support.streams import stream_server
 
 HOST = "127.0.0.1"
 Respond = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]

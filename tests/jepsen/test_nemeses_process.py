@@ -14,7 +14,7 @@ from jepsen_like.environment.build import LocalEnvironment, Settings, build
 from jepsen_like.environment.hosts import ProcessHost
 from jepsen_like.nemeses import process
 from jepsen_like.nemeses.base import Fault
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 

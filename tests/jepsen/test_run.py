@@ -22,7 +22,7 @@ from jepsen_like.environment.capabilities import capabilities
 from jepsen_like.folder import Folder
 from jepsen_like.history import NEMESIS
 from jepsen_like.matrix_table import Outcome
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 #: Workload, nemesis. What needs more than processes is run where the machine permits it.
 WITH_NAMESPACES = [

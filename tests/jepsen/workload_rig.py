@@ -5,7 +5,6 @@ agents.
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -31,6 +30,7 @@ from raftreg.server.machine import RegistryMachine
 from raftreg_agent.app import AgentApp
 from tests.jepsen.lying import LyingClient
 from tests.jepsen.mesh_rig import programs
+from tests.support.ports import free_port
 
 HOST = "127.0.0.1"
 OPERATOR = "6f1b6a0e-0a1e-4d5a-8c1a-333333333333"
@@ -45,13 +45,6 @@ RATE = 200.0
 ENOUGH = 250
 ENOUGH_AMONG_LIES = 120
 ENOUGH_LIES = 20
-
-
-def free_port() -> int:
-    """Return a port that is free now for TCP, and probably for UDP."""
-    with socket.socket() as sock:
-        sock.bind((HOST, 0))
-        return int(sock.getsockname()[1])
 
 
 @asynccontextmanager

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 import tarfile
 import tomllib
 import zipfile
 from pathlib import Path
 
 import pytest
+
+from tests.support.wheel import build, install
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -20,36 +21,13 @@ SDIST_TOP = {
     *("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "Makefile", "README.md"),
     *("PKG-INFO", "pyproject.toml", ".gitignore"),
 }
-#: Runs `raftreg version` from one directory, and refuses to have found the checkout instead.
-PROGRAM = """
-import sys
-sys.path.insert(0, {site!r})
-import raftreg, raftreg_agent, raftreg_cli.main
-assert all(m.__file__.startswith({site!r}) for m in (raftreg, raftreg_agent, raftreg_cli.main))
-sys.argv = ["raftreg", "version"]
-raftreg_cli.main.main()
-"""
-
-
-def run(*arguments: str, cwd: Path = ROOT) -> str:
-    """Runs Python with these arguments and gives what it printed."""
-    done = subprocess.run(
-        [sys.executable, *arguments],
-        cwd=cwd,
-        capture_output=True,
-        text=True,
-        timeout=110,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
 
 
 @pytest.fixture(scope="module")
 def distributions(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with the sdist, and with the wheel that was built from the sdist."""
     directory = tmp_path_factory.mktemp("dist")
-    run("-m", "build", "--no-isolation", "--outdir", str(directory), str(ROOT))
+    build(directory)
     return directory
 
 
@@ -86,13 +64,13 @@ def test_the_sdist_is_what_it_says(distributions: Path) -> None:
 
 def test_the_installed_wheel_runs(distributions: Path, tmp_path: Path) -> None:
     """The command works from the files of the wheel alone, away from the checkout."""
-    target = tmp_path / "site"
-    wheel = str(only(distributions, "*.whl"))
-    run(
-        "-m", "pip", "install", "--quiet", "--no-index", "--no-deps", "--target", str(target), wheel
-    )
-    program = PROGRAM.format(site=str(target))
-    assert PROJECT["version"] in run("-I", "-c", program, cwd=tmp_path)
+    programs = install(only(distributions, "*.whl"), tmp_path)
+    packages = "raftreg, raftreg_agent, raftreg_cli"
+    sources = f"import {packages}; print(*(each.__file__ for each in ({packages})))"
+    found = subprocess.check_output([programs / "python", "-c", sources], cwd=tmp_path, text=True)
+    assert all(Path(file).is_relative_to(tmp_path) for file in found.split())
+    version = subprocess.check_output([programs / "raftreg", "version"], cwd=tmp_path, text=True)
+    assert PROJECT["version"] in version
 
 
 def test_one_command_is_installed() -> None:

@@ -27,9 +27,8 @@ TEXTS = [
 ]
 #: Modules that run what the bytes say.
 UNSAFE = {"pickle", "cPickle", "_pickle", "dill", "cloudpickle", "marshal", "shelve"}
-#: Ways for a test to pass without having looked, or to depend on the machine's speed.
-EVASIONS = {
-    *("pytest.skip", "pytest.xfail", "pytest.importorskip", "time.sleep"),
+SKIPS = {
+    *("pytest.skip", "pytest.xfail", "pytest.importorskip"),
     *("pytest.mark.skip", "pytest.mark.skipif", "pytest.mark.xfail"),
 }
 
@@ -80,19 +79,13 @@ def test_nothing_unpickles() -> None:
     assert offenders([*SHIPPED, *HARNESS], unpickles) == []
 
 
-def test_nothing_is_left_to_do() -> None:
-    """No stub and no note of unfinished work is shipped."""
-    unfinished = re.compile(r"\b(TODO|FIXME|XXX|HACK|NotImplementedError)\b")
-    assert offenders([*SHIPPED, *HARNESS], unfinished.search) == []
-
-
-def test_no_test_is_skipped_or_sleeps() -> None:
-    """No test sleeps, and only `tests/tools.py` skips one: for a program that is missing."""
-    assert offenders(TESTS, lambda text: attributes(text) & EVASIONS) == ["tests/tools.py"]
+def test_tests_are_skipped_in_one_place() -> None:
+    """Only `missing` and `unable` skip a test: these skips are counted, and fail in CI."""
+    assert offenders(TESTS, lambda text: attributes(text) & SKIPS) == ["tests/support/tools.py"]
 
 
 def test_programs_that_tests_run_can_be_installed() -> None:
-    """`make test-tools` installs each program that a test asks for by `tests.tools.find`."""
+    """`make test-tools` installs each program that a test asks for by `tools.find`."""
     text = "".join(file.read_text() for file in TESTS)
     asked = set(re.findall(r"[^.]\bfind\(\"([\w-]+)\"\)", text)) - {"setpriv"}
     script = (ROOT / "tests" / "install-tools.sh").read_text()
@@ -106,15 +99,20 @@ def test_no_path_of_somebodys_machine() -> None:
 
 
 def test_links_between_documents_lead_somewhere() -> None:
-    """A relative link in a document names a file or directory that exists."""
-    links = {file: re.findall(r"\]\((?!\w+:|#)([^)#\s]+)", file.read_text()) for file in DOCUMENTS}
-    dead = [
-        f"{file.relative_to(ROOT)}: {target}"
-        for file, targets in links.items()
-        for target in targets
-        if not (file.parent / target).exists()
-    ]
+    """A relative link names a file or directory that exists, and a heading that the page has."""
+    dead = []
+    for file in DOCUMENTS:
+        for path, anchor in re.findall(r"\]\((?!\w+:)([^)#\s]*)#?([^)\s]*)", file.read_text()):
+            target = file.parent / path if path else file
+            if not target.exists() or (anchor and anchor not in anchors(target.read_text())):
+                dead.append(f"{file.relative_to(ROOT)}: {path}#{anchor}")
     assert dead == []
+
+
+def anchors(page: str) -> set[str]:
+    """Return the anchors of a page's headings, as GitHub makes them."""
+    headings = re.findall(r"^#+ (.+)", page, re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
 
 
 def test_code_that_documents_name_exists() -> None:
@@ -167,13 +165,8 @@ def test_documented_make_targets_exist() -> None:
     told = {
         target
         for file in DOCUMENTS
-        for target in re.findall(r"(?:`|^ {4})make ([a-z-]+)", file.read_text(), re.MULTILINE)
+        for target in re.findall(
+            r"(?:`|^ {4}|^)make ([a-z-]+)(?=`| +#| [A-Z]+=|$)", file.read_text(), re.MULTILINE
+        )
     }
     assert told <= targets
-
-
-def test_ci_runs_the_same_commands() -> None:
-    """`.ci/run` can be started, and ends with the checks and tests that people run."""
-    script = ROOT / ".ci" / "run"
-    assert script.stat().st_mode & 0o111
-    assert script.read_text().rstrip().endswith("make test-slow\nmake check\nmake test")

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import random
 import shutil
-import socket
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -17,7 +16,9 @@ from raftreg.clock import SystemClock
 from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.replica import Replica, open_replica
 from raftreg.raft.settings import ReplicaSettings
-from tests.raft.transport_rig import FAST, until
+from tests.raft.transport_rig import FAST
+from tests.support.ports import free_port
+from tests.support.waiting import eventually
 
 #: A step that takes longer than this fails the test; none is expected to.
 STEP_S = 30.0
@@ -65,14 +66,6 @@ class Words:
     def decode_result(self, data: bytes) -> int:
         """See `StateMachine.decode_result`."""
         return msgspec.msgpack.decode(data, type=int)
-
-
-def free_port(host: str) -> int:
-    """Return a port that is free now."""
-    with socket.socket() as probe:
-        probe.bind((host, 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 class Cluster:
@@ -145,7 +138,7 @@ class Cluster:
 
     async def leader(self) -> str:
         """Wait until one server leads and all others follow it; return its name."""
-        await until(lambda: self._leader_name() is not None, STEP_S)
+        await eventually(lambda: self._leader_name() is not None, STEP_S)
         name = self._leader_name()
         assert name is not None
         return name
@@ -171,7 +164,9 @@ class Cluster:
 
     async def all_have(self, word: bytes) -> None:
         """Wait until every running server has applied a word."""
-        await until(lambda: all(word in self.words[name].words for name in self.replicas), STEP_S)
+        await eventually(
+            lambda: all(word in self.words[name].words for name in self.replicas), STEP_S
+        )
 
     def cut_off(self, name: str) -> Callable[[], None]:
         """Drop all messages from and to a server; the returned function ends this."""

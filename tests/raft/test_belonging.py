@@ -13,7 +13,7 @@ from raftreg.raft.api import ReplicaStatus
 from raftreg.raft.cluster import LeaderLog
 from raftreg.raft.network.hello import Relation, relation
 from tests.raft.replica_rig import STEP_S, cluster_in
-from tests.raft.transport_rig import until
+from tests.support.waiting import eventually
 
 
 def _hello(server_id: str, members: str, at: int) -> dict[str, Any]:
@@ -54,11 +54,11 @@ async def test_a_removed_server_knows_it(tmp_path: Path) -> None:
             return cluster.replicas[gone].status()
 
         await other.remove_server(cluster.id_of(gone))
-        await until(lambda: status().removed, STEP_S)
+        await eventually(lambda: status().removed, STEP_S)
         await cluster.stop(gone)
         with structlog.testing.capture_logs() as logged:
             await cluster.start(gone, expect=3)
-            await until(lambda: status().removed, STEP_S)
+            await eventually(lambda: status().removed, STEP_S)
         told = next(row for row in logged if row["event"] == "server_removed")
         assert "start it with --join" in told["remedy"]
         with pytest.raises(NoLeader, match=r"No cluster leader: this server was removed .* away"):
@@ -78,7 +78,7 @@ async def test_a_follower_is_enough_to_join_by(tmp_path: Path) -> None:
         host, port = cluster.hosts[cluster.followers(await cluster.leader())[0]]
         cluster.place("d")
         await cluster.start("d", seeds=(f"{host}:{port}",))
-        await until(lambda: cluster.voters("a") == {"a", "b", "c", "d"}, STEP_S)
+        await eventually(lambda: cluster.voters("a") == {"a", "b", "c", "d"}, STEP_S)
 
 
 async def test_new_servers_find_each_other_by_the_first(tmp_path: Path) -> None:
@@ -98,7 +98,9 @@ async def test_a_first_server_says_how_many_are_expected(tmp_path: Path) -> None
         cluster.place("a")
         with structlog.testing.capture_logs() as logged:
             replica = await cluster.start("a", expect=3)
-            await until(lambda: any("1 of 3" in row.get("reason", "") for row in logged), STEP_S)
+            await eventually(
+                lambda: any("1 of 3" in row.get("reason", "") for row in logged), STEP_S
+            )
         with pytest.raises(NoLeader, match="No cluster leader: 1 of 3 expected servers"):
             await replica.read_index(0.05)
 
@@ -109,7 +111,7 @@ async def test_a_cluster_of_one_does_not_ignore_the_one_to_join(tmp_path: Path) 
         cluster.place("a", "b")
         await cluster.start("a")
         await cluster.start("b")
-        await until(lambda: all(r.node.leads for r in cluster.replicas.values()), STEP_S)
+        await eventually(lambda: all(r.node.leads for r in cluster.replicas.values()), STEP_S)
         await cluster.stop("b")
         host, port = cluster.hosts["a"]
         replica = await cluster.start("b", seeds=(f"{host}:{port}",))
@@ -121,7 +123,7 @@ async def test_a_cluster_of_one_does_not_ignore_the_one_to_join(tmp_path: Path) 
         assert cluster.replicas["a"].node.leads
         cluster.wipe("b")
         await cluster.start("b", seeds=(f"{host}:{port}",))
-        await until(lambda: cluster.voters("a") == {"a", "b"}, STEP_S)
+        await eventually(lambda: cluster.voters("a") == {"a", "b"}, STEP_S)
 
 
 async def test_nothing_is_founded_before_the_process_is_ready(tmp_path: Path) -> None:
@@ -130,15 +132,15 @@ async def test_nothing_is_founded_before_the_process_is_ready(tmp_path: Path) ->
         cluster.place("a", "b")
         alone = await cluster.start("b", begin=False)
         await cluster.start("a")
-        await until(lambda: cluster.replicas["a"].node.leads, STEP_S)
+        await eventually(lambda: cluster.replicas["a"].node.leads, STEP_S)
         assert alone.status().servers == ()
         await cluster.stop("b")
         host, port = cluster.hosts["a"]
         joining = await cluster.start("b", seeds=(f"{host}:{port}",), begin=False)
-        await until(lambda: joining.transport.connected(cluster.id_of("a")), STEP_S)
+        await eventually(lambda: joining.transport.connected(cluster.id_of("a")), STEP_S)
         assert cluster.voters("a") == {"a"}
         joining.begin()
-        await until(lambda: cluster.voters("a") == {"a", "b"}, STEP_S)
+        await eventually(lambda: cluster.voters("a") == {"a", "b"}, STEP_S)
 
 
 def test_a_missing_leader_is_told_once_and_so_is_its_return() -> None:

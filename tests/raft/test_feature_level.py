@@ -13,7 +13,7 @@ from raftreg.raft.errors import NewerData
 from raftreg.raft.membership import Configuration, decode_configuration, encode_configuration
 from raftreg.raft.network.hello import refusal
 from tests.raft.replica_rig import SMALL, STEP_S, Words, cluster_in
-from tests.raft.transport_rig import until
+from tests.support.waiting import eventually
 
 
 class _Newer(Words):
@@ -71,13 +71,13 @@ async def test_the_level_rises_once_every_member_knows_it(tmp_path: Path) -> Non
             await cluster.leader()
             await cluster.replicas[upgraded].propose(upgraded.encode())
             await cluster.all_have(upgraded.encode())
-        await until(lambda: {words.level for words in cluster.words.values()} == {1}, STEP_S)
+        await eventually(lambda: {words.level for words in cluster.words.values()} == {1}, STEP_S)
         for number in range(80):
             await cluster.replicas["a"].propose(b"%d" % number)
         cluster.place("d")
         await cluster.start("d")
-        await until(lambda: "d" in cluster.voters("a"), STEP_S)
-        await until(lambda: cluster.words["d"].level == 1, STEP_S)
+        await eventually(lambda: "d" in cluster.voters("a"), STEP_S)
+        await eventually(lambda: cluster.words["d"].level == 1, STEP_S)
 
 
 async def test_an_older_server_is_kept_out(tmp_path: Path) -> None:
@@ -85,12 +85,12 @@ async def test_an_older_server_is_kept_out(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         cluster.machine = _Newer
         await cluster.begin("a", "b", "c")
-        await until(lambda: {words.level for words in cluster.words.values()} == {1}, STEP_S)
+        await eventually(lambda: {words.level for words in cluster.words.values()} == {1}, STEP_S)
         cluster.machine = Words
         cluster.place("d")
         await cluster.start("d")
         counters = cluster.replicas["d"].transport.counters
-        await until(lambda: counters["refused_peers"] >= 3, STEP_S)
+        await eventually(lambda: counters["refused_peers"] >= 3, STEP_S)
         assert cluster.voters("a") == {"a", "b", "c"}
         await cluster.stop("d")
         await cluster.stop("c")
@@ -112,6 +112,6 @@ async def test_the_leader_tells_who_keeps_the_level_down(tmp_path: Path) -> None
             await cluster.start("b", expect=2)
             await cluster.leader()
             await cluster.replicas["a"].transfer_leadership(cluster.id_of("b"))
-            await until(lambda: "feature_level_waits" in {e["event"] for e in logged}, STEP_S)
+            await eventually(lambda: "feature_level_waits" in {e["event"] for e in logged}, STEP_S)
     (told,) = [entry for entry in logged if entry["event"] == "feature_level_waits"]
     assert (told["feature_level"], told["newest"], told["older_servers"]) == (0, 1, ["a"])

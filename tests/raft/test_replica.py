@@ -25,7 +25,7 @@ from raftreg.raft.errors import DiskFailure
 from raftreg.raft.replica import open_replica
 from raftreg.raft.settings import ReplicaSettings
 from tests.raft.replica_rig import SMALL, STEP_S, Words, cluster_in
-from tests.raft.transport_rig import until
+from tests.support.waiting import eventually
 
 
 async def test_every_server_writes_and_reads(tmp_path: Path) -> None:
@@ -93,7 +93,7 @@ async def test_a_restart_of_all_keeps_everything(tmp_path: Path) -> None:
         assert all(known.words == [*words, b"more"] for known in cluster.words.values())
         moved = {f"{host}:{port}" for host, port in cluster.hosts.values()}
         status = cluster.replicas["b"].status
-        await until(lambda: {server.address for server in status().servers} == moved, STEP_S)
+        await eventually(lambda: {server.address for server in status().servers} == moved, STEP_S)
 
 
 async def test_a_wiped_server_comes_back_under_a_new_id(tmp_path: Path) -> None:
@@ -108,10 +108,12 @@ async def test_a_wiped_server_comes_back_under_a_new_id(tmp_path: Path) -> None:
         for number in range(80):
             await writer.propose(b"%d" % number)
         await cluster.start(lost, expect=3)
-        await until(lambda: lost in cluster.voters(cluster.followers(lost)[0]), STEP_S)
-        await until(lambda: cluster.words[lost].words == [b"%d" % n for n in range(80)], STEP_S)
+        await eventually(lambda: lost in cluster.voters(cluster.followers(lost)[0]), STEP_S)
+        await eventually(
+            lambda: cluster.words[lost].words == [b"%d" % n for n in range(80)], STEP_S
+        )
         assert cluster.id_of(lost) != former
-        await until(
+        await eventually(
             lambda: former not in {s.id for s in cluster.replicas[lost].status().servers}, STEP_S
         )
 
@@ -122,13 +124,13 @@ async def test_servers_are_added_removed_and_made_leader(tmp_path: Path) -> None
         await cluster.begin("a", "b", "c")
         cluster.place("d")
         await cluster.start("d")
-        await until(lambda: cluster.voters("a") == {"a", "b", "c", "d"}, STEP_S)
+        await eventually(lambda: cluster.voters("a") == {"a", "b", "c", "d"}, STEP_S)
         joined = cluster.id_of("d")
         follower = cluster.replicas[cluster.followers(await cluster.leader())[0]]
         assert await follower.transfer_leadership(joined) == joined
         assert await cluster.leader() == "d"
         await follower.remove_server(joined)
-        await until(lambda: cluster.voters("a") == {"a", "b", "c"}, STEP_S)
+        await eventually(lambda: cluster.voters("a") == {"a", "b", "c"}, STEP_S)
         await follower.propose(b"on")
         with pytest.raises(NotFound, match="no server"):
             await follower.remove_server("nobody")
@@ -147,13 +149,13 @@ async def test_a_cut_off_leader_answers_nothing_and_steps_down(tmp_path: Path) -
             await old.propose(b"caught", timeout_s=0.2)
         with pytest.raises(NoLeader):
             await old.read_index(timeout_s=0.2)
-        await until(lambda: old.status().role is not Role.LEADER, STEP_S)
+        await eventually(lambda: old.status().role is not Role.LEADER, STEP_S)
         with pytest.raises(NoLeader):
             await old.propose(b"never", timeout_s=0.2)
         with pytest.raises(NoLeader):  # long before the time is over
             await old.propose(b"never", timeout_s=600)
         others = cluster.followers(name)
-        await until(lambda: any(cluster.replicas[n].node.leads for n in others), STEP_S)
+        await eventually(lambda: any(cluster.replicas[n].node.leads for n in others), STEP_S)
         await cluster.replicas[others[0]].propose(b"meanwhile")
         restore()
         await cluster.all_have(b"meanwhile")
@@ -239,7 +241,7 @@ async def test_role_changes_are_told(tmp_path: Path) -> None:
             lambda role, term: told.append((role, term, len(words)))
         )
         await cluster.replicas[leader].transfer_leadership(cluster.id_of(follower))
-        await until(lambda: any(role is Role.LEADER for role, _, _ in told), STEP_S)
+        await eventually(lambda: any(role is Role.LEADER for role, _, _ in told), STEP_S)
         term = cluster.replicas[follower].status().term
         assert told == [(Role.CANDIDATE, term, told[0][2]), (Role.LEADER, term, 1)]
 
@@ -309,7 +311,7 @@ async def test_a_shared_key_keeps_strangers_out(tmp_path: Path) -> None:
         await cluster.kill("d")
         cluster.wipe("d")
         await cluster.start("d")
-        await until(lambda: "d" in cluster.voters("a"), STEP_S)
+        await eventually(lambda: "d" in cluster.voters("a"), STEP_S)
 
 
 async def test_a_cluster_over_mutual_tls(tmp_path: Path) -> None:

@@ -22,12 +22,12 @@ from tests.raft.transport_rig import (
     Node,
     RawConnection,
     connect,
-    free_port,
     hello_of,
     running,
     seal,
-    until,
 )
+from tests.support.ports import free_port
+from tests.support.waiting import eventually
 
 _SECURITIES = [Security.plain(), Security.shared_key(KEY)]
 
@@ -40,7 +40,7 @@ async def test_messages_arrive_whole_and_in_order(security: Security) -> None:
         await connect(a, b)
         sent = [{"type": "append", "n": n, "entries": [[b"x" * n * 9000, n, 1]]} for n in range(99)]
         assert all(a.transport.send("b", message) for message in sent)
-        await until(lambda: len(b.messages) == len(sent))
+        await eventually(lambda: len(b.messages) == len(sent))
         assert b.messages == [("a", message) for message in sent]
         assert a.messages == []
 
@@ -53,7 +53,7 @@ async def test_one_encoding_serves_several_peers() -> None:
         body = encode_message({"type": "append", "term": 3})
         assert nodes[0].transport.send_encoded("b", body)
         assert nodes[0].transport.send_encoded("c", body)
-        await until(lambda: nodes[1].messages and nodes[2].messages)
+        await eventually(lambda: nodes[1].messages and nodes[2].messages)
         assert nodes[1].messages == nodes[2].messages == [("a", {"type": "append", "term": 3})]
 
 
@@ -62,7 +62,7 @@ async def test_connections_are_simplex() -> None:
     a, b = Node("a"), Node("b")
     async with running(a, b):
         a.transport.set_peers({"b": b.address})
-        await until(lambda: a.is_connected(b) and b.hellos)
+        await eventually(lambda: a.is_connected(b) and b.hellos)
         assert not b.transport.connected("a")
         assert not b.transport.send("a", {"type": "x"})
         assert b.transport.counters["dropped_sends"] == 1
@@ -72,9 +72,9 @@ async def test_connections_are_simplex() -> None:
         info = b.peers()["a"]
         assert (info.connected, info.inbound, info.address) == (False, True, a.address)
         b.transport.set_peers({peer: address})
-        await until(lambda: b.is_connected(a))
+        await eventually(lambda: b.is_connected(a))
         assert b.transport.send("a", {"type": "x"})
-        await until(lambda: a.messages)
+        await eventually(lambda: a.messages)
 
 
 async def test_the_hello_is_told_before_the_connection_and_the_messages() -> None:
@@ -84,10 +84,10 @@ async def test_the_hello_is_told_before_the_connection_and_the_messages() -> Non
     b.hellos = _Log(told, "hello")
     async with running(a, b):
         a.transport.set_peers({"b": b.address})
-        await until(lambda: a.is_connected(b))
+        await eventually(lambda: a.is_connected(b))
         assert a.hellos
         a.transport.send("b", {"type": "x"})
-        await until(lambda: len(told) == 2)
+        await eventually(lambda: len(told) == 2)
         assert told == ["hello", "message"]
 
 
@@ -109,7 +109,7 @@ async def test_servers_find_each_other_by_seeds_and_pass_over_themselves() -> No
     async with running(*nodes):
         for node in nodes:
             node.transport.set_seeds([other.address for other in nodes])
-        await until(lambda: all(node.is_connected(*(set(nodes) - {node})) for node in nodes))
+        await eventually(lambda: all(node.is_connected(*(set(nodes) - {node})) for node in nodes))
         for node in nodes:
             assert set(node.peers()) == {"a", "b", "c"} - {node.name}
             assert not any(peer == node.name for _, peer in node.events)
@@ -124,7 +124,7 @@ async def test_a_seed_is_dialled_until_somebody_listens() -> None:
         a.transport.set_seeds([Address("127.0.0.1", port)])
         b = Node("b", port=port)
         async with running(b):
-            await until(lambda: a.is_connected(b))
+            await eventually(lambda: a.is_connected(b))
 
 
 async def test_two_addresses_of_one_peer_make_one_connection() -> None:
@@ -133,13 +133,13 @@ async def test_two_addresses_of_one_peer_make_one_connection() -> None:
     async with running(a, b):
         alias = Address("localhost", b.address.port)
         a.transport.set_peers({"b": b.address})
-        await until(lambda: a.is_connected(b))
+        await eventually(lambda: a.is_connected(b))
         a.transport.set_seeds([alias])
-        await until(lambda: a.transport.send("b", {"type": "x"}) and len(b.messages) > 50)
+        await eventually(lambda: a.transport.send("b", {"type": "x"}) and len(b.messages) > 50)
         assert a.events == [("connected", "b")]
         assert list(a.peers()) == ["b"]
         a.transport.set_peers({})
-        await until(lambda: a.events[1:] == [("disconnected", "b"), ("connected", "b")])
+        await eventually(lambda: a.events[1:] == [("disconnected", "b"), ("connected", "b")])
 
 
 async def test_a_restarted_peer_is_connected_again_on_the_same_address() -> None:
@@ -148,13 +148,13 @@ async def test_a_restarted_peer_is_connected_again_on_the_same_address() -> None
     async with running(a):
         async with running(b):
             await connect(a, b)
-        await until(lambda: a.events == [("connected", "b"), ("disconnected", "b")])
+        await eventually(lambda: a.events == [("connected", "b"), ("disconnected", "b")])
         assert not a.transport.send("b", {"type": "x"})
         again = Node("b", port=b.address.port)
         async with running(again):
-            await until(lambda: a.is_connected(again))
+            await eventually(lambda: a.is_connected(again))
             assert a.transport.send("b", {"type": "x"})
-            await until(lambda: again.messages)
+            await eventually(lambda: again.messages)
             assert a.transport.counters["reconnects"] == 1
 
 
@@ -164,16 +164,16 @@ async def test_a_restarted_peer_is_found_on_another_address() -> None:
     async with running(a):
         async with running(b):
             await connect(a, b)
-        await until(lambda: not a.is_connected(b))
+        await eventually(lambda: not a.is_connected(b))
         moved = Node("b", host="127.0.0.3")
         a.hellos.clear()
         async with running(moved):
             moved.transport.set_peers({"a": a.address})
-            await until(lambda: a.hellos)
+            await eventually(lambda: a.hellos)
             peer, _, address = a.hellos[0]
             assert (peer, address) == ("b", moved.address)
             a.transport.set_peers({peer: address})
-            await until(lambda: a.is_connected(moved))
+            await eventually(lambda: a.is_connected(moved))
             assert a.peers()["b"].address == moved.address
 
 
@@ -182,9 +182,9 @@ async def test_addresses_that_were_swapped_sort_themselves_out() -> None:
     a, b, c = Node("a"), Node("b"), Node("c")
     async with running(a, b, c):
         a.transport.set_peers({"b": c.address, "c": b.address})
-        await until(lambda: a.is_connected(b, c))
+        await eventually(lambda: a.is_connected(b, c))
         a.transport.send("b", {"type": "x"})
-        await until(lambda: b.messages)
+        await eventually(lambda: b.messages)
         assert c.messages == []
 
 
@@ -193,12 +193,12 @@ async def test_an_unwanted_server_at_a_peers_address_is_told_and_not_kept() -> N
     a, b = Node("a"), Node("b")
     async with running(a, b):
         a.transport.set_peers({"gone": b.address})
-        await until(lambda: a.hellos)
+        await eventually(lambda: a.hellos)
         assert a.hellos[0][0] == "b"
         assert not a.transport.connected("b")
         assert not a.transport.connected("gone")
         a.transport.set_peers({"b": b.address})
-        await until(lambda: a.is_connected(b))
+        await eventually(lambda: a.is_connected(b))
 
 
 async def test_dropped_peers_are_closed_and_told() -> None:
@@ -209,8 +209,8 @@ async def test_dropped_peers_are_closed_and_told() -> None:
         a.transport.send("b", {"type": "last"})
         a.transport.set_peers({"c": c.address})
         assert not a.transport.connected("b")
-        await until(lambda: ("disconnected", "b") in a.events)
-        await until(lambda: b.messages == [("a", {"type": "last"})])
+        await eventually(lambda: ("disconnected", "b") in a.events)
+        await eventually(lambda: b.messages == [("a", {"type": "last"})])
         assert a.is_connected(c)
         assert ("disconnected", "c") not in a.events
 
@@ -240,10 +240,10 @@ async def test_announce_tells_the_changed_hello_to_all() -> None:
     async with running(a, b, c):
         a.transport.set_peers({"b": b.address})
         c.transport.set_peers({"a": a.address})
-        await until(lambda: a.is_connected(b) and b.hellos and c.is_connected(a))
+        await eventually(lambda: a.is_connected(b) and b.hellos and c.is_connected(a))
         a.extra = {"http": "127.0.0.1:8500"}
         a.transport.announce()
-        await until(lambda: b.hellos[-1][1] == c.hellos[-1][1] == a.hello())
+        await eventually(lambda: b.hellos[-1][1] == c.hellos[-1][1] == a.hello())
         assert b.peers()["a"].hello == c.peers()["a"].hello == a.hello()
 
 
@@ -256,7 +256,7 @@ async def test_idle_connections_stay_up() -> None:
         connection = a.transport._outbound["b"]
         heard_s = connection.heard_at_s
         while received < 20:
-            await until(lambda: connection.heard_at_s > heard_s)  # noqa: B023 - awaited at once
+            await eventually(lambda: connection.heard_at_s > heard_s)  # noqa: B023 - awaited at once
             heard_s, received = connection.heard_at_s, received + 1
         assert a.events == [("connected", "b")]
 
@@ -266,7 +266,7 @@ async def test_a_peer_of_another_datacenter_is_refused() -> None:
     a, b = Node("a"), Node("b", datacenter="dc2")
     async with running(a, b):
         a.transport.set_peers({"b": b.address})
-        await until(lambda: a.transport.counters["refused_peers"] >= 3)
+        await eventually(lambda: a.transport.counters["refused_peers"] >= 3)
         assert a.events == []
         assert a.hellos == []
         assert b.hellos == []
@@ -284,8 +284,8 @@ async def test_the_driver_decides_who_is_accepted() -> None:
     async with running(a, b, c, d):
         for node in (b, c, d):
             node.transport.set_peers({"a": a.address})
-        await until(lambda: a.transport.counters["refused_peers"] >= 4 and a.errors)
-        await until(lambda: list(a.peers()) == ["b"])
+        await eventually(lambda: a.transport.counters["refused_peers"] >= 4 and a.errors)
+        await eventually(lambda: list(a.peers()) == ["b"])
         assert all(isinstance(error, LookupError) for error in a.errors)
 
 
@@ -300,7 +300,7 @@ async def test_what_a_callback_raises_is_given_to_on_error() -> None:
         await connect(a, b)
         a.transport.send("b", {"type": "x", "n": 1})
         a.transport.send("b", {"type": "x", "n": 2})
-        await until(lambda: len(b.errors) == 2)
+        await eventually(lambda: len(b.errors) == 2)
         assert [error.args for error in b.errors] == [(1,), (2,)]
         assert a.is_connected(b)
 
@@ -322,9 +322,9 @@ async def test_a_slow_peer_does_not_grow_memory() -> None:
         assert a.transport.counters["dropped_sends"] == 1
         assert a.transport.buffered_bytes("b") <= limits.outbound_bytes_max
         inbound._transport.resume_reading()
-        await until(lambda: len(b.messages) == taken)
+        await eventually(lambda: len(b.messages) == taken)
         assert [message["n"] for _, message in b.messages] == list(range(taken))
-        await until(lambda: a.transport.buffered_bytes("b") == 0)  # a ping may be on its way
+        await eventually(lambda: a.transport.buffered_bytes("b") == 0)  # a ping may be on its way
 
 
 async def test_a_message_that_cannot_be_sent_at_all_is_an_error() -> None:
@@ -345,7 +345,7 @@ async def test_stop_sends_what_is_queued() -> None:
         async with running(a):
             await connect(a, b)
             a.transport.send("b", {"type": "bye", "data": bytes(1_000_000)})
-        await until(lambda: b.messages)
+        await eventually(lambda: b.messages)
 
 
 async def test_stop_leaves_no_task() -> None:

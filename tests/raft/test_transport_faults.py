@@ -14,7 +14,8 @@ from structlog.testing import capture_logs
 from raftreg.raft.network.security import Security
 from raftreg.raft.network.transport import TransportLimits
 from raftreg.raft.network.wire import Kind, encode_map, encode_message
-from tests.raft.transport_rig import FAST, KEY, Node, RawConnection, hello_of, running, seal, until
+from tests.raft.transport_rig import FAST, KEY, Node, RawConnection, hello_of, running, seal
+from tests.support.waiting import eventually
 
 _MESSAGE = encode_message({"type": "x"})
 
@@ -82,8 +83,8 @@ async def test_a_wrong_key_is_refused_by_both_sides() -> None:
         async with running(a, b):
             a.transport.set_peers({"b": b.address})
             b.transport.set_peers({"a": a.address})
-            await until(lambda: a.transport.counters["auth_failures"] > 2)
-            await until(lambda: b.transport.counters["auth_failures"] > 2)
+            await eventually(lambda: a.transport.counters["auth_failures"] > 2)
+            await eventually(lambda: b.transport.counters["auth_failures"] > 2)
         assert a.events == b.events == []
         assert a.hellos == b.hellos == []
     reasons = {entry["reason"] for entry in logged if entry["code"] == "authentication_failed"}
@@ -100,8 +101,8 @@ async def test_a_server_without_a_key_is_refused_by_those_with_one() -> None:
     async with running(a, b):
         a.transport.set_peers({"b": b.address})
         b.transport.set_peers({"a": a.address})
-        await until(lambda: a.transport.counters["auth_failures"] > 2)
-        await until(lambda: b.transport.counters["auth_failures"] > 2)
+        await eventually(lambda: a.transport.counters["auth_failures"] > 2)
+        await eventually(lambda: b.transport.counters["auth_failures"] > 2)
         assert a.hellos == b.hellos == []
 
 
@@ -111,7 +112,7 @@ async def test_messages_of_an_accepted_peer_are_heard() -> None:
     async with running(node), RawConnection.dial(node) as stranger:
         handshake = await stranger.join("s", KEY)
         stranger.writer.write(seal(handshake, Kind.MESSAGE, _MESSAGE))
-        await until(lambda: node.messages == [("s", {"type": "x"})])
+        await eventually(lambda: node.messages == [("s", {"type": "x"})])
 
 
 async def test_a_replayed_frame_ends_the_connection() -> None:
@@ -155,7 +156,7 @@ async def test_garbage_of_an_accepted_peer_ends_its_connection_only(kind: int, b
     node, other = _locked(), _locked("other")
     async with running(node, other):
         other.transport.set_peers({"a": node.address})
-        await until(lambda: other.is_connected(node) and node.peers())
+        await eventually(lambda: other.is_connected(node) and node.peers())
         async with RawConnection.dial(node) as stranger:
             handshake = await stranger.join("s", KEY)
             assert handshake.channel is not None
@@ -163,7 +164,7 @@ async def test_garbage_of_an_accepted_peer_ends_its_connection_only(kind: int, b
             assert await stranger.is_hung_up()
         assert node.transport.counters["garbage"] == 1
         assert other.transport.send("a", {"type": "x"})
-        await until(lambda: node.messages)
+        await eventually(lambda: node.messages)
 
 
 @pytest.mark.parametrize(
@@ -205,11 +206,11 @@ async def test_a_peer_that_comes_again_replaces_its_former_connection() -> None:
     node = _locked()
     async with running(node), RawConnection.dial(node) as former, RawConnection.dial(node) as newer:
         await former.join("s", KEY)
-        await until(lambda: "s" in node.peers())
+        await eventually(lambda: "s" in node.peers())
         handshake = await newer.join("s", KEY)
         assert await former.is_hung_up()
         newer.writer.write(seal(handshake, Kind.MESSAGE, _MESSAGE))
-        await until(lambda: node.messages)
+        await eventually(lambda: node.messages)
         assert node.peers()["s"].inbound
 
 
@@ -247,11 +248,11 @@ async def test_strangers_cannot_keep_a_peer_out() -> None:
     node, peer = _locked(limits=limits), _locked("peer")
     async with running(node, peer), contextlib.AsyncExitStack() as stack:
         strangers = [await stack.enter_async_context(RawConnection.dial(node)) for _ in range(6)]
-        await until(lambda: node.transport.counters["crowded"] == 2)
+        await eventually(lambda: node.transport.counters["crowded"] == 2)
         assert await strangers[0].is_hung_up()
         assert await strangers[1].is_hung_up()
         peer.transport.set_peers({"a": node.address})
-        await until(lambda: peer.is_connected(node))
+        await eventually(lambda: peer.is_connected(node))
         assert len(node.transport._connections) <= 5
 
 
@@ -263,7 +264,7 @@ async def test_inbound_connections_are_bounded() -> None:
         for name in "xyz":
             stranger = await stack.enter_async_context(RawConnection.dial(node))
             await stranger.join(name, KEY)
-        await until(lambda: len(node.peers()) == 3)
+        await eventually(lambda: len(node.peers()) == 3)
         refused = await stack.enter_async_context(RawConnection.dial(node))
         assert await refused.is_hung_up()
         assert set(node.peers()) == {"x", "y", "z"}
@@ -274,9 +275,9 @@ async def test_a_silent_peer_is_given_up_by_the_listener() -> None:
     node = _locked()
     async with running(node), RawConnection.dial(node) as stranger:
         await stranger.join("s", KEY)
-        await until(lambda: "s" in node.peers())
+        await eventually(lambda: "s" in node.peers())
         assert await stranger.is_hung_up()
-        await until(lambda: "s" not in node.peers())
+        await eventually(lambda: "s" not in node.peers())
 
 
 async def test_a_frozen_peer_is_given_up_by_the_dialler() -> None:
@@ -284,7 +285,7 @@ async def test_a_frozen_peer_is_given_up_by_the_dialler() -> None:
     a, b = _locked("a"), _locked("b")
     async with running(a, b):
         a.transport.set_peers({"b": b.address})
-        await until(lambda: a.is_connected(b) and b.peers())
+        await eventually(lambda: a.is_connected(b) and b.peers())
         frozen = b.transport._inbound["a"]
         assert frozen._transport is not None
         frozen._transport.pause_reading()
@@ -295,7 +296,7 @@ async def test_a_frozen_peer_is_given_up_by_the_dialler() -> None:
             a.transport.send("b", data)
             return ("disconnected", "b") in a.events
 
-        await until(pressed_until_lost)
+        await eventually(pressed_until_lost)
 
 
 async def test_a_peer_that_does_not_read_its_pongs_is_cut_off() -> None:
@@ -304,13 +305,13 @@ async def test_a_peer_that_does_not_read_its_pongs_is_cut_off() -> None:
     node = _locked(limits=limits)
     async with running(node), RawConnection.dial(node) as stranger:
         handshake = await stranger.join("s", KEY)
-        await until(lambda: "s" in node.peers())
+        await eventually(lambda: "s" in node.peers())
         stranger.writer.transport.pause_reading()  # type: ignore[attr-defined]
         with contextlib.suppress(ConnectionError):
             while "s" in node.peers():
                 stranger.writer.write(b"".join(seal(handshake, Kind.PING) for _ in range(2000)))
                 await stranger.writer.drain()
-        await until(lambda: "s" not in node.peers())
+        await eventually(lambda: "s" not in node.peers())
 
 
 async def test_trouble_is_logged_once_and_counted_always() -> None:
@@ -335,7 +336,7 @@ async def test_a_hello_that_cannot_be_said_is_a_fault_and_no_crash() -> None:
     async with running(a, b):
         b.extra = {"bad": object()}
         a.transport.set_peers({"b": b.address})
-        await until(lambda: b.errors)
+        await eventually(lambda: b.errors)
         assert a.hellos == []
         b.extra = {}
-        await until(lambda: a.is_connected(b))
+        await eventually(lambda: a.is_connected(b))

@@ -15,7 +15,8 @@ from structlog.testing import capture_logs
 from raftreg.errors import ConfigurationError
 from raftreg.raft.network.security import Security, Side
 from raftreg.raft.network.transport import TransportLimits
-from tests.raft.transport_rig import FAST, Node, connect, running, until
+from tests.raft.transport_rig import FAST, Node, connect, running
+from tests.support.waiting import eventually
 
 _ROLE = "server.dc1.raftreg"
 _LIMITS = TransportLimits(
@@ -64,7 +65,7 @@ async def test_messages_travel_over_tls_1_3(files: Files) -> None:
         await connect(a, b)
         sent = {"type": "x", "data": bytes(3_000_000)}
         assert a.transport.send("b", sent)
-        await until(lambda: b.messages == [("a", sent)])
+        await eventually(lambda: b.messages == [("a", sent)])
         transport = a.transport._outbound["b"]._transport
         assert transport is not None
         assert transport.get_extra_info("ssl_object").version() == "TLSv1.3"
@@ -80,7 +81,7 @@ async def test_a_certificate_of_another_authority_or_role_is_refused(
     async with running(a, b):
         a.transport.set_peers({"b": b.address})
         b.transport.set_peers({"a": a.address})
-        await until(lambda: a.transport.counters["auth_failures"] > 3)
+        await eventually(lambda: a.transport.counters["auth_failures"] > 3)
         assert a.hellos == []
         assert a.events == []
 
@@ -102,7 +103,7 @@ async def test_a_certificate_out_of_its_time_may_mean_a_wrong_clock(
     with capture_logs() as logged:
         async with running(a, b):
             a.transport.set_peers({"b": b.address})
-            await until(lambda: a.transport.counters["auth_failures"] > 0)
+            await eventually(lambda: a.transport.counters["auth_failures"] > 0)
     remedy = "renew it, or correct the clock of this server or of its peer"
     reasons = [entry["reason"] for entry in logged]  # newer versions of OpenSSL say more
     assert any(r.startswith(f"TLS: {fault}") and r.endswith(remedy) for r in reasons), reasons
@@ -123,7 +124,7 @@ async def test_a_client_without_a_certificate_is_refused(files: Files) -> None:
         writer.close()
         with contextlib.suppress(OSError):
             await writer.wait_closed()
-        await until(lambda: node.transport.counters["auth_failures"] == 1)
+        await eventually(lambda: node.transport.counters["auth_failures"] == 1)
 
 
 async def test_plain_and_tls_do_not_mix(files: Files) -> None:
@@ -133,8 +134,8 @@ async def test_plain_and_tls_do_not_mix(files: Files) -> None:
     async with running(a, b):
         a.transport.set_peers({"b": b.address})
         b.transport.set_peers({"a": a.address})
-        await until(lambda: a.transport.counters["auth_failures"] > 1)
-        await until(lambda: b.transport.counters["oversize_frames"] > 0)
+        await eventually(lambda: a.transport.counters["auth_failures"] > 1)
+        await eventually(lambda: b.transport.counters["oversize_frames"] > 0)
         assert a.hellos == b.hellos == []
 
 
@@ -147,7 +148,7 @@ async def test_a_tls_handshake_that_stalls_is_ended(files: Files) -> None:
         with contextlib.suppress(ConnectionError):
             assert await reader.read() == b""
         writer.close()
-        await until(lambda: node.transport.counters["handshake_timeouts"] == 1)
+        await eventually(lambda: node.transport.counters["handshake_timeouts"] == 1)
 
 
 async def test_reload_uses_new_files_for_new_connections(files: Files) -> None:
@@ -161,9 +162,9 @@ async def test_reload_uses_new_files_for_new_connections(files: Files) -> None:
         security.reload()
         assert a.is_connected(b)
         a.transport.set_peers({})
-        await until(lambda: not b.peers()["a"].inbound)
+        await eventually(lambda: not b.peers()["a"].inbound)
         a.transport.set_peers({"b": b.address})
-        await until(lambda: b.peers()["a"].inbound)
+        await eventually(lambda: b.peers()["a"].inbound)
         certificate = b.transport._inbound["a"].certificate
         assert certificate is not None
         assert ("DNS", "renewed.example") in certificate["subjectAltName"]

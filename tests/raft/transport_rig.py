@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import socket
 import struct
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
 from raftreg.raft.network.handshake import NONCE_BYTES, Handshake, Mode, Side
@@ -16,6 +15,7 @@ from raftreg.raft.network.hello import advertised_address, refusal
 from raftreg.raft.network.security import Security
 from raftreg.raft.network.transport import Address, PeerTransport, TransportLimits
 from raftreg.raft.network.wire import FrameDecoder, Kind, encode_map
+from tests.support.waiting import eventually
 
 KEY = b"a key of the cluster"
 
@@ -142,13 +142,6 @@ async def running(*nodes: Node) -> AsyncIterator[None]:
         assert not node.transport._connections
 
 
-async def until(condition: Callable[[], object], timeout_s: float = 20.0) -> None:
-    """Wait until the condition holds. The time limit only ends a failed test."""
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110 - any condition, not only those with an event
-            await asyncio.sleep(0.002)
-
-
 async def connect(*nodes: Node) -> None:
     """Connect all nodes with each other, and wait until both ends know it."""
     for node in nodes:
@@ -160,7 +153,7 @@ async def connect(*nodes: Node) -> None:
             info.connected and info.inbound for info in infos
         )
 
-    await until(whole)
+    await eventually(whole)
 
 
 class RawConnection:
@@ -235,10 +228,3 @@ def hello_of(name: str, **changed: Any) -> dict[str, Any]:
     """Return a valid hello with the given changes."""
     fields = {"name": name, "datacenter": "dc1", "host": "127.0.0.9", "port": 9, "version": 1}
     return {"id": name, **fields, **changed}
-
-
-def free_port(host: str = "127.0.0.1") -> int:
-    """Return a port that is free now."""
-    with socket.create_server((host, 0)) as listening:
-        port: int = listening.getsockname()[1]
-    return port

@@ -18,14 +18,9 @@ from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
+from tests.support.waiting import eventually
 
 JsonBody = Any
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Returns when the condition holds; the test's own timeout bounds it."""
-    while not condition():  # noqa: ASYNC110 - any condition, not only those with an event
-        await asyncio.sleep(0.001)
 
 
 @dataclass
@@ -78,7 +73,7 @@ class Running:
 
     async def waiting(self, count: int) -> None:
         """Returns when so many blocking queries wait."""
-        await until(lambda: self.server.hub.count >= count)
+        await eventually(lambda: self.server.hub.count >= count)
 
     async def register(self, name: str, service: str = "", **fields: Any) -> None:
         """Registers a node (with an instance) through the catalog."""

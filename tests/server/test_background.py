@@ -6,7 +6,8 @@ import pytest
 
 from raftreg.clock import SystemClock
 from raftreg.server import background
-from tests.server.conftest import running, until
+from tests.server.conftest import running
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize(
@@ -31,6 +32,6 @@ async def test_a_failing_loop_starts_again(loop, monkeypatch, whole_log):
     monkeypatch.setattr(background, "RESTART_AFTER_S", 0.001)
     monkeypatch.setattr(f"raftreg.server.{loop}.run", run)
     async with running(SystemClock()) as api:
-        await until(lambda: len(starts) > 1)
+        await eventually(lambda: len(starts) > 1)
         assert await api.json("PUT", "/v1/kv/still", data="there") is True
     assert "background_loop_failed" in whole_log.text

@@ -11,7 +11,8 @@ import pytest
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigurationError
 from raftreg.server.maintenance import BOOTSTRAP_AUTHOR, BootstrapEntries
-from tests.server.conftest import Running, running, until
+from tests.server.conftest import Running, running
+from tests.support.waiting import eventually
 
 HTTP = {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}
 SPLIT = {"Kind": "service-splitter", "Name": "web", "Splits": [{"Weight": 100}]}
@@ -27,7 +28,7 @@ async def test_they_are_written_once(tmp_path: Path) -> None:
     (tmp_path / "a.json").write_text(json.dumps([SPLIT, HTTP]))
     async with running(SystemClock(), config_entries_dir=str(tmp_path)) as api:
         config = api.machine.state.config
-        await until(lambda: ("service-defaults", "web") in config)
+        await eventually(lambda: ("service-defaults", "web") in config)
         (version,) = await api.json("GET", "/v1/mesh/config/service-splitter/web/versions")
         assert (version["Author"], str(tmp_path) in version["Message"]) == (BOOTSTRAP_AUTHOR, True)
         await api.json("DELETE", "/v1/config/service-splitter/web")

@@ -22,7 +22,8 @@ from raftreg.core.delta import decode_deltas
 from raftreg.errors import NoLeader, UnknownOutcome
 from raftreg.raft.api import PeerStatus, ReplicaStatus, Role, Server
 from raftreg.server.api.autopilot import health_json
-from tests.server.conftest import Running, until
+from tests.server.conftest import Running
+from tests.support.waiting import eventually
 
 
 def _kv(verb: str, key: str, value: bytes = b"", **more: Any) -> dict[str, Any]:
@@ -380,7 +381,7 @@ async def _until_beat(frames: AsyncIterator[str]) -> None:
 async def test_a_view_follows_and_resumes(api: Running) -> None:
     """First the whole content, then each change; after a break only what was missed."""
     await api.register("n1", "web")
-    await until(lambda: api.machine.state.config)
+    await eventually(lambda: api.machine.state.config)
     view = View()
     async with api.http.get(api.url + "/v1/internal/view") as answer:
         frames = view.follow(answer)
@@ -445,7 +446,7 @@ async def test_a_view_that_is_too_old_starts_again(api: Running) -> None:
     """A client that needs more changes than the ring holds gets the whole content."""
     await api.register("n1", "web")
     feed = api.server._context.feed
-    await until(api.server._maintenance.epoch)
+    await eventually(api.server._maintenance.epoch)
     epoch, begin = api.server._maintenance.epoch(), feed.index
     assert feed.can_resume(begin, epoch)
     for port in range(1, 3):

@@ -9,7 +9,8 @@ import pytest
 
 from raftreg.core.vivaldi import DIMENSIONS
 from raftreg.server import coordinates
-from tests.server.conftest import Running, until
+from tests.server.conftest import Running
+from tests.support.waiting import eventually
 
 CHECK = {"CheckID": "c1", "Name": "c1", "Status": "passing"}
 
@@ -31,7 +32,7 @@ async def place(api: Running, node: str, x: float, segment: str = "") -> None:
     body = {"Node": node, "Segment": segment, "Coord": coord(x)}
     status, text, _ = await api.ask("PUT", "/v1/coordinate/update", json=body)
     assert (status, text) == (200, "")
-    await until(lambda: segment in api.machine.state.coordinates.rows.get(node, {}))
+    await eventually(lambda: segment in api.machine.state.coordinates.rows.get(node, {}))
 
 
 async def four_nodes(api: Running) -> None:
@@ -106,7 +107,7 @@ async def test_a_coordinate_is_deleted_with_its_node(api: Running) -> None:
     before = api.machine.state.index
     body = {"Node": "n1", "Coord": coord(0.0)}
     assert (await api.ask("PUT", "/v1/coordinate/update", json=body))[0] == 200
-    await until(lambda: api.machine.state.index > before)
+    await eventually(lambda: api.machine.state.index > before)
     assert await api.json("GET", "/v1/coordinate/nodes") == []
 
 
@@ -157,7 +158,7 @@ async def test_a_sorted_answer_follows_coordinates(api: Running) -> None:
     body = {"Node": "n2", "Coord": coord(0.005)}
     before = api.machine.state.coordinates.changed
     await api.ask("PUT", "/v1/coordinate/update", json=body)
-    await until(lambda: api.machine.state.coordinates.changed > before)
+    await eventually(lambda: api.machine.state.coordinates.changed > before)
     assert [row["Node"] for row in await api.json("GET", path)] == ["n1", "n2", "n3", "n4"]
 
 

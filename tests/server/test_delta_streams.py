@@ -16,7 +16,8 @@ from raftreg.clock import SystemClock
 from raftreg.errors import NotProposed
 from raftreg.http.reads import delta_streams, deltas
 from tests.server.access_rig import MANAGEMENT, by, put_policy, token, turn_on
-from tests.server.conftest import Running, running, until
+from tests.server.conftest import Running, running
+from tests.support.waiting import eventually
 
 EVENTS = {"Accept": "text/event-stream"}
 
@@ -183,7 +184,7 @@ async def test_the_only_client_comes_back_after_changes(api: Running) -> None:
     await _instance(api, "n1")
     async with stream(api, "/v1/health/service/web") as events:
         last = await events.next()
-    await until(lambda: not api.server.hub.count)
+    await eventually(lambda: not api.server.hub.count)
     await _instance(api, "n2")
     await api.json("PUT", "/v1/catalog/deregister", json={"Node": "n1"})
     async with stream(api, "/v1/health/service/web", last.id) as back:
@@ -267,7 +268,7 @@ async def test_streams_are_limited() -> None:
             await events.next()
             status, text, _ = await api.ask("GET", "/v1/catalog/services", headers=EVENTS)
             assert (status, text) == (429, "1 streams are open already; retry later")
-        await until(lambda: not api.server.hub.count)
+        await eventually(lambda: not api.server.hub.count)
         async with stream(api, "/v1/catalog/services") as events:
             await events.next()
 

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.server.conftest import Running, until
+from tests.server.conftest import Running
+from tests.support.waiting import eventually
 
 SERF = {"Name": "Serf Health Status", "CheckID": "serfHealth", "Status": "passing"}
 
@@ -281,7 +282,7 @@ async def test_get_on_a_write_is_405(api: Running) -> None:
     assert answer.headers["Allow"] == "OPTIONS,PUT"
 
 
-async def test_wish_02_a_watch_wakes_only_for_its_data(api: Running) -> None:
+async def test_a_watch_wakes_only_for_its_data(api: Running) -> None:
     """A watch of a service, key or prefix does not return for changes of others."""
     await _web(api, "n1")
     await api.json("PUT", "/v1/kv/mine/a", data=b"1")
@@ -299,7 +300,7 @@ async def test_wish_02_a_watch_wakes_only_for_its_data(api: Running) -> None:
         await api.register("n2", "other")
         await api.json("PUT", "/v1/kv/yours/a", data=b"1")
         await api.json("PUT", "/v1/kv/single2", data=b"1")
-        # The same content again changes nothing, so it wakes nobody (wish 5).
+        # The same content again changes nothing, so it wakes nobody.
         await _web(api, "n1")
         # A fourth watch and its answer prove that wakes had their time.
         fourth = tasks.create_task(api.ask("GET", f"/v1/kv/x?index={await api.index('/v1/kv/x')}"))
@@ -336,7 +337,7 @@ async def test_a_watch_of_a_service_learns_of_its_end_and_return(api: Running) -
     assert seen == sorted(set(seen))
 
 
-async def test_wish_08_indexes_never_go_back(api: Running) -> None:
+async def test_indexes_never_go_back(api: Running) -> None:
     """Through writes, deletions and a restore, no endpoint's index falls."""
     paths = [
         "/v1/kv/k",
@@ -440,4 +441,4 @@ async def test_stopping_ends_blocked_queries(api: Running) -> None:
         tasks.create_task(api.server.stop())
     status, _, answer = blocked.result()
     assert (status, answer.headers["X-Raftreg-Error"]) == (500, "not_proposed")
-    await until(lambda: not api.server.hub.count)
+    await eventually(lambda: not api.server.hub.count)

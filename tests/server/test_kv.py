@@ -11,7 +11,8 @@ import aiohttp
 import pytest
 import yarl
 
-from tests.server.conftest import Running, until
+from tests.server.conftest import Running
+from tests.support.waiting import eventually
 
 SERF = {"Name": "Serf Health Status", "CheckID": "serfHealth", "Status": "passing"}
 
@@ -280,7 +281,7 @@ async def test_a_client_that_leaves_is_forgotten(api: Running) -> None:
         )
         await api.waiting(1)
         blocked.cancel()
-    await until(lambda: not api.server.hub.count)
+    await eventually(lambda: not api.server.hub.count)
 
 
 async def test_a_request_id_is_checked(api: Running) -> None:

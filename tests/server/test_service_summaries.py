@@ -16,8 +16,9 @@ from raftreg.http.reads.service_summaries import Selection, Summaries
 from raftreg.http.reads.watch import RenderedCache
 from raftreg.model import Check, Node, ServiceInstance, Status
 from tests.server.access_rig import turn_on
-from tests.server.conftest import Running, until
+from tests.server.conftest import Running
 from tests.server.test_delta_streams import EVENTS, stream
+from tests.support.waiting import eventually
 
 PATH = "/v1/health/services"
 EVERYTHING = Selection((), (), None)
@@ -120,7 +121,7 @@ async def test_the_first_stream_lets_other_tasks_run(
             assert len((await one.next())["Rows"]) == len((await other.next())["Rows"]) == 20
         assert len(made) == len({turn for _, turn in made}) == 20
         made.clear()
-        await until(lambda: not api.server.hub.count)
+        await eventually(lambda: not api.server.hub.count)
         await api.register("n1", Check={"CheckID": "host", "Status": "critical"})
         async with stream(api, PATH) as again:
             assert (await again.next())["Rows"][0]["Critical"] == 1

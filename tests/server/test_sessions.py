@@ -117,7 +117,7 @@ async def test_a_session_lasts_two_ttls(timed: Running) -> None:
     assert timed.server.leases.expired_sessions == 1
 
 
-async def test_wish_06_a_session_expires_after_its_ttl() -> None:
+async def test_a_session_expires_after_its_ttl() -> None:
     """With a multiplier of 1 the session exists at its TTL, and has ended a second later."""
     async with running(ManualClock(), session_ttl_multiplier=1.0, session_ttl_min_s=2.0) as timed:
         session = await _unbound_session(timed, TTL="2s")
@@ -136,7 +136,7 @@ async def test_a_renewed_session_lives(timed: Running) -> None:
     assert timed.server.leases.session_count == 1
 
 
-async def test_wish_06_a_new_leader_gives_every_lease_a_full_term(timed: Running) -> None:
+async def test_a_new_leader_gives_every_lease_a_full_term(timed: Running) -> None:
     """A session that was about to expire lives two TTLs from the change of the leader on."""
     session = await _unbound_session(timed, TTL="10s")
     timed.advance(19.9)

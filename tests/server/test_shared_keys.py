@@ -21,8 +21,9 @@ from raftreg.core.commands import SharedKeysSet
 from raftreg.core.shared_keys import SharedKeys
 from raftreg.server.api.shared_keys import PATH
 from tests.server.access_rig import by, token, turn_on
-from tests.server.conftest import Running, running, until
+from tests.server.conftest import Running, running
 from tests.server.test_delta_streams import EVENTS, stream
+from tests.support.waiting import eventually
 
 FENCE = "raftreg/bridge/.fence/"
 REQUEST_ID = {"X-Raftreg-Request-Id": "program-1/1/1"}
@@ -193,7 +194,7 @@ async def test_a_client_that_leaves_frees_its_connection_to_consul(
         await both.consul.waiting(1)
         assert (await raftreg.ask("GET", f"{query}&wait=1ms"))[0] == 429
         waiting.cancel()
-        await until(lambda: not raftreg.server.hub.count)
+        await eventually(lambda: not raftreg.server.hub.count)
         assert (await raftreg.ask("GET", f"{query}&wait=1ms"))[0] == 200
 
 

@@ -16,7 +16,7 @@ from typing import Any
 
 import aiohttp
 
-from tests.tools import find
+from tests.support.tools import find
 
 _FLAGS = (
     "--headless",

@@ -14,7 +14,7 @@ import pytest
 from raftreg.mesh.resilience.breaker import State
 from tests.mesh.report_stand import BAD, OK, Proxy, breaker
 from tests.server.conftest import Running
-from tests.tools import find
+from tests.support.tools import find
 from tests.ui.browser import ENTER, Browser
 from tests.ui.test_services import MARKUP, register
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from raftreg.clock import SystemClock
-from tests.server.conftest import Running, running, until
+from tests.server.conftest import Running, running
+from tests.support.waiting import eventually
 from tests.ui.browser import Browser
 from tests.ui.test_services import register
 
@@ -20,7 +21,7 @@ async def test_a_hidden_page_sends_no_request(api: Running, browser: Browser) ->
     await browser.shows("All services are healthy", "h1")
     assert api.server.hub.count == 1
     await browser.js(_SET_STATE, "hidden")
-    await until(lambda: not api.server.hub.count)
+    await eventually(lambda: not api.server.hub.count)
     await register(api, "api", "n1", "critical")
     await browser.js(_SET_STATE, "visible")
     await browser.shows("1 service critical", "h1")

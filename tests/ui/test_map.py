@@ -11,7 +11,7 @@ from raftreg.http.ui import routes
 from raftreg.mesh.types import Outcome
 from tests.mesh.report_stand import BAD, OK, Proxy
 from tests.server.conftest import Running
-from tests.tools import find
+from tests.support.tools import find
 from tests.ui.browser import ENTER, TAB, Browser
 from tests.ui.test_services import MARKUP, register
 

@@ -17,7 +17,8 @@ from raftreg.server.acl.bootstrap_reset import NAME
 from raftreg_cli.acl.rows import find
 from raftreg_cli.main import cli
 from tests.cli.conftest import Ran
-from tests.server.conftest import running, until
+from tests.server.conftest import running
+from tests.support.waiting import eventually
 
 
 class Shell:
@@ -44,7 +45,7 @@ async def shell(tmp_path):
     """Commands with the first management token."""
     acl = AccessSettings(enabled=True)
     async with running(SystemClock(), acl=acl, data_dir=str(tmp_path)) as api:
-        await until(lambda: api.machine.state.acl.is_on)
+        await eventually(lambda: api.machine.state.acl.is_on)
         found = Shell(api.url, tmp_path)
         ran = await found.run("acl", "bootstrap")
         secret = next(line.split()[1] for line in ran.out.splitlines() if "SecretID" in line)

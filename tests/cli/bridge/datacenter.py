@@ -19,7 +19,7 @@ from raftreg.errors import RaftregError
 from raftreg_cli.main import cli
 from tests.cli.conftest import command_line
 from tests.examples.programs import Program, Programs
-from tests.tools import find
+from tests.support.tools import find
 
 #: Management token of both registries, and the token of programs.
 ADMIN = "0f1b6a0e-0a1e-4d5a-8c1a-00000000000a"

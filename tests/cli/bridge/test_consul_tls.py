@@ -14,9 +14,9 @@ from click.testing import CliRunner
 from raftreg_cli.main import cli
 from tests.cli.conftest import Dev, Ran
 from tests.e2e.addresses import AddressBlock
-from tests.e2e.waiting import until
 from tests.examples.programs import Programs
-from tests.tools import find
+from tests.support.tools import find
+from tests.support.waiting import until
 
 SETTINGS = """
 ports {{ http = -1 https = 8501 }}

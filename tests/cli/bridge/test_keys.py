@@ -23,9 +23,9 @@ from raftreg_cli.main import cli
 from tests.cli.conftest import Ran, command_line
 from tests.compat.sides import HTTP_PORT, RAFTREG, Side
 from tests.e2e.addresses import AddressBlock
-from tests.e2e.waiting import until
 from tests.examples.programs import Program, Programs
-from tests.tools import find
+from tests.support.tools import find
+from tests.support.waiting import until
 
 _ANSWER_S_MAX = 60.0
 

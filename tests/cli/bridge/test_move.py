@@ -20,9 +20,9 @@ from tests.cli.bridge.test_bridge import address
 from tests.cli.conftest import command_line
 from tests.compat.sides import Side, both
 from tests.e2e.addresses import AddressBlock
-from tests.e2e.waiting import until
 from tests.examples.programs import Program, Programs
-from tests.tools import find
+from tests.support.tools import find
+from tests.support.waiting import until
 
 _HOST = "host-3"
 

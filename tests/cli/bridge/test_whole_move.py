@@ -23,8 +23,8 @@ from tests.cli.bridge.datacenter import (
     LookUps,
 )
 from tests.e2e.addresses import AddressBlock
-from tests.e2e.waiting import until
-from tests.streams import stream_server
+from tests.support.streams import stream_server
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

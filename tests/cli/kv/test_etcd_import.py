@@ -19,9 +19,9 @@ from raftreg_cli.kv.etcd import Etcd
 from raftreg_cli.kv.etcd_import import Copier, Imported
 from tests.cli.conftest import Dev, Ran
 from tests.e2e.addresses import AddressBlock
-from tests.e2e.waiting import until
 from tests.examples.programs import Programs
-from tests.tools import find
+from tests.support.tools import find
+from tests.support.waiting import until
 
 
 def text(data: bytes) -> str:

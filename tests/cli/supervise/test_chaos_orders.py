@@ -6,7 +6,7 @@ import asyncio
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -23,7 +23,8 @@ from raftreg.mesh.chaos.orders import Order
 from raftreg_cli.supervise.chaos_orders import OrderFollower, holds_raftreg
 from raftreg_cli.supervise.child import Child
 from tests.cli.conftest import Dev, command_line
-from tests.processes import runs
+from tests.support.processes import runs
+from tests.support.waiting import eventually
 
 _WAIT_S_MAX = 30.0
 #: Starts a descendant, says both numbers, and waits.
@@ -127,13 +128,6 @@ class Ran:
         return found
 
 
-async def until(condition: Callable[[], object]) -> None:
-    """Return when the condition holds."""
-    async with asyncio.timeout(_WAIT_S_MAX):
-        while not condition():  # noqa: ASYNC110 - any condition
-            await asyncio.sleep(0.02)
-
-
 @asynccontextmanager
 async def run(
     http: str, *options: str, command: Sequence[str] = ("run", "--name", "w")
@@ -161,9 +155,9 @@ async def test_a_program_is_paused_with_its_descendants_while_it_is_ordered() ->
     """It goes on when the order is withdrawn."""
     async with agent() as found, run(found.http) as ran:
         found.order(FaultKind.PAUSE)
-        await until(lambda: ran.are("stopped"))
+        await eventually(lambda: ran.are("stopped"))
         found.orders = []
-        await until(lambda: ran.are("running"))
+        await eventually(lambda: ran.are("running"))
         assert found.asked[-1]["able"] == "pause"
 
 
@@ -172,37 +166,37 @@ async def test_a_paused_program_goes_on_when_a_process_dies(victim: str) -> None
     """Whichever of them is killed."""
     async with agent() as found, run(found.http) as ran:
         found.order(FaultKind.PAUSE, for_ms=2000 if victim == "agent" else 10_000)
-        await until(lambda: ran.are("stopped"))
+        await eventually(lambda: ran.are("stopped"))
         if victim == "run":
             ran.process.kill()
-            await until(lambda: not psutil.pid_exists(ran.pids[0]) or ran.are("running"))
+            await eventually(lambda: not psutil.pid_exists(ran.pids[0]) or ran.are("running"))
         elif victim == "guard":
             found.orders = []
             os.kill(ran.guard(), signal.SIGKILL)
-            await until(lambda: ran.are("running"))
+            await eventually(lambda: ran.are("running"))
         else:
             await found.stop()
-            await until(lambda: ran.are("running"))
+            await eventually(lambda: ran.are("running"))
 
 
 async def test_a_paused_program_goes_on_without_its_parent_and_the_guard() -> None:
     """Both are killed at the same moment. A second guard is left."""
     async with agent() as found, run(found.http) as ran:
         found.order(FaultKind.PAUSE)
-        await until(lambda: ran.are("stopped"))
+        await eventually(lambda: ran.are("stopped"))
         guard = ran.guard()
         ran.process.send_signal(signal.SIGSTOP)  # so that it can't notice the end of the guard
         os.kill(guard, signal.SIGKILL)
-        await until(lambda: ran.are("running"))
+        await eventually(lambda: ran.are("running"))
         ran.process.kill()
-        await until(lambda: not psutil.pid_exists(ran.pids[0]))
+        await eventually(lambda: not psutil.pid_exists(ran.pids[0]))
 
 
 async def test_a_paused_program_can_be_ended() -> None:
     """SIGTERM reaches it although the fault is still ordered."""
     async with agent() as found, run(found.http) as ran:
         found.order(FaultKind.PAUSE)
-        await until(lambda: ran.are("stopped"))
+        await eventually(lambda: ran.are("stopped"))
         ran.process.send_signal(signal.SIGTERM)
         async with asyncio.timeout(_WAIT_S_MAX):
             assert await ran.process.wait() == 128 + signal.SIGTERM
@@ -217,18 +211,18 @@ async def test_a_program_of_a_sidecar_is_paused(dev: Dev, ends: str) -> None:
         await session.put(url, json={"Name": "w", "Port": 1}, raise_for_status=True)
     async with agent(f"http://{dev.http}") as found, run(found.http, command=command) as ran:
         found.order(FaultKind.PAUSE)
-        await until(lambda: ran.are("stopped"))
+        await eventually(lambda: ran.are("stopped"))
         assert "pause" in {each["able"] for each in found.asked}
         if ends == "order":
             found.orders = []
-            await until(lambda: ran.are("running"))
+            await eventually(lambda: ran.are("running"))
         elif ends == "SIGTERM":
             ran.process.send_signal(signal.SIGTERM)
             async with asyncio.timeout(_WAIT_S_MAX):
                 assert await ran.process.wait() == 128 + signal.SIGTERM
         else:
             ran.process.kill()
-            await until(lambda: not psutil.pid_exists(ran.pids[0]) or ran.are("running"))
+            await eventually(lambda: not psutil.pid_exists(ran.pids[0]) or ran.are("running"))
 
 
 async def test_a_program_is_killed_once_and_started_again() -> None:
@@ -239,7 +233,7 @@ async def test_a_program_is_killed_once_and_started_again() -> None:
         second = (await ran.started())[0]
         assert second != first
         asked = len(found.asked)
-        await until(lambda: len(found.asked) > asked + 5)
+        await eventually(lambda: len(found.asked) > asked + 5)
         assert runs(second)
         assert found.asked[-1]["able"] == "kill,pause"
         assert found.asked.count({"instance": "w", "killed": "7"}) == 1
@@ -254,9 +248,9 @@ async def test_the_inner_of_two_processes_kills(dev: Dev) -> None:
         run(found.http, command=(*outer, *inner)) as ran,
     ):
         first = ran.pids[0]
-        await until(lambda: "kill,pause" in {each["able"] for each in found.asked})
+        await eventually(lambda: "kill,pause" in {each["able"] for each in found.asked})
         found.order(FaultKind.KILL)
-        await until(lambda: not psutil.pid_exists(first))
+        await eventually(lambda: not psutil.pid_exists(first))
         found.orders = []
         assert (await ran.started())[0] != first
 
@@ -265,16 +259,16 @@ async def test_a_response_that_is_no_order_does_no_harm() -> None:
     """The program goes on, and the next order counts."""
     async with agent() as found, run(found.http) as ran:
         found.orders = [{"Experiment": 7}]
-        await until(lambda: len(found.asked) > 1)
+        await eventually(lambda: len(found.asked) > 1)
         found.order(FaultKind.PAUSE)
-        await until(lambda: ran.are("stopped"))
+        await eventually(lambda: ran.are("stopped"))
 
 
 async def test_without_restart_a_kill_is_refused() -> None:
     """The order is ignored even if the leader should send it."""
     async with agent() as found, run(found.http) as ran:
         found.order(FaultKind.KILL)
-        await until(lambda: len(found.asked) > 10)
+        await eventually(lambda: len(found.asked) > 10)
         assert ran.process.returncode is None
 
 
@@ -290,7 +284,7 @@ async def test_parts_of_raftreg_are_never_hit() -> None:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-c", "import time; time.sleep(100)", *words)
         )
-        await until(lambda pid=process.pid: len(psutil.Process(pid).cmdline()) > 3)
+        await eventually(lambda pid=process.pid: len(psutil.Process(pid).cmdline()) > 3)
         assert holds_raftreg(process.pid) is expected
         program = Child(process)
         command = ("sh", "-c", "raftreg proxy")

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from raftreg_cli.supervise.invoke import OUTPUT_BYTES_MAX, Ended, invoke
-from tests.e2e.waiting import until
-from tests.processes import runs
+from tests.support.processes import runs
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("size_bytes", [0, 10, 3_000_000])

@@ -19,7 +19,7 @@ from raftreg_cli.main import cli
 from raftreg_cli.template import files
 from tests.cli.conftest import Dev, Ran, command_line
 from tests.cli.relay import Relay
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _STOP_S_MAX = 20.0
 #: Appends a line; fails while the file given second exists.

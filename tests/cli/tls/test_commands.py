@@ -17,7 +17,7 @@ from raftreg.config.tls import TlsSettings
 from raftreg_cli.main import cli
 from tests.http.fastpath.test_https import talk
 from tests.http.tls_rig import listening
-from tests.tools import find
+from tests.support.tools import find
 
 HOT = b"GET /hot HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"
 

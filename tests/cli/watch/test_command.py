@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from raftreg.client.api import RegistryClient
 from raftreg_cli.watch.plan import Kind, Pending
 from tests.cli.conftest import Dev, Ran, command_line
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _WAIT_S_MAX = 30.0
 #: Writes what it was told to a file, line by line; holds a lock file while it runs.

@@ -30,7 +30,7 @@ from tests.dataplane.client.rigs import (
     running,
     says,
 )
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 def at(address: str, *, secure: bool = False) -> list[Endpoint]:

@@ -11,7 +11,7 @@ from raftreg.model import ConfigEntry, Node, ServiceInstance
 from tests.agent.mesh import Server, servers, settings_for
 from tests.agent.mesh import running as agent_running
 from tests.client.rigs import running, says
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 def put(registry: Server, name: str, address: str, **meta: str) -> None:

@@ -29,7 +29,8 @@ from raftreg.mesh.proxy_config import (
     UpstreamBody,
 )
 from raftreg.model import ConfigEntry
-from tests.streams import stream_server
+from tests.support.streams import stream_server
+from tests.support.waiting import eventually
 
 Talk = Callable[["Peer"], Awaitable[None]]
 #: Time limit of a test, for one that hangs.
@@ -239,7 +240,7 @@ class Rig:
 
     async def connections(self, count: int) -> list[DownstreamConnection]:
         """Wait for a number of client connections, and return them."""
-        await until(lambda: len(self.proxy._connections) == count)
+        await eventually(lambda: len(self.proxy._connections) == count)
         return list(self.proxy._connections)
 
     def leave(self) -> None:
@@ -305,9 +306,3 @@ async def rig(
             for each in instances:
                 await each.stop()
         assert found.at_rest()
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    """Wait for a condition."""
-    while not holds():  # noqa: ASYNC110 - there is no event for what a test looks at
-        await asyncio.sleep(0.002)

@@ -9,7 +9,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.dataplane.http.pair import between
-from tests.dataplane.http.rig import Peer, Talk, echo, field, rig, status_of, until
+from tests.dataplane.http.rig import Peer, Talk, echo, field, rig, status_of
+from tests.support.waiting import eventually
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 OLD = b"GET / HTTP/1.0\r\n\r\n"
@@ -352,6 +353,6 @@ async def test_instance_that_is_gone() -> None:
         await proxy.ask(GET)
         assert not closed.is_set()
         proxy.apply_endpoints()
-        await until(closed.is_set)
+        await eventually(closed.is_set)
         head, _ = await proxy.ask(GET)
         assert (status_of(head), field(head, "x-raftreg-reason")) == (503, "no-healthy-instance")

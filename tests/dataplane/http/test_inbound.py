@@ -12,8 +12,9 @@ from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.mesh.proxy_config import Endpoint, InboundBody
 from tests.dataplane.authority_stand import authority_stand
-from tests.dataplane.http.rig import Instance, Peer, config, echo, field, rig, status_of, until
+from tests.dataplane.http.rig import Instance, Peer, config, echo, field, rig, status_of
 from tests.dataplane.http.test_tunnels import UPGRADE, parrot
+from tests.support.waiting import eventually
 
 GET = b"GET /x HTTP/1.1\r\nHost: api\r\n"
 
@@ -100,7 +101,7 @@ async def test_tunnel_through_both() -> None:
         assert await caller.take(10 + len(sent)) == b"helloearly" + sent
         caller.writer.write_eof()
         assert await caller.rest() == b"bye"
-        await until(lambda: calling.at_rest() and called.at_rest())
+        await eventually(lambda: calling.at_rest() and called.at_rest())
     await service.stop()
 
 
@@ -123,7 +124,7 @@ async def test_tunnel_of_one_who_is_denied_later() -> None:
             assert await caller.take(5) in (b"hello", b"xxxxx")
             called.apply(config({}, inbound=inbound(service.port, *intentions)))
         await caller.rest()
-        await until(lambda: calling.at_rest() and called.at_rest())
+        await eventually(lambda: calling.at_rest() and called.at_rest())
     await service.stop()
 
 

@@ -6,7 +6,8 @@ import asyncio
 
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.observe import Exchange, Observer
-from tests.dataplane.http.rig import Peer, config, echo, field, rig, status_of, until
+from tests.dataplane.http.rig import Peer, config, echo, field, rig, status_of
+from tests.support.waiting import eventually
 
 GET = b"GET /x HTTP/1.1\r\nHost: api\r\n\r\n"
 
@@ -23,7 +24,7 @@ async def test_drain() -> None:
     async with rig(talk) as proxy:
         idle, busy = await proxy.caller(), await proxy.caller()
         busy.send(GET)
-        await until(lambda: proxy.engine.outbound.calls == 1)
+        await eventually(lambda: proxy.engine.outbound.calls == 1)
         async with asyncio.TaskGroup() as tasks:
             draining = tasks.create_task(proxy.proxy.drain(10.0))
             assert await idle.rest() == b""
@@ -60,7 +61,7 @@ async def test_connections_grow_old() -> None:
     async with rig(talk) as proxy:
         await proxy.ask(GET)
         proxy.proxy.sweep()  # the instance itself would close it in a second
-        await until(gone.is_set)
+        await eventually(gone.is_set)
 
 
 async def test_drain_ends() -> None:
@@ -72,10 +73,10 @@ async def test_drain_ends() -> None:
     async with rig(talk) as proxy:
         caller = await proxy.caller()
         caller.send(GET)
-        await until(lambda: proxy.engine.outbound.calls == 1)
+        await eventually(lambda: proxy.engine.outbound.calls == 1)
         await proxy.proxy.drain(0.02)
         assert await caller.rest() in {b"", b"(reset)"}
-        await until(proxy.at_rest)
+        await eventually(proxy.at_rest)
 
 
 async def test_upstream_that_comes() -> None:
@@ -85,7 +86,7 @@ async def test_upstream_that_comes() -> None:
         port = proxy.listen(proxy.proxy.outbound())
         caller = await proxy.caller(port)
         caller.send(b"GET http://other.service.consul/ HTTP/1.1\r\nHost: x\r\n\r\n")
-        await until(lambda: asked == ["other"])
+        await eventually(lambda: asked == ["other"])
         assert proxy.engine.config is not None
         (endpoints,) = proxy.engine.config.endpoints.values()
         proxy.apply(config({"other": endpoints}, revision="2"))
@@ -113,7 +114,7 @@ async def test_upstream_that_comes_too_late() -> None:
         caller.send(b"GET http://other/ HTTP/1.1\r\nHost: x\r\n\r\n")
         assert status_of((await caller.answer())[0]) == 404
         caller.send(b"POST http://api/ HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
-        await until(lambda: asked == 1)
+        await eventually(lambda: asked == 1)
         assert proxy.engine.config is not None
         (endpoints,) = proxy.engine.config.endpoints.values()
         proxy.apply(config({"other": endpoints, "api": endpoints}, revision="2"))

@@ -12,7 +12,7 @@ import pytest
 import trustme
 
 from raftreg.tls.transport import TlsChannel, TlsTransport
-from tests.dataplane.http.rig import until
+from tests.support.waiting import eventually
 
 
 class Talk(asyncio.Protocol):
@@ -80,7 +80,7 @@ async def joined(
         server.close()
         for each in (secured, accepted):
             each.abort()
-        await until(lambda: accepted._raw.is_closing() and secured._raw.is_closing())
+        await eventually(lambda: accepted._raw.is_closing() and secured._raw.is_closing())
         await asyncio.sleep(0.001)  # they are closed in the loop's next turn
 
 
@@ -92,16 +92,16 @@ async def test_talk(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
         secured.write(b"hello")
         secured.writelines([b" ", b"you"])
         secured.write(large)
-        await until(lambda: len(theirs.heard) == 9 + len(large))
+        await eventually(lambda: len(theirs.heard) == 9 + len(large))
         assert theirs.heard == b"hello you" + large
         secured.write_eof()
-        await until(lambda: theirs.ended)
+        await eventually(lambda: theirs.ended)
         theirs.transport.write(b"bye")
         theirs.transport.close()
-        await until(lambda: ours.ended)
+        await eventually(lambda: ours.ended)
         assert ours.heard == b"bye"
         secured.close()
-        await until(lambda: ours.lost and theirs.lost)
+        await eventually(lambda: ours.lost and theirs.lost)
 
 
 async def test_protocol_that_is_replaced(
@@ -117,10 +117,10 @@ async def test_protocol_that_is_replaced(
 
     async with joined(*contexts, ours=First()) as (secured, ours, theirs):
         await secured.ready
-        await until(lambda: hasattr(theirs, "transport"))
+        await eventually(lambda: hasattr(theirs, "transport"))
         theirs.transport._channel.send(b"bye")  # sent with the end, in one piece
         theirs.transport.write_eof()
-        await until(lambda: ours.ended or second.ended)
+        await eventually(lambda: ours.ended or second.ended)
         assert (ours.heard, ours.ended, second.ended) == (b"bye", False, True)
 
 
@@ -128,13 +128,13 @@ async def test_flow(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
     """A peer that does not read pauses the writer."""
     async with joined(*contexts) as (secured, ours, theirs):
         await secured.ready
-        await until(lambda: hasattr(theirs, "transport"))
+        await eventually(lambda: hasattr(theirs, "transport"))
         theirs.transport.pause_reading()
         while not ours.paused:
             secured.write(bytes(100_000))
         assert secured.get_write_buffer_size() > 0
         theirs.transport.resume_reading()
-        await until(lambda: not ours.paused)
+        await eventually(lambda: not ours.paused)
 
 
 async def test_stranger(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
@@ -150,7 +150,7 @@ async def test_cut_off(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
     """An end that is not told by TLS is none: who cuts a connection can't make an answer end."""
     async with joined(*contexts) as (secured, ours, theirs):
         await secured.ready
-        await until(lambda: hasattr(theirs, "transport"))
+        await eventually(lambda: hasattr(theirs, "transport"))
         theirs.transport._raw.write_eof()
-        await until(lambda: ours.lost)
+        await eventually(lambda: ours.lost)
         assert not ours.ended

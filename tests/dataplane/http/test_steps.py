@@ -11,7 +11,8 @@ import pytest
 from raftreg.mesh.events import CallEnded
 from raftreg.mesh.proxy_config import Endpoint
 from raftreg.model import ConfigEntry
-from tests.dataplane.http.rig import Peer, config, echo, field, length_of, rig, status_of, until
+from tests.dataplane.http.rig import Peer, config, echo, field, length_of, rig, status_of
+from tests.support.waiting import eventually
 
 GET = b"GET /x?q=1 HTTP/1.1\r\nHost: a\r\n\r\n"
 UNGUARDED = {"Outlier": {"Enabled": False}, "Breaker": {"Enabled": False}}
@@ -61,7 +62,7 @@ async def test_out_of_time() -> None:
         head, _ = await proxy.ask(GET)
         assert (status_of(head), field(head, "x-raftreg-reason")) == (504, "upstream-failed")
         assert field(head, "x-raftreg-detail") == "timeout"
-        await until(gone.is_set)
+        await eventually(gone.is_set)
     async with rig(hang, api={"Timeouts": {"Request": "30ms"}}) as proxy:
         head, _ = await proxy.ask(GET)
         assert (status_of(head), field(head, "x-raftreg-reason")) == (504, "deadline-exceeded")
@@ -122,7 +123,7 @@ async def test_queue() -> None:
             caller.send(GET)
             (state,) = proxy.engine.outbound.targets()
             if at < 3:
-                await until(lambda: state.bulkhead.waiting == at)  # noqa: B023 - called at once
+                await eventually(lambda: state.bulkhead.waiting == at)  # noqa: B023 - called at once
         head, _ = await callers[3].answer()
         assert (status_of(head), field(head, "x-raftreg-reason")) == (503, "overload")
         assert field(head, "x-raftreg-detail") == "queue-full"
@@ -204,7 +205,7 @@ async def test_large_and_slow() -> None:
         caller.send(GET)
         await caller.take(100_000)
         caller.reset()
-        await until(proxy.at_rest)
+        await eventually(proxy.at_rest)
 
 
 async def test_substitutes() -> None:
@@ -323,7 +324,7 @@ async def test_swapped_under_way() -> None:
     async with rig(talk) as proxy:
         caller = await proxy.caller()
         caller.send(GET)
-        await until(lambda: proxy.engine.outbound.calls == 1)
+        await eventually(lambda: proxy.engine.outbound.calls == 1)
         proxy.apply(config({"other": ()}, revision="2"))
         go_on.set()
         assert (await caller.answer())[1] == b"old"

@@ -7,7 +7,8 @@ import socket
 from typing import Any
 
 from raftreg.dataplane.http.limits import Limits
-from tests.dataplane.http.rig import Peer, echo, field, rig, status_of, until
+from tests.dataplane.http.rig import Peer, echo, field, rig, status_of
+from tests.support.waiting import eventually
 
 CHUNKED = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
@@ -96,7 +97,7 @@ async def test_slow_reader() -> None:
         caller.writer.transport.pause_reading()  # type: ignore[attr-defined]  # it is a read one, too
         caller.send(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
         (connection,) = await proxy.connections(1)
-        await until(lambda: connection.write_paused)
+        await eventually(lambda: connection.write_paused)
         seen = -1
         while seen != sent_bytes:
             seen = sent_bytes
@@ -137,10 +138,10 @@ async def test_requests_of_who_never_reads() -> None:
         caller.writer.transport.pause_reading()  # type: ignore[attr-defined]  # it is a read one, too
         caller.send(ask * 40)
         (connection,) = await proxy.connections(1)
-        await until(lambda: connection.write_paused and proxy.at_rest())
+        await eventually(lambda: connection.write_paused and proxy.at_rest())
         caller.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % (16 * MB))
         caller.send(bytes(16 * MB))
-        await until(lambda: not connection.transport.is_reading())
+        await eventually(lambda: not connection.transport.is_reading())
         caller.writer.transport.resume_reading()  # type: ignore[attr-defined]
         for _ in range(41):
             assert len((await caller.answer())[1]) == 200_000
@@ -169,7 +170,7 @@ async def test_bad_end_of_a_body() -> None:
             if mark == b"wait":
                 assert status_of((await caller.answer())[0]) == 400
             assert await caller.rest() in {b"", b"hello", b"(reset)"}
-            await until(proxy.at_rest)
+            await eventually(proxy.at_rest)
 
 
 async def test_instance_that_does_not_read() -> None:
@@ -189,7 +190,7 @@ async def test_instance_that_does_not_read() -> None:
         caller.send(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % (32 * MB))
         caller.send(bytes(32 * MB))
         (connection,) = await proxy.connections(1)
-        await until(lambda: not connection.transport.is_reading())
+        await eventually(lambda: not connection.transport.is_reading())
         go_on.set()
         assert status_of((await caller.answer())[0]) == 200
 
@@ -252,7 +253,7 @@ async def test_repeat_in_the_middle_of_a_body() -> None:
     async with rig(talk) as proxy:
         caller = await proxy.caller()
         caller.send(b"PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\none\r\n")
-        await until(lambda: bool(seen))
+        await eventually(lambda: bool(seen))
         caller.send(b"3\r\ntwo\r\n0\r\n\r\n")
         assert status_of((await caller.answer())[0]) == 200
         assert seen == [b"3\r\none", b"onetwo"]
@@ -361,12 +362,12 @@ async def test_caller_that_leaves() -> None:
             before = gone
             caller = await proxy.caller()
             caller.send(request)
-            await until(lambda: proxy.engine.outbound.calls == 1)
+            await eventually(lambda: proxy.engine.outbound.calls == 1)
             if b"half" in request:
                 await caller.head()
             caller.close()
-            await until(lambda: gone == before + 1)  # noqa: B023 - it is called in this turn
-            await until(proxy.at_rest)
+            await eventually(lambda: gone == before + 1)  # noqa: B023 - it is called in this turn
+            await eventually(proxy.at_rest)
 
 
 async def test_both_sides_leave() -> None:
@@ -384,7 +385,7 @@ async def test_both_sides_leave() -> None:
         callers = [socket.create_connection(("127.0.0.1", proxy.port)) for _ in range(5)]
         for caller in callers:
             caller.sendall(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
-        await until(lambda: len(peers) == len(callers))
+        await eventually(lambda: len(peers) == len(callers))
         for peer in peers:  # at once: a transport would close it a little later
             own = peer.writer.get_extra_info("socket").fileno()
             with socket.fromfd(own, socket.AF_INET, socket.SOCK_STREAM) as closing:
@@ -392,7 +393,7 @@ async def test_both_sides_leave() -> None:
         for caller in callers:
             await asyncio.sleep(0)
             caller.close()
-        await until(proxy.at_rest)
+        await eventually(proxy.at_rest)
     assert faults == []
 
 

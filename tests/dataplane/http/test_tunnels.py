@@ -7,7 +7,8 @@ import socket
 import struct
 
 from raftreg.mesh.proxy_config import Endpoint
-from tests.dataplane.http.rig import PATIENCE_S, Peer, echo, field, rig, status_of, until
+from tests.dataplane.http.rig import PATIENCE_S, Peer, echo, field, rig, status_of
+from tests.support.waiting import eventually
 
 UPGRADE = (
     b"GET /chat HTTP/1.1\r\nHost: a\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n"
@@ -41,7 +42,7 @@ async def test_upgrade() -> None:
         assert proxy.engine.outbound.calls == 1
         caller.writer.write_eof()
         assert await caller.rest() == b"bye"
-        await until(proxy.at_rest)
+        await eventually(proxy.at_rest)
 
 
 async def test_upgrade_refused() -> None:
@@ -92,7 +93,7 @@ async def test_caller_that_was_slow_before_the_switch() -> None:
         while not connection.transport.get_write_buffer_size():
             caller.send(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
             asked += 1
-            await until(lambda: answered == asked and proxy.at_rest())  # noqa: B023 - called at once
+            await eventually(lambda: answered == asked and proxy.at_rest())  # noqa: B023 - called at once
         caller.send(UPGRADE + b"\r\n")
         seen = -1
         while seen != sent_bytes or not seen:
@@ -101,7 +102,7 @@ async def test_caller_that_was_slow_before_the_switch() -> None:
         assert connection.transport.get_write_buffer_size() < MB
         caller.writer.transport.resume_reading()  # type: ignore[attr-defined]
         await caller.take(asked * 50_000)
-        await until(lambda: sent_bytes > seen)
+        await eventually(lambda: sent_bytes > seen)
 
 
 async def test_no_other_http() -> None:
@@ -138,13 +139,13 @@ async def test_either_side_leaves() -> None:
             b"switching protocols", b"Switching Protocols"
         )
         caller.close()
-        await until(proxy.at_rest)
+        await eventually(proxy.at_rest)
         caller = await proxy.caller()
         caller.send(UPGRADE + b"\r\n")
         await caller.head()
         caller.reset()
-        await until(gone.is_set)
-        await until(proxy.at_rest)
+        await eventually(gone.is_set)
+        await eventually(proxy.at_rest)
 
 
 async def test_a_break_is_passed_on() -> None:
@@ -165,7 +166,7 @@ async def test_a_break_is_passed_on() -> None:
         assert await caller.take(4) == b"half"
         caller.send(b"ok")
         assert await caller.rest() == b"(reset)"
-        await until(proxy.at_rest)
+        await eventually(proxy.at_rest)
 
 
 async def test_silent_tunnel() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -11,6 +11,7 @@ from raftreg.http.fastpath.connection import BUFFER_BYTES_MAX, REQUESTS_PER_TURN
 from raftreg.http.fastpath.head import HEAD_BYTES_MAX
 from raftreg.http.fastpath.router import BODY_BYTES_MAX
 from tests.http.fastpath_server import QUIET_TURNS, FastpathServer, serving
+from tests.support.waiting import eventually
 
 HOT = b"GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n\r\n"
 BLOCKED = b"GET /v1/kv/a?index=%d&wait=60s HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -24,11 +25,6 @@ async def fast() -> AsyncIterator[FastpathServer]:
     """A server with the fast path."""
     async with serving(fast_path=True, keepalive_s=8.0) as one:
         yield one
-
-
-async def _until(condition: Callable[[], object]) -> None:
-    while not condition():  # noqa: ASYNC110 - any condition, not only those with an event
-        await asyncio.sleep(0.001)
 
 
 def _taken_by_aiohttp(one: FastpathServer) -> int:
@@ -217,10 +213,10 @@ async def test_the_end_of_input_ends_a_blocking_query(fast: FastpathServer) -> N
     writer.write(PUT)
     await reader.readuntil(b"true")
     writer.write(BLOCKED % fast.server.reads.state.index)
-    await _until(lambda: fast.server.hub.count == 1)
+    await eventually(lambda: fast.server.hub.count == 1)
     writer.write_eof()
     assert await reader.read() == b""
-    await _until(lambda: fast.server.hub.count == 0)
+    await eventually(lambda: fast.server.hub.count == 0)
     await _close(writer)
 
 
@@ -236,7 +232,7 @@ async def test_a_stop_answers_waiting_clients(fast: FastpathServer) -> None:
     to_waiting.write(BLOCKED % fast.server.reads.state.index)
     to_idle.write(HOT)
     await idle.readuntil(b"]")
-    await _until(lambda: fast.server.hub.count == 1)
+    await eventually(lambda: fast.server.hub.count == 1)
     await fast.server.stop()
     last = await waiting.read()
     assert last.startswith(b"HTTP/1.1 5")

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import socket
 import stat
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -26,6 +26,7 @@ from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRouter
 from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.reply import Reply
 from raftreg.http.request_log import go_duration, level_changed
+from tests.support.waiting import eventually
 
 
 class Hello:
@@ -241,7 +242,7 @@ async def test_one_connection_too_many_gets_an_answer(fast_path: bool) -> None:
         writer.write(_request("GET /hot", "Host: a"))
         assert b" 200 " in await reader.read()
         writer.close()
-        await _until(lambda: len(listener._connections) == 1)
+        await eventually(lambda: len(listener._connections) == 1)
         assert b" 200 " in await _talk(listener.port, _request("GET /hot", "Host: a"))
         idle[0][1].close()
 
@@ -251,15 +252,10 @@ async def test_refused_connections_are_limited(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(listeners, "REFUSED_MAX", 2)
     async with listening(connections_max=1) as listener:
         opened = [await asyncio.open_connection("127.0.0.1", listener.port) for _ in range(6)]
-        await _until(lambda: listener._refused_total == 5)
+        await eventually(lambda: listener._refused_total == 5)
         assert len(listener._refused) <= 2
         for _, writer in opened:
             writer.close()
-
-
-async def _until(condition: Callable[[], object]) -> None:
-    while not condition():  # noqa: ASYNC110 - any condition, not only those with an event
-        await asyncio.sleep(0.001)
 
 
 # -- Unix socket ---------------------------------------------------------------------------------

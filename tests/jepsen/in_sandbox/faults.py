@@ -18,7 +18,7 @@ import msgspec
 from jepsen_like.environment.build import LocalEnvironment, Settings, build
 from jepsen_like.environment.hosts import DNS_PORT
 from jepsen_like.nemeses.network import FAULTS, NetworkFault, PartitionFlapping, UniformFault
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 BODY_BYTES = 8000  #: several times the burst of a link with little bandwidth
 

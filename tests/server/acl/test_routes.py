@@ -17,7 +17,8 @@ from raftreg.core.access.records import ANONYMOUS_ID, MANAGEMENT_ID
 from raftreg.core.access.rules import parse_rules
 from raftreg.server.acl.bootstrap_reset import LAST, NAME
 from raftreg.server.acl.recent_secrets import KEPT_S
-from tests.server.conftest import Running, running, until
+from tests.server.conftest import Running, running
+from tests.support.waiting import eventually
 
 UNKNOWN = "6f1b6a0e-0a1e-4d5a-8c1a-0123456789ab"
 KEYS = 'key_prefix "a/" { policy = "read" }'
@@ -51,7 +52,7 @@ async def controlled(data_dir: Path, *, enforce: bool) -> AsyncIterator[Acl]:
     """Start a server with access control; the requests are anonymous."""
     settings = AccessSettings(enabled=True, enforce=enforce)
     async with running(ManualClock(), acl=settings, data_dir=str(data_dir)) as api:
-        await until(lambda: api.machine.state.acl.is_on)
+        await eventually(lambda: api.machine.state.acl.is_on)
         yield Acl(api)
 
 

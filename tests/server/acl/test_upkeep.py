@@ -26,7 +26,8 @@ from raftreg.errors import ConfigurationError
 from raftreg.model import PreparedQuery, QueryService
 from raftreg.server.acl.upkeep import AccessUpkeep
 from raftreg.server.machine import RegistryMachine
-from tests.server.conftest import running, until
+from tests.server.conftest import running
+from tests.support.waiting import eventually
 
 SECRET = "0d5a3c2e-7f53-4bd9-8d75-6d2d9c1e4a11"
 
@@ -59,7 +60,7 @@ async def test_a_leader_turns_access_control_on(tmp_path: Path) -> None:
     acl = AccessSettings(enabled=True, initial_management_token_file=str(file))
     async with running(SystemClock(), acl=acl) as api:
         table = api.machine.state.acl
-        await until(lambda: table.token_with(hash_secret(SECRET)))
+        await eventually(lambda: table.token_with(hash_secret(SECRET)))
         assert table.settings.mode is Mode.AUDIT
         assert table.settings.bootstrap_index > 0
 

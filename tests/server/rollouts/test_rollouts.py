@@ -18,7 +18,7 @@ from raftreg.server.background import keep_running
 from raftreg.server.reserved_keys import ROLLOUTS
 from raftreg.server.rollouts.leader import SAVE_EVERY_S
 from tests.mesh.rollout.leg_rows import new, old
-from tests.server.conftest import until
+from tests.support.waiting import eventually
 
 V2 = 'Service.Meta.version == "v2"'
 PATH = "/v1/mesh/rollouts/api"
@@ -345,7 +345,7 @@ async def test_a_fault_in_the_judge_does_not_end_the_leader(service, monkeypatch
     monkeypatch.setattr("raftreg.server.background.RESTART_AFTER_S", 0.0)
     async with asyncio.TaskGroup() as tasks:
         running = tasks.create_task(keep_running("rollouts", rollouts.run))
-        await until(lambda: len(ticks) > 1)
+        await eventually(lambda: len(ticks) > 1)
         assert not running.done()
         running.cancel()
 

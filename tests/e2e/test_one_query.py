@@ -1,4 +1,4 @@
-"""Wish 13: one query for all services, with health, tags and metadata, filtered and paged."""
+"""One query for all services, with health, tags and metadata, filtered and paged."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ import pytest
 from raftreg.client import Consistency, Read, RegistryClient
 from tests.e2e.api import Api
 from tests.e2e.cluster import HTTP_PORT, Cluster
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _COUNT = 7
 
 
 @pytest.mark.parametrize("where", ["server", "agent", "view"])
-async def test_wish_13_all_services_in_pages_by_several_tags(
+async def test_all_services_in_pages_by_several_tags(
     cluster: Cluster, api: Api, where: str
 ) -> None:
     """The same answer at a server, through an agent, and from an agent's own view.
@@ -51,7 +51,7 @@ async def test_wish_13_all_services_in_pages_by_several_tags(
     assert [(row.name, row.passing, row.critical, row.nodes) for row in sums] == [(sick, 1, 1, 2)]
 
 
-async def test_wish_13_it_can_be_watched(cluster: Cluster, api: Api) -> None:
+async def test_it_can_be_watched(cluster: Cluster, api: Api) -> None:
     """With an index the query waits for the next change of any service's health."""
     agent = cluster.agents[0]
     instance = await api.register(agent, "wish13-watched")

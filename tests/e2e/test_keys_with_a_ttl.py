@@ -1,4 +1,4 @@
-"""Wish 15: keys that end by themselves, in their time, whatever happens to the servers."""
+"""Keys that end by themselves, in their time, whatever happens to the servers."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 TTL_S = 6
 
@@ -24,9 +24,7 @@ async def _gone(api: Api, member: Member, key: str) -> None:
     await until(f"{key} is gone", gone, poll_s=0.2)
 
 
-async def test_wish_15_a_key_ends_in_its_time_over_the_death_of_leaders(
-    cluster: Cluster, api: Api
-) -> None:
+async def test_a_key_ends_in_its_time_over_the_death_of_leaders(cluster: Cluster, api: Api) -> None:
     """Renewed, it lives on under each new leader; left alone, it ends, and never before its time.
 
     A watch of it through an agent is told of the end, and of nothing before.
@@ -59,7 +57,7 @@ async def test_wish_15_a_key_ends_in_its_time_over_the_death_of_leaders(
     assert not await api.kv_put(agent, key, b"", "?renew")
 
 
-async def test_wish_15_deadlines_survive_the_end_of_all_servers(cluster: Cluster, api: Api) -> None:
+async def test_deadlines_survive_the_end_of_all_servers(cluster: Cluster, api: Api) -> None:
     """All servers die at once: keys come back with what was left of their terms, then end."""
     agent = cluster.agents[1]
     assert await api.kv_put(agent, "wish15/short", b"x", f"?ttl={TTL_S}s")
@@ -75,7 +73,7 @@ async def test_wish_15_deadlines_survive_the_end_of_all_servers(cluster: Cluster
     assert "TTL" not in (await api.get(agent, "/v1/kv/wish15/long")).json()[0]
 
 
-async def test_wish_15_a_value_that_is_too_large_is_refused_with_the_limit(
+async def test_a_value_that_is_too_large_is_refused_with_the_limit(
     cluster: Cluster, api: Api
 ) -> None:
     """The text names the size and the limit, at a server and through an agent."""

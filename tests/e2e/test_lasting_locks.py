@@ -1,4 +1,4 @@
-"""Wish 6: locks and sessions survive a change of leaders, and end when they say."""
+"""Locks and sessions survive a change of leaders, and end when they say."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 TTL_S = 10  # the shortest that a session may have
 
@@ -22,7 +22,7 @@ async def _holder(api: Api, member: Member, key: str) -> str | None:
     return None if session is None else str(session)
 
 
-async def test_wish_06_a_lock_survives_the_death_of_the_leader_and_ends_on_time(
+async def test_a_lock_survives_the_death_of_the_leader_and_ends_on_time(
     cluster: Cluster, api: Api
 ) -> None:
     """The leader is killed: the holder keeps the lock, nobody else gets it, renewals go on.
@@ -57,7 +57,7 @@ async def test_wish_06_a_lock_survives_the_death_of_the_leader_and_ends_on_time(
     await api.put(other, f"/v1/session/destroy/{contender}")
 
 
-async def test_wish_06_sessions_of_a_dead_host_end_with_it(cluster: Cluster, api: Api) -> None:
+async def test_sessions_of_a_dead_host_end_with_it(cluster: Cluster, api: Api) -> None:
     """A session belongs to its agent's host: when that dies its locks are free, its keys gone."""
     dies, stays = cluster.agents
     releasing = await _session(api, dies, TTL="10m")
@@ -73,7 +73,7 @@ async def test_wish_06_sessions_of_a_dead_host_end_with_it(cluster: Cluster, api
     await until("both locks are free", ended)
 
 
-async def test_wish_06_a_session_ends_when_its_check_fails(cluster: Cluster, api: Api) -> None:
+async def test_a_session_ends_when_its_check_fails(cluster: Cluster, api: Api) -> None:
     """A session that depends on a node check is gone as soon as that check is critical."""
     agent = cluster.agents[0]
     check = {"Name": "wish06", "TTL": "10m", "Status": "passing"}

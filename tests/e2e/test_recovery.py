@@ -1,4 +1,4 @@
-"""Wish 7: a cluster comes back by itself, also with new addresses; no file is edited by hand."""
+"""A cluster comes back by itself, also with new addresses; no file is edited by hand."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
 from tests.e2e.dump import same_everywhere
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 async def _write(api: Api, member: Member, name: str) -> None:
@@ -18,9 +18,7 @@ async def _has(api: Api, member: Member, *names: str) -> bool:
     return all(tree.get(f"recovery/{name}") == name.encode() for name in names)
 
 
-async def test_wish_07_the_whole_cluster_and_a_majority_come_back(
-    cluster: Cluster, api: Api
-) -> None:
+async def test_the_whole_cluster_and_a_majority_come_back(cluster: Cluster, api: Api) -> None:
     """All servers killed, then two of three: started again, they go on where they were."""
     await _write(api, cluster.servers[0], "before")
     cluster.kill()
@@ -34,9 +32,7 @@ async def test_wish_07_the_whole_cluster_and_a_majority_come_back(
     await _write(api, cluster.servers[2], "after")
 
 
-async def test_wish_07_all_servers_come_back_with_new_addresses(
-    new_cluster: NewCluster, api: Api
-) -> None:
+async def test_all_servers_come_back_with_new_addresses(new_cluster: NewCluster, api: Api) -> None:
     """Every server and agent moves to another network: data, membership and hosts follow."""
     cluster = new_cluster(servers=3, agents=1)
     await api.settled(cluster)
@@ -64,7 +60,7 @@ async def test_wish_07_all_servers_come_back_with_new_addresses(
     await until("the instance's new address", instance_moved)
 
 
-async def test_wish_07_servers_move_one_by_one_and_a_wiped_one_is_taken_back(
+async def test_servers_move_one_by_one_and_a_wiped_one_is_taken_back(
     new_cluster: NewCluster, api: Api
 ) -> None:
     """A server that moves is found again; one that lost its disk comes back with all data."""

@@ -1,4 +1,4 @@
-"""Wish 10: a renamed or reinstalled host, or one with a new address, needs no clean-up."""
+"""A renamed or reinstalled host, or one with a new address, needs no clean-up."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 async def _nodes(api: Api, server: Member) -> dict[str, dict[str, Any]]:
@@ -15,7 +15,7 @@ async def _nodes(api: Api, server: Member) -> dict[str, dict[str, Any]]:
     return {row["Node"]: row for row in rows}
 
 
-async def test_wish_10_a_host_may_change_its_name_disk_and_address(
+async def test_a_host_may_change_its_name_disk_and_address(
     new_cluster: NewCluster, api: Api
 ) -> None:
     """Killed and started with another name, then without its data, then elsewhere: one node each.

@@ -1,4 +1,4 @@
-"""Wish 5: registering again, a reload or a restart never makes a healthy instance critical."""
+"""Registering again, a reload or a restart never makes a healthy instance critical."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.deltas import following
 from tests.e2e.targets import target
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 def _body(name: str, url: str) -> dict[str, Any]:
@@ -24,7 +24,7 @@ async def _healthy(api: Api, member: Member, name: str) -> bool:
     return await api.passing(member, name) == {name}
 
 
-async def test_wish_05_registering_again_keeps_the_health(cluster: Cluster, api: Api) -> None:
+async def test_registering_again_keeps_the_health(cluster: Cluster, api: Api) -> None:
     """An instance registered again, with the same or another definition, stays passing."""
     agent = cluster.agents[0]
     async with target() as service, following(cluster.servers) as deltas:
@@ -45,7 +45,7 @@ async def test_wish_05_registering_again_keeps_the_health(cluster: Cluster, api:
     assert "critical" not in deltas.statuses("again-check")
 
 
-async def test_wish_05_restarts_keep_the_health(cluster: Cluster, api: Api) -> None:
+async def test_restarts_keep_the_health(cluster: Cluster, api: Api) -> None:
     """Reload, kill and restart of the agent, kill and restart of each server: always passing."""
     agent = cluster.agents[0]
     async with target() as service:
@@ -74,7 +74,7 @@ async def test_wish_05_restarts_keep_the_health(cluster: Cluster, api: Api) -> N
     await until("a definition whose file is gone is gone", gone)
 
 
-async def test_wish_05_leaving_and_coming_back_keeps_the_health(cluster: Cluster, api: Api) -> None:
+async def test_leaving_and_coming_back_keeps_the_health(cluster: Cluster, api: Api) -> None:
     """An agent that leaves takes its instance away, and brings it back as healthy as it was."""
     agent = cluster.agents[1]
     async with target() as service, following(cluster.servers) as deltas:
@@ -89,9 +89,7 @@ async def test_wish_05_leaving_and_coming_back_keeps_the_health(cluster: Cluster
     assert deltas.statuses("traveller-check") <= {"passing", "gone"}
 
 
-async def test_wish_05_hosts_stay_alive_over_a_change_of_leaders(
-    cluster: Cluster, api: Api
-) -> None:
+async def test_hosts_stay_alive_over_a_change_of_leaders(cluster: Cluster, api: Api) -> None:
     """No host's lease is lost when the leader is killed: serfHealth of the others never flips."""
     async with following(cluster.servers) as deltas:
         leader = await api.leader(cluster)

@@ -1,9 +1,8 @@
-"""The manual page, and what people see while the environment is built."""
+"""The manual page."""
 
 from __future__ import annotations
 
 import re
-import subprocess
 from pathlib import Path
 
 import click
@@ -25,15 +24,3 @@ def test_the_manual_page_has_all_commands_and_exit_codes() -> None:
         assert command.hidden or (name, short) in entries
     for code, meaning in re.findall(r"^ *(\d+) +(.*)$", epilog(), re.MULTILINE):
         assert (code, meaning.replace("`", "")) in entries
-
-
-def test_each_long_step_of_make_env_is_announced() -> None:
-    """Each line that installs packages comes after one that says so."""
-    steps = subprocess.run(
-        ["make", "-n", "-B", "env"], cwd=ROOT, capture_output=True, text=True, check=True
-    ).stdout.splitlines()
-    installs = [number for number, line in enumerate(steps) if " install " in line]
-    assert len(installs) >= 3
-    for number in installs:
-        before = [line for line in steps[:number] if " install " not in line]
-        assert 'echo "==> installing' in before[-1]

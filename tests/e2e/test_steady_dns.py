@@ -1,4 +1,4 @@
-"""Wish 11: DNS that keeps answering, from the last view when the servers are away."""
+"""DNS that keeps answering, from the last view when the servers are away."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import dns.rcode
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 class Resolver:
@@ -71,7 +71,7 @@ async def resolving(
             resolver.going_on = False
 
 
-async def test_wish_11_dns_goes_on_while_all_servers_are_dead(cluster: Cluster, api: Api) -> None:
+async def test_dns_goes_on_while_all_servers_are_dead(cluster: Cluster, api: Api) -> None:
     """No answer is missing or wrong from before the death of all servers to after their return.
 
     While they are gone, ?stale and ?cached answer by HTTP too and say how old they are; after
@@ -118,9 +118,7 @@ async def _answers_with_age(api: Api, agent: Member, everyone: set[str]) -> None
     assert int(cached.headers["Age"]) >= 0
 
 
-async def test_wish_11_dns_goes_on_over_the_death_of_each_server(
-    cluster: Cluster, api: Api
-) -> None:
+async def test_dns_goes_on_over_the_death_of_each_server(cluster: Cluster, api: Api) -> None:
     """Each server is killed and restarted in turn: every DNS response is complete."""
     agent = cluster.agents[1]
     await api.register(agent, "unshaken")

@@ -1,4 +1,4 @@
-"""Wish 8: the same data on every server, and indexes that never go back."""
+"""The same data on every server, and indexes that never go back."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def followed(api: Api, cluster: Cluster, name: str) -> AsyncIterator[Index
                 task.cancel()
 
 
-async def test_wish_08_servers_agree_and_indexes_never_go_back(cluster: Cluster, api: Api) -> None:
+async def test_servers_agree_and_indexes_never_go_back(cluster: Cluster, api: Api) -> None:
     """Servers are killed and restarted in turn under load; all end with equal rows and indexes.
 
     No index that anybody was shown is followed by a smaller one: linearizable reads at whichever

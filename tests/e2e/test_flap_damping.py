@@ -1,4 +1,4 @@
-"""Wish 4: a check that flaps is damped, so that its service does not come and go."""
+"""A check that flaps is damped, so that its service does not come and go."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster
 from tests.e2e.deltas import following
 from tests.e2e.targets import target
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _SHOWN_FALLS_MAX = 5  # the fifth fall within a minute is over the limit of four
 _PROBES = 14
 
 
-async def test_wish_04_a_flapping_check_is_held_critical(cluster: Cluster, api: Api) -> None:
+async def test_a_flapping_check_is_held_critical(cluster: Cluster, api: Api) -> None:
     """A check that fails every second time is shown a few times, then held, and says why."""
     agent, server = cluster.agents[0], cluster.servers[0]
     check_id = "flapping-check"
@@ -42,9 +42,7 @@ async def test_wish_04_a_flapping_check_is_held_critical(cluster: Cluster, api: 
     assert 0 < falls <= _SHOWN_FALLS_MAX, statuses
 
 
-async def test_wish_04_thresholds_keep_single_failures_from_discovery(
-    cluster: Cluster, api: Api
-) -> None:
+async def test_thresholds_keep_single_failures_from_discovery(cluster: Cluster, api: Api) -> None:
     """With FailuresBeforeCritical 3, a single failure among successes is never shown."""
     agent, server = cluster.agents[0], cluster.servers[0]
     check_id = "steady-check"

@@ -1,4 +1,4 @@
-"""Programs of other projects that some tests run. `make test-tools` installs them."""
+"""What some tests need of the machine: programs, which `make test-tools` installs, and rights."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ import pytest
 
 #: The reason of a test that was skipped for want of a program begins with this.
 NOT_INSTALLED = "not installed: "
+#: And that of a test that was skipped for another lack of the machine.
+UNABLE = "not possible on this machine: "
 
 
 def find(name: str) -> str:
@@ -24,6 +26,13 @@ def missing(name: str) -> NoReturn:
     if os.environ.get("CI"):
         pytest.fail(f"{name} is {NOT_INSTALLED}run `make test-tools`", pytrace=False)
     pytest.skip(NOT_INSTALLED + name)
+
+
+def unable(reason: str) -> NoReturn:
+    """Skip the running test because this machine can't try its subject; in CI, fail the test."""
+    if os.environ.get("CI"):
+        pytest.fail(UNABLE + reason, pytrace=False)
+    pytest.skip(UNABLE + reason)
 
 
 def _search_path() -> str:

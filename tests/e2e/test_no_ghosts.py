@@ -1,4 +1,4 @@
-"""Wish 1: an instance whose agent is gone must go, wherever it was taken out, and stay gone."""
+"""An instance whose agent is gone must go, wherever it was taken out, and stay gone."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 
 async def _gone_everywhere(api: Api, cluster: Cluster, service: str, instance: str) -> bool:
@@ -16,7 +16,7 @@ async def _gone_everywhere(api: Api, cluster: Cluster, service: str, instance: s
     return all(instance not in view for view in views)
 
 
-async def test_wish_01_no_ghosts_when_a_host_dies(cluster: Cluster, api: Api) -> None:
+async def test_no_ghosts_when_a_host_dies(cluster: Cluster, api: Api) -> None:
     """An agent killed with -9 takes its instance out of discovery, by HTTP and by DNS."""
     stays, dies = cluster.agents
     for agent in (stays, dies):
@@ -36,7 +36,7 @@ async def test_wish_01_no_ghosts_when_a_host_dies(cluster: Cluster, api: Api) ->
     assert await api.passing(cluster.servers[0], "ghost") == {f"ghost-at-{stays.name}"}
 
 
-async def test_wish_01_no_ghosts_after_a_graceful_leave(cluster: Cluster, api: Api) -> None:
+async def test_no_ghosts_after_a_graceful_leave(cluster: Cluster, api: Api) -> None:
     """A host that is stopped in order is out of the catalog when its process has ended."""
     agent = cluster.agents[1]
     instance = await api.register(agent, "leaver")
@@ -47,9 +47,7 @@ async def test_wish_01_no_ghosts_after_a_graceful_leave(cluster: Cluster, api: A
         assert (await api.get(server, f"/v1/catalog/node/{agent.name}")).json() is None
 
 
-async def test_wish_01_no_ghosts_after_deregistration_and_restart(
-    cluster: Cluster, api: Api
-) -> None:
+async def test_no_ghosts_after_deregistration_and_restart(cluster: Cluster, api: Api) -> None:
     """A deregistered service does not return, not even after a restart of its agent."""
     agent = cluster.agents[0]
     instance = await api.register(agent, "quitter")
@@ -61,7 +59,7 @@ async def test_wish_01_no_ghosts_after_deregistration_and_restart(
     assert (await api.get(cluster.servers[0], "/v1/catalog/service/quitter")).json() == []
 
 
-async def test_wish_01_no_ghosts_of_strangers(cluster: Cluster, api: Api) -> None:
+async def test_no_ghosts_of_strangers(cluster: Cluster, api: Api) -> None:
     """An instance that somebody else put on an agent's host through the catalog is taken away."""
     agent, server = cluster.agents[0], cluster.servers[0]
     await api.put(
@@ -82,7 +80,7 @@ async def test_wish_01_no_ghosts_of_strangers(cluster: Cluster, api: Api) -> Non
     await until("the stranger is gone", gone)
 
 
-async def test_wish_01_no_ghosts_of_a_host_taken_out_by_hand(cluster: Cluster, api: Api) -> None:
+async def test_no_ghosts_of_a_host_taken_out_by_hand(cluster: Cluster, api: Api) -> None:
     """A dead host that was deregistered through the catalog stays gone, with all that it had."""
     agent: Member = cluster.agents[1]
     server = cluster.servers[1]

@@ -1,4 +1,4 @@
-"""Wish 2: a watch wakes for what it covers, and for nothing else."""
+"""A watch wakes for what it covers, and for nothing else."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from tests.e2e.api import Api, Response
 from tests.e2e.cluster import Cluster, Member
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _WAIT = "wait=60s"
 
@@ -18,7 +18,7 @@ async def _watches(api: Api, member: Member) -> float:
 
 
 @pytest.mark.parametrize("where", ["server", "agent", "view"])
-async def test_wish_02_a_service_watch_sleeps_through_other_services(
+async def test_a_service_watch_sleeps_through_other_services(
     cluster: Cluster, api: Api, where: str
 ) -> None:
     """Changes of another service wake no watch of this one; its own change wakes it once.
@@ -70,7 +70,7 @@ async def _busy_elsewhere(
     await until("the other changes are visible where the watch is", arrived)
 
 
-async def test_wish_02_a_key_watch_sleeps_through_other_keys(cluster: Cluster, api: Api) -> None:
+async def test_a_key_watch_sleeps_through_other_keys(cluster: Cluster, api: Api) -> None:
     """A watched key, a watched prefix and a watched session wake only for their own changes."""
     server = cluster.servers[0]
     await api.kv_put(server, "quiet/mine/key", b"1")

@@ -1,4 +1,4 @@
-"""Wish 9: what changes is seen everywhere soon; nothing keeps old answers alive."""
+"""What changes is seen everywhere soon; nothing keeps old answers alive."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import asyncio
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.targets import target
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _SOON_S = 10.0  # a few hundredths on an idle machine; `make bench` tells
 
@@ -17,7 +17,7 @@ async def _in_dns(api: Api, members: list[Member], service: str, expected: set[s
     return all(view == expected for view in found)
 
 
-async def test_wish_09_changes_reach_every_resolver(cluster: Cluster, api: Api) -> None:
+async def test_changes_reach_every_resolver(cluster: Cluster, api: Api) -> None:
     """Registered, failed, recovered, deregistered: DNS of every host tells, through no cache."""
     agent = cluster.agents[0]
     here: set[str] = {agent.address}
@@ -43,7 +43,7 @@ async def test_wish_09_changes_reach_every_resolver(cluster: Cluster, api: Api) 
         await shown(set())
 
 
-async def test_wish_09_a_failing_instance_leaves_every_view(cluster: Cluster, api: Api) -> None:
+async def test_a_failing_instance_leaves_every_view(cluster: Cluster, api: Api) -> None:
     """An instance whose check fails goes from all resolvers, however many fail with it."""
     agents = cluster.agents
     async with target() as service:

@@ -1,4 +1,4 @@
-"""Wish 12: the servers check hosts without an agent, and a dead server's checks go on elsewhere."""
+"""The servers check hosts without an agent, and a dead server's checks go on elsewhere."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
 from tests.e2e.targets import Target, target
-from tests.e2e.waiting import until
+from tests.support.waiting import until
 
 _HOSTS = 6
 _SETTINGS = "[external_checks]\nenabled = true\n"
@@ -73,7 +73,7 @@ async def _legacy(api: Api, cluster: Cluster) -> AsyncIterator[tuple[set[str], T
         yield names, service
 
 
-async def test_wish_12_checks_move_when_a_server_dies(watching: Cluster, api: Api) -> None:
+async def test_checks_move_when_a_server_dies(watching: Cluster, api: Api) -> None:
     """Each check has one server; the dead one's go on at the others, and none becomes critical.
 
     Afterwards they still tell the truth: all fail when the services do, and recover with them.
@@ -115,7 +115,7 @@ async def test_wish_12_checks_move_when_a_server_dies(watching: Cluster, api: Ap
         assert await all_pass()
 
 
-async def test_wish_12_a_ttl_check_lives_by_heartbeats_over_the_death_of_the_leader(
+async def test_a_ttl_check_lives_by_heartbeats_over_the_death_of_the_leader(
     watching: Cluster, api: Api
 ) -> None:
     """Heartbeats through any server keep it passing; silence ends it, under a new leader too."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
@@ -49,3 +50,20 @@ async def until(
                 await asyncio.sleep(poll_s)
     except TimeoutError:
         raise NeverHeld(f"{what}: not within {limit_s:g} s; last result: {last!r}") from None
+
+
+async def eventually(condition: Callable[[], object], timeout_s: float = LIMIT_S) -> None:
+    """Wait until a quick condition, which may be a coroutine function, is true.
+
+    Raises:
+        NeverHeld: The time limit has passed.
+    """
+    ends_s = asyncio.get_running_loop().time() + timeout_s
+    while True:
+        result = condition()
+        is_slow = inspect.isawaitable(result)
+        if await result if is_slow else result:
+            return
+        if asyncio.get_running_loop().time() > ends_s:
+            raise NeverHeld(f"the condition did not become true within {timeout_s:g} s")
+        await asyncio.sleep(_POLL_S if is_slow else 0.002)

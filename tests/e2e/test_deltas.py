@@ -1,4 +1,4 @@
-"""Wish 3: who follows a service or a tree of keys is told what was added, changed and removed."""
+"""Who follows a service or a tree of keys is told what was added, changed and removed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from raftreg.client import RegistryClient
 from tests.e2e.api import Api
 from tests.e2e.cluster import HTTP_PORT, Cluster, Member
-from tests.e2e.waiting import LIMIT_S
+from tests.support.waiting import LIMIT_S
 
 
 @asynccontextmanager
@@ -22,9 +22,7 @@ async def _client(*members: Member) -> AsyncIterator[RegistryClient]:
 
 
 @pytest.mark.parametrize("where", ["server", "agent"])
-async def test_wish_03_an_instance_comes_changes_and_goes(
-    cluster: Cluster, api: Api, where: str
-) -> None:
+async def test_an_instance_comes_changes_and_goes(cluster: Cluster, api: Api, where: str) -> None:
     """Each change of the service is one delta with what it was and is; others are none."""
     asked = cluster.servers[0] if where == "server" else cluster.agents[1]
     agent, name = cluster.agents[0], f"wish03-{where}"
@@ -48,9 +46,7 @@ async def test_wish_03_an_instance_comes_changes_and_goes(
         assert not (await anext(deltas)).rows
 
 
-async def test_wish_03_no_gap_over_the_death_of_the_server_that_told(
-    cluster: Cluster, api: Api
-) -> None:
+async def test_no_gap_over_the_death_of_the_server_that_told(cluster: Cluster, api: Api) -> None:
     """Changes made while the stream was broken arrive as differences from another server."""
     server, *others = cluster.servers
     async with (
@@ -75,7 +71,7 @@ async def test_wish_03_no_gap_over_the_death_of_the_server_that_told(
     assert values == {"wish03/a": b"2", "wish03/c": b"1"}
 
 
-async def test_wish_03_a_tree_is_followed_through_an_agent(cluster: Cluster, api: Api) -> None:
+async def test_a_tree_is_followed_through_an_agent(cluster: Cluster, api: Api) -> None:
     """An agent hands the stream on; it goes on over the death of the leader."""
     agent = cluster.agents[0]
     async with (

@@ -1,0 +1,19 @@
+"""Names of log events."""
+
+from __future__ import annotations
+
+import re
+
+from tests.packaging.test_tree import SHIPPED
+
+
+def test_log_events_are_named_in_snake_case() -> None:
+    """One form for servers and agents makes logs easy to search.
+
+    "Request finished" is the line of Consul's log that `agent/monitor` repeats.
+    """
+    call = re.compile(r'log\.(?:debug|info|warning|error|exception)\(\s*"([^"]+)"')
+    events = {event for file in SHIPPED for event in call.findall(file.read_text())}
+    assert len(events) > 50
+    sentences = {event for event in events if not re.fullmatch(r"[a-z0-9_]+", event)}
+    assert sorted(sentences - {"Request finished"}) == []
