@@ -1,0 +1,109 @@
+"""Reads the steps of a Markdown page, and compares their output with what the page shows.
+
+A page that tests run has only fenced blocks:
+
+* `console`: lines with `$ ` are commands, and a backslash continues them. The lines below a
+  command are its output. A command that ends with `# keeps running` gets a terminal of its own.
+* `python`: a program. A `text` block right after it is its output.
+* Any other language is not run, such as `sh` for the installation.
+
+Output is compared line by line. Spacing, IP addresses, ids, times, rates and revisions may differ.
+`…` stands for any text in a line; alone, it stands for any number of lines. Where the page shows
+no output, only the exit code counts.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from dataclasses import dataclass, replace
+
+KEEPS_RUNNING = "# keeps running"
+ANYTHING = "…"
+_FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_INDENTED = re.compile(r"^\n( {4}\S.*)", re.MULTILINE)
+_COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
+#: Commands that change nothing. A reader is slower than a test, so these may be repeated.
+_READS = re.compile(r"(curl(?!.* -[XdT])|dig|raftreg (lookup|status|members|kv get|mesh top)) ")
+_VARYING = {
+    "<id>": r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b",
+    "<time>": r"\b(\d{4}-\d\d-\d\d[T ])?\d\d:\d\d:\d\d[\d.]*Z?|\b[\d.]+ ?(µs|ms|s|min)\b",
+    "<address>": r"\b\d{1,3}(\.\d{1,3}){3}\b",
+    "<rate>": r"[\d.]+/s\b",
+    "<revision>": r"\b(revision|index) \d+",
+}
+
+
+@dataclass(frozen=True)
+class Step:
+    """A command of a page, at a line, with the output that the page shows."""
+
+    line: int
+    command: str
+    shown: str = ""
+    only_reads: bool = False
+
+    @property
+    def keeps_running(self) -> bool:
+        """True if the reader goes on in another terminal."""
+        return self.command.endswith(KEEPS_RUNNING)
+
+    def accepts(self, output: str) -> bool:
+        """Return whether output is as shown. A command that keeps running may print more."""
+        lines = _normalised(self.shown) or [ANYTHING]
+        if self.keeps_running:
+            lines = [ANYTHING, *lines, ANYTHING]
+        pattern = "".join(
+            r"(?:.*\n)*" if line == ANYTHING else re.escape(line).replace(ANYTHING, ".*") + r"\n"
+            for line in lines
+        )
+        return bool(re.fullmatch(pattern, "".join(f"{line}\n" for line in _normalised(output))))
+
+
+def steps(page: str) -> list[Step]:
+    """Return the steps of a page in their order.
+
+    Raises:
+        ValueError: A block is indented or has no first command, so that it would not be run.
+    """
+    if indented := _INDENTED.search(_FENCE.sub("", page)):
+        raise ValueError(f"put this block into fences: {indented[1].strip()}")
+    found: list[Step] = []
+    before = ""
+    for block in _FENCE.finditer(page):
+        language, text = block.groups()
+        line = page.count("\n", 0, block.start(2)) + 1
+        if language == "console":
+            found += _commands(text, line)
+        elif language == "python":
+            found.append(Step(line, f"python3 -c {shlex.quote(text)}", only_reads=True))
+        elif (before, language) == ("python", "text"):
+            found[-1] = replace(found[-1], shown=text)
+        before = language
+    return found
+
+
+def not_run(page: str) -> list[str]:
+    """Return the lines of the blocks that are neither run nor compared."""
+    blocks = _FENCE.findall(page)
+    kept = (text for language, text in blocks if language not in {"console", "python", "text"})
+    return "".join(kept).splitlines()
+
+
+def _commands(text: str, line: int) -> list[Step]:
+    if not text.startswith("$ "):
+        raise ValueError(f"line {line}: a console block begins with `$ `")
+    return [
+        Step(
+            line + text.count("\n", 0, each.start()),
+            *each.groups(),
+            bool(_READS.match(f"{each[1]} ")),
+        )
+        for each in _COMMAND.finditer(text)
+    ]
+
+
+def _normalised(text: str) -> list[str]:
+    for name, pattern in _VARYING.items():
+        text = re.sub(pattern, name, text)
+    return [" ".join(line.split()) for line in text.splitlines() if line.strip()]

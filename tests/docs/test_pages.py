@@ -1,0 +1,64 @@
+"""The commands of the documents work as written, from the installed wheel."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.docs.page import not_run, steps
+from tests.docs.terminal import terminal
+from tests.support import wheel
+from tests.support.tools import find
+
+#: Every page with a `console` block is run; `tests/docs/page.py` describes the form.
+PAGES = [
+    page
+    for pattern in ("*.md", "docs/**/*.md", "deploy/**/*.md")
+    for page in sorted(wheel.ROOT.glob(pattern))
+    if "\n```console\n" in page.read_text()
+]
+
+
+@pytest.fixture(scope="module")
+def programs(tmp_path_factory):
+    """The programs of an environment with the wheel."""
+    directory = tmp_path_factory.mktemp("installed")
+    return wheel.install(wheel.build(directory / "dist"), directory / "environment")
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(wheel.ROOT)))
+async def test_a_page_runs_from_top_to_bottom(page, programs, tmp_path):
+    find("curl"), find("dig")
+    async with terminal(tmp_path, programs) as reader:
+        source = await reader.ask("python3 -c 'import raftreg; print(raftreg.__file__)'")
+        assert Path(source).is_relative_to(programs.parent)
+        for step in steps(page.read_text()):
+            await reader.follow(step)
+
+
+def test_only_the_installation_of_the_readme_is_not_run():
+    readme = wheel.ROOT / "README.md"
+    assert readme in PAGES
+    assert [line for line in not_run(readme.read_text()) if not line.startswith("make ")] == []
+
+
+@pytest.mark.parametrize(
+    ("block", "error"),
+    [
+        ("$ echo critical\npassing\n", "printed:\ncritical"),
+        ("$ false | cat\n", "exit code 1"),
+        ("$ true  # keeps running\n$ wait\n", "line 2 has ended"),
+        ("$ sleep 100  # keeps running\nready\n", "not within"),
+    ],
+)
+async def test_a_page_that_is_wrong_fails(block, error, tmp_path):
+    async def follow_all(reader):
+        for step in steps(f"```console\n{block}```\n"):
+            await reader.follow(step)
+
+    limit_s = 0.5 if "sleep" in block else 40.0
+    async with terminal(tmp_path, Path(sys.executable).parent, limit_s) as reader:
+        with pytest.raises(AssertionError, match=error):
+            await follow_all(reader)
