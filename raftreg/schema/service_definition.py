@@ -4,8 +4,8 @@ Keys may be in any letter case and in snake_case. Errors have Consul's texts whe
 ones.
 """
 
-from __future__ import annotations
-
+# No postponed annotations: other modules inherit from these types, and on Python 3.14 msgspec would
+# look up the names in the module of the subclass.
 from typing import Any, Required, TypedDict
 
 import msgspec
@@ -93,7 +93,7 @@ class ServiceDefinition(msgspec.Struct, frozen=True):
     #: Id of the service if this is its sidecar, else "".
     sidecar_of: str = ""
     #: The sidecar registered with it. If its port is 0, the agent chooses a free one.
-    sidecar: ServiceDefinition | None = None
+    sidecar: "ServiceDefinition | None" = None
 
 
 #: `Service` is another name of `Name`. The others are accepted without effect.

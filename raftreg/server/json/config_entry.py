@@ -1,7 +1,7 @@
 """JSON objects of configuration entries and intentions. Pure."""
 
-from __future__ import annotations
-
+# No postponed annotations: other modules inherit from these types, and on Python 3.14 msgspec would
+# look up the names in the module of the subclass.
 from typing import Any, Literal, NotRequired, TypedDict
 
 from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS

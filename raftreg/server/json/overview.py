@@ -6,8 +6,8 @@ Consul does not document these endpoints. Fields and rules are those of its `age
 (https://github.com/hashicorp/consul/blob/main/agent/ui_endpoint.go).
 """
 
-from __future__ import annotations
-
+# No postponed annotations: other modules inherit from these types, and on Python 3.14 msgspec would
+# look up the names in the module of the subclass.
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any, NotRequired, TypedDict
