@@ -1,7 +1,8 @@
 """Data that a released version has written opens whole in this one.
 
-`tests/released/format-1.tar.gz` holds the data directories of three servers (s1 to s3) and an agent
-(a1), a snapshot (`backup.snap`), and `dump.json`: what the released version answered about them.
+Each `tests/released/format-N.tar.gz` holds the data directories of three servers (s1 to s3) and an
+agent (a1), a snapshot (`backup.snap`), and `dump.json`: what the released version answered about
+them. With access control there is a file `token`, a management token made for this data alone.
 """
 
 from __future__ import annotations
@@ -15,23 +16,26 @@ from typing import Any
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 
+from raftreg_cli.main import cli
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
 from tests.support.tools import extract
 from tests.support.waiting import until
 
-ARCHIVE = Path(__file__).parents[1] / "released" / "format-1.tar.gz"
+ROOT = Path(__file__).parents[2]
+ARCHIVES = sorted(ROOT.glob("tests/released/format-*.tar.gz"))
 KINDS = ("proxy-defaults", "service-defaults", "service-intentions", "service-resolver")
 KINDS = (*KINDS, "service-router", "service-splitter")
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    """The unpacked archive."""
-    directory = tmp_path_factory.mktemp("released")
-    with tarfile.open(ARCHIVE) as files:
+@pytest.fixture(scope="module", params=ARCHIVES, ids=lambda file: file.name.partition(".")[0])
+def released(request, tmp_path_factory):
+    """An unpacked archive, in a directory with the name of its format."""
+    directory = tmp_path_factory.mktemp("released") / request.param.name.partition(".")[0]
+    with tarfile.open(request.param) as files:
         extract(files, directory)
     return directory
 
@@ -45,17 +49,40 @@ def contained(old: Any, new: Any) -> bool:
     return old == new or (not old and not new)
 
 
-async def contents(api: Api, server: Member, old: dict[str, Any]) -> dict[str, Any]:
-    """Ask a server for all that `dump.json` tells of, in its form."""
+def token_of(released: Path) -> dict[str, str]:
+    """Return the header with the management token; empty without access control."""
+    file = released / "token"
+    return {"X-Consul-Token": file.read_text().strip()} if file.exists() else {}
 
-    async def rows(path: str, *fields: str) -> list[Any]:
-        answer = (await api.get(server, f"{path}?stale")).json()
-        return sorted(([row[field] for field in fields] for row in answer), key=repr)
+
+def cluster_for(new_cluster: NewCluster, released: Path, servers: int, agents: int = 0) -> Cluster:
+    """Return a cluster whose servers have access control if those of the archive had."""
+    cluster: Cluster = new_cluster(servers=servers, agents=agents)
+    if token := token_of(released).get("X-Consul-Token"):
+        settings = released.parent / "acl.toml"
+        settings.write_text(
+            f'[acl]\nenabled = true\n[acl.tokens]\ninitial_management = "{token}"\n'
+        )
+        for server in cluster.servers:
+            server.flags = ["--config", str(settings)]
+    return cluster
+
+
+async def contents(api: Api, server: Member, released: Path) -> dict[str, Any]:
+    """Ask a server for all that `dump.json` tells of, in its form."""
+    old = recorded(released)
 
     async def same(path: str) -> Any:
-        return (await api.get(server, path)).json()
+        return (await api.request("GET", server, path, headers=token_of(released))).json()
+
+    async def rows(path: str, *fields: str) -> list[Any]:
+        answer = await same(f"{path}?stale")
+        return sorted(([row[field] for field in fields] for row in answer), key=repr)
 
     found = {f"config/{kind}": await same(f"/v1/config/{kind}?stale") for kind in KINDS}
+    if "mode" in old:  # since format 2, the dump has the parts of a split by their weights
+        shop = found["config/service-splitter"][-1]
+        shop["Splits"].sort(key=itemgetter("Weight"))
     found["kv"] = sorted(await same("/v1/kv/?recurse&stale"), key=itemgetter("Key"))
     found["versions"] = len(await same("/v1/mesh/config/service-defaults/api/versions?stale"))
     found["intentions"] = await same("/v1/connect/intentions")
@@ -70,6 +97,14 @@ async def contents(api: Api, server: Member, old: dict[str, Any]) -> dict[str, A
         ]
         for name in old["nodes"]
     }
+    if "mode" in old:
+        found["mode"] = (await same("/v1/acl/mode"))["Mode"]
+        found["tokens"] = sorted(await same("/v1/acl/tokens"), key=itemgetter("AccessorID"))
+        found["roles"] = await same("/v1/acl/roles")
+        found["policies"] = [await same("/v1/acl/policy/name/settings")]
+        (reader,) = (row for row in found["tokens"] if row.get("Roles"))
+        found["reader"] = (await same(f"/v1/acl/token/{reader['AccessorID']}"))["Description"]
+        assert (await same("/v1/mesh/rollouts/shop"))["State"] == "paused"
     return found
 
 
@@ -85,12 +120,18 @@ def differing(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
     return [table for table, rows in old.items() if not contained(rows, new.get(table))]
 
 
-async def test_data_directories_open_whole(api: Api, new_cluster: NewCluster, released: Path):
-    """Servers and an agent start on the data of the released version, at other addresses."""
-    cluster: Cluster = new_cluster(servers=3, agents=1)
+def cluster_on_data(new_cluster: NewCluster, released: Path) -> Cluster:
+    """Return three servers and an agent with copies of the data directories."""
+    cluster = cluster_for(new_cluster, released, servers=3, agents=1)
     for member, name in zip(cluster.members, ("s1", "s2", "s3", "a1"), strict=True):
         member.name = name
         shutil.copytree(released / name, member.data_dir)
+    return cluster
+
+
+async def test_data_directories_open_whole(api: Api, new_cluster: NewCluster, released: Path):
+    """Servers and an agent start on the data of the released version, at other addresses."""
+    cluster = cluster_on_data(new_cluster, released)
     cluster.start()
     await api.leader(cluster)
     old = recorded(released)
@@ -103,19 +144,48 @@ async def test_data_directories_open_whole(api: Api, new_cluster: NewCluster, re
 
     await until("the agent's registrations", agent_knows)
     for server in cluster.servers:
-        assert differing(old, await contents(api, server, old)) == [], server.name
+        assert differing(old, await contents(api, server, released)) == [], server.name
 
 
 async def test_a_snapshot_restores_whole(api: Api, new_cluster: NewCluster, released: Path):
     """A backup of the released version fills a new cluster."""
-    cluster: Cluster = new_cluster(servers=1)
+    cluster = cluster_for(new_cluster, released, servers=1)
     cluster.start()
     await api.leader(cluster)
     (server,) = cluster.servers
     backup = await asyncio.to_thread((released / "backup.snap").read_bytes)
-    answer = await api.request("PUT", server, "/v1/snapshot", data=backup)
-    assert answer.status == 200, answer.text
+
+    async def restored() -> bool:  # refused until the leader has made the management token
+        headers = token_of(released)
+        answer = await api.request("PUT", server, "/v1/snapshot", data=backup, headers=headers)
+        assert answer.status == 200, answer.text
+        return True
+
+    await until("the restore", restored)
     old = recorded(released)
     del old["agent-services"]  # of an agent's own data directory
     del old["events"]  # a restore does not announce old events again
-    assert differing(old, await contents(api, server, old)) == []
+    assert differing(old, await contents(api, server, released)) == []
+
+
+@pytest.mark.parametrize("released", ARCHIVES[1:], indirect=True, ids=lambda file: file.name)
+async def test_a_saved_view_answers_without_servers(
+    api: Api, new_cluster: NewCluster, released: Path
+):
+    """Agents save their view since format 2."""
+    cluster = cluster_on_data(new_cluster, released)
+    (agent,) = cluster.agents
+    cluster.start([agent])
+
+    async def known() -> set[str]:
+        answer = await api.get(agent, "/v1/catalog/nodes?stale")
+        return {row["Node"] for row in answer.json()}
+
+    assert recorded(released)["nodes"].keys() <= await until("the saved view", known)
+
+
+def test_inspect_names_the_format_that_the_manual_lists(released: Path):
+    number = released.name.removeprefix("format-")
+    shown = CliRunner().invoke(cli, ["snapshot", "inspect", str(released / "backup.snap")]).output
+    assert shown.startswith(f"Format {number}, ")
+    assert f"\n| {number} | 0." in (ROOT / "docs/operations.md").read_text()

@@ -15,6 +15,14 @@ from raftreg.config import AgentSettings, DevSettings, ServerSettings
 from raftreg_cli.main import cli
 
 Surface = dict[str, Any]
+#: The modules that programs may import, as docs/python-client.md lists them.
+PUBLIC_MODULES = (
+    "raftreg.client",
+    "raftreg.client.sync",
+    "raftreg.dataplane.client",
+    "raftreg.dataplane.telemetry.observer",
+    "raftreg.errors",
+)
 
 
 def surface(openapi: Surface, metrics: str) -> Surface:
@@ -32,7 +40,7 @@ def surface(openapi: Surface, metrics: str) -> Surface:
             for kind in (AgentSettings, ServerSettings, DevSettings)
         },
         "metrics": sorted(set(re.findall(r"^# TYPE (\w+)", metrics, re.MULTILINE))),
-        "python": {name: _module(name) for name in ("raftreg.client", "raftreg.dataplane.client")},
+        "python": {name: _module(name) for name in PUBLIC_MODULES},
     }
 
 
@@ -87,8 +95,14 @@ def _settings(kind: type) -> Iterator[str]:
 
 
 def _module(name: str) -> Surface:
+    """Describe the names in `__all__`; without it, all public classes and functions of raftreg."""
     module = importlib.import_module(name)
-    return {each: _parameters_of(getattr(module, each)) for each in module.__all__}
+    own = [
+        each
+        for each, value in vars(module).items()
+        if not each.startswith("_") and getattr(value, "__module__", "").startswith("raftreg.")
+    ]
+    return {each: _parameters_of(getattr(module, each)) for each in getattr(module, "__all__", own)}
 
 
 def _parameters_of(value: object) -> Surface:

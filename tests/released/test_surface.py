@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import aiohttp
@@ -9,7 +10,7 @@ import msgspec
 import pytest
 
 from tests.cli.conftest import dev
-from tests.released.surface import missing, surface
+from tests.released.surface import PUBLIC_MODULES, missing, surface
 
 __all__ = ["dev"]
 RELEASES = sorted(Path(__file__).parent.glob("surface-*.json"))
@@ -25,6 +26,15 @@ async def test_nothing_of_a_release_is_gone(release, dev):
             metrics = await answer.text()
     old = msgspec.json.decode(release.read_bytes())
     assert list(missing(old, surface(openapi, metrics))) == []
+
+
+def test_documents_import_only_the_modules_that_they_call_public():
+    root = Path(__file__).parents[2]
+    section = (root / "docs/python-client.md").read_text().partition("## Public modules")[2]
+    assert tuple(re.findall(r"^\| `([\w.]+)`", section, re.MULTILINE)) == PUBLIC_MODULES
+    files = [root / "README.md", *root.glob("docs/*.md"), *root.glob("deploy/**/*.py")]
+    text = "".join(file.read_text() for file in files)
+    assert set(re.findall(r"from (raftreg\S*) import", text)) <= set(PUBLIC_MODULES)
 
 
 def test_what_is_missing_is_named():
