@@ -6,6 +6,7 @@
 PYTHON ?= $(shell command -v python3.11 || command -v python3)
 VENV   := .venv
 LOWEST := .venv-lowest
+OTHER   = .venv-$(shell $(PYTHON) -c 'import platform; print(platform.python_version())')
 BIN    := $(VENV)/bin
 PIP    := $(BIN)/python -m pip --disable-pip-version-check install -qq
 LOCK   := $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-strip-extras \
@@ -22,10 +23,11 @@ SEED  ?=
 JOBS  ?= 3
 SECONDS_EACH ?= 60
 EXAMPLES ?= 200
+PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help env demo test test-slow test-tools test-lowest check fmt bench fuzz sim jepsen jepsen-full jepsen-prove lock clean
+.PHONY: help env demo test test-all test-python test-tools test-lowest check fmt bench fuzz sim jepsen jepsen-full jepsen-prove lock clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -61,13 +63,18 @@ env: $(VENV)/.dev ## build .venv from the pinned, hashed requirements
 demo: $(VENV)/.run ## three servers, three agents, sample services (ARGS=--once: check and exit)
 	@$(BIN)/raftreg demo $(ARGS)
 
-test: $(VENV)/.dev ## the tests (ARGS= goes to pytest, JOBS= processes)
-	@echo "==> running the tests in $(JOBS) processes"
-	@$(BIN)/python -m pytest -q -n $(JOBS) -m "not slow" $(ARGS)
+test: JOBS = 4
+test: $(VENV)/.dev ## unit tests, and a few of a real cluster (ARGS= goes to pytest, JOBS= processes)
+	@echo "==> running the quick tests in $(JOBS) processes"
+	@HYPOTHESIS_PROFILE=$${HYPOTHESIS_PROFILE:-quick} $(PYTEST) --quick $(ARGS)
 
-test-slow: $(VENV)/.dev ## the other tests: demo, harness, simulator, benchmarks, Patroni, ...
-	@echo "==> running the slow tests in $(JOBS) processes"
-	@$(BIN)/python -m pytest -q -n $(JOBS) -m slow $(ARGS)
+test-all: $(VENV)/.dev ## all tests: also clusters, browser, Consul, Envoy, documents, harness, simulator
+	@echo "==> running all tests in $(JOBS) processes"
+	@$(PYTEST) $(ARGS)
+
+test-python: ## the demo and the quick tests with another Python (PYTHON=python3.14)
+	@$(MAKE) --no-print-directory VENV=$(OTHER) demo ARGS=--once
+	@$(MAKE) --no-print-directory VENV=$(OTHER) test
 
 test-tools: ## install the programs that some tests run, on Debian or Ubuntu (dig, nginx, ...)
 	@tests/install-tools.sh
@@ -121,5 +128,5 @@ lock: $(VENV)/.dev ## compile requirements/*.txt anew from pyproject.toml (ARGS=
 	  -c requirements/run.txt -o requirements/dev.txt
 
 clean: ## remove the environment, caches and built files
-	@rm -rf $(VENV) $(LOWEST) dist build .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage
+	@rm -rf $(VENV) .venv-* dist build .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage
 	@find $(CODE) -name __pycache__ -type d -prune -exec rm -rf {} + 2>/dev/null || true

@@ -7,6 +7,7 @@ import gc
 import logging
 import os
 import signal
+from collections import Counter
 from collections.abc import Iterator
 from unittest import mock
 
@@ -16,7 +17,9 @@ from hypothesis import HealthCheck, settings
 
 # Before any test imports the engine by itself: see there what importing it does to `socket`.
 import raftreg.raft  # noqa: F401
-from tests.support.tools import NOT_INSTALLED
+from tests.support.tools import NOT_INSTALLED, UNABLE
+
+pytest_plugins = ["tests.support.tiers"]
 
 # pytest-asyncio asks which event loop is set before it sets its own. If none ever was, Python makes
 # one to answer that, and nobody closes it.
@@ -35,7 +38,9 @@ settings.register_profile(
     print_blob=True,
     suppress_health_check=[HealthCheck.too_slow],
 )
-# A longer search with new examples, for a night: HYPOTHESIS_PROFILE=thorough make test
+# `make test` tries a quarter of the examples of `make test-all` and CI.
+settings.register_profile("quick", settings.get_profile("default"), max_examples=25)
+# A longer search with new examples, for a night: HYPOTHESIS_PROFILE=thorough make test-all
 settings.register_profile(
     "thorough", settings.get_profile("default"), derandomize=False, max_examples=2000
 )
@@ -77,15 +82,15 @@ def pytest_collection_finish() -> None:
 def pytest_terminal_summary(
     terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config
 ) -> None:
-    """Name the programs that tests were skipped for, and how to repeat a failed run's order."""
-    _report_missing_programs(terminalreporter)
+    """Say why tests were skipped, and how to repeat a failed run's order."""
+    _report_skips(terminalreporter)
     seed = config.getoption("randomly_seed", None)
     if exitstatus and isinstance(seed, int):
         terminalreporter.write_line(f"this order of tests again: --randomly-seed={seed}")
 
 
-def _report_missing_programs(reporter: pytest.TerminalReporter) -> None:
-    """Print one line with the programs that are not installed, and the command that helps."""
+def _report_skips(reporter: pytest.TerminalReporter) -> None:
+    """Print the programs that are not installed, and what else the machine lacks, with counts."""
     reasons = [
         report.longrepr[2].removeprefix("Skipped: ")
         for report in reporter.getreports("skipped")
@@ -98,3 +103,5 @@ def _report_missing_programs(reporter: pytest.TerminalReporter) -> None:
             f"{len(missing)} tests were skipped because these programs are not installed: {names}."
             " To install them, run: make test-tools"
         )
+    for reason, count in Counter(each for each in reasons if UNABLE in each).items():
+        reporter.write_line(f"{count} tests were skipped, {reason}")

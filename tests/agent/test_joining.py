@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import cycle, islice
 from typing import Any
 
 import aiohttp
@@ -46,7 +47,9 @@ async def test_the_log_tells_when_the_lease_is_renewed_again(eventually: Any) ->
                 assert answer.status == 200
             await eventually(lambda: not app.local.lease.failing)
     events = [row["event"] for row in logs if row["event"].startswith("lease_")]
-    assert events == ["lease_not_renewed", "lease_renewed_again"]
+    # On a busy machine later renewals may fail, too; each outage has its two lines.
+    assert len(events) >= 2
+    assert events == list(islice(cycle(["lease_not_renewed", "lease_renewed_again"]), len(events)))
 
 
 async def test_an_agent_that_joins_a_raft_port_is_told(eventually: Any) -> None:

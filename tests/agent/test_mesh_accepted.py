@@ -18,6 +18,7 @@ from raftreg.schema.config_body import config_entry
 from raftreg_agent.mesh.compile import Compiler, ProxyContext
 from tests.agent.entry_values import entries
 from tests.core.registry_rig import Registry
+from tests.support.properties import examples
 
 NODE = Node(name="n1", address="10.0.0.1")
 SIDECAR = ServiceInstance(
@@ -44,7 +45,7 @@ def written(registry: Registry, body: dict[str, Any]) -> bool:
     return registry.run(ConfigSet(entry=entry)) is True
 
 
-@settings(max_examples=200, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=examples(200), deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(entries, min_size=1, max_size=4))
 def test_what_is_accepted_can_be_worked_by(bodies: list[dict[str, Any]]) -> None:
     """No entry that may be written, nor several of them together, is refused by a proxy."""

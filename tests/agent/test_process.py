@@ -25,6 +25,8 @@ from raftreg.model import Status
 from raftreg_agent.main import run_agent
 from tests.agent.mesh import Server, servers
 
+pytestmark = pytest.mark.system
+
 PROGRAM = Path(__file__).with_name("agent_process.py")
 
 

@@ -18,8 +18,6 @@ from bench.report import Report
 from tests.bench.conftest import program
 from tests.e2e.released import RELEASED, unpack_released
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[2]
 
 

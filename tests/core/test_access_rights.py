@@ -21,6 +21,7 @@ from raftreg.core.access.rules import RULES_BYTES_MAX, parse_rules
 from raftreg.core.access.rules_text import rules_text
 from raftreg.core.access.table import AclTable
 from raftreg.errors import InvalidRequest
+from tests.support.properties import examples
 
 READ, WRITE, DENY = Level.READ, Level.WRITE, Level.DENY
 
@@ -170,7 +171,7 @@ def test_rules_as_text_are_read_back(rules):
     assert {rule.resource for rule in set(found) - set(rules)} <= {Resource.INTENTION}
 
 
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 @given(_rules, st.sampled_from((DENY, WRITE)), _names, st.sampled_from((READ, WRITE)))
 def test_decisions_agree_with_a_plain_search(rules, default, name, level):
     """The plain search sorts all matching rules by their rank."""

@@ -23,6 +23,7 @@ from raftreg.core.results import Refused
 from raftreg.core.snapshot import restore, snapshot
 from raftreg.model import ConfigEntry
 from tests.core.registry_rig import Registry
+from tests.support.properties import examples
 
 SERVICES = ("a", "b", "c", "d")
 services = st.sampled_from(SERVICES)
@@ -147,7 +148,7 @@ def test_a_chain_is_whole_or_is_refused(given_entries: list[ConfigEntry], servic
     assert used == set(targets)
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(st.lists(writes, max_size=25))
 def test_no_accepted_write_breaks_a_chain(commands: list[Command]) -> None:
     """After any sequence of writes every service's chain compiles; refusals leave no trace."""

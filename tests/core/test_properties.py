@@ -25,12 +25,13 @@ from raftreg.core.state import State
 from raftreg.model import NodeCoordinate, Status
 from tests.core import strategies as world
 from tests.core.plain_model import PlainModel
+from tests.support.properties import examples
 
 scripts = world.scripts
 #: Feature levels of a cluster that is being upgraded, and of one that has been.
 feature_levels = st.sampled_from((levels.FIRST, levels.NEWEST))
 #: The state space is large and an example is cheap: more of them than the profile says.
-often = settings(max_examples=max(300, settings().max_examples))
+often = settings(max_examples=examples(300))
 
 
 def visible(state: State) -> tuple[dict[Any, Any], ...]:

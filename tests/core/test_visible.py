@@ -11,6 +11,7 @@ from raftreg.core.rows import CatalogRows
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads import catalog_queries as queries
 from raftreg.model import Check, Node, ServiceInstance, Status
+from tests.support.properties import examples
 
 NODES = ("n1", "n2", "N2", "prod-1")
 SERVICES = ("api", "web", "Web", "web-proxy")
@@ -116,7 +117,7 @@ OPTIONS = (
 )
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(catalogs(), rights_of_callers)
 def test_every_query_answers_as_if_forbidden_rows_did_not_exist(catalog, rights):
     rest = without_forbidden_rows(catalog, rights)
@@ -134,7 +135,7 @@ def test_every_query_answers_as_if_forbidden_rows_did_not_exist(catalog, rights)
                 assert query.json(visible(catalog, rights)) == expected
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(catalogs(), rights_of_callers)
 def test_a_hidden_name_has_the_index_of_a_missing_one(catalog, rights):
     shown = visible(catalog, rights)
@@ -148,7 +149,7 @@ def test_a_hidden_name_has_the_index_of_a_missing_one(catalog, rights):
             assert shown.last_change([(kind, name)]) == expected
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(catalogs(), rights_of_callers)
 def test_audit_mode_shows_everything_and_notes_what_is_forbidden(catalog, rights):
     for query in all_queries(ReadOptions()):
@@ -158,7 +159,7 @@ def test_audit_mode_shows_everything_and_notes_what_is_forbidden(catalog, rights
         assert folded(forbidden(shown)) <= folded(forbidden(noted))
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(catalogs(), rights_of_callers)
 def test_service_names_need_no_right_to_nodes(catalog, rights):
     """As in Consul: only details of instances need `node:read`."""

@@ -26,6 +26,7 @@ from raftreg.dns.records import meta_text
 from raftreg.model import Node, ServiceAddress, ServiceInstance, Status
 from tests.dns.catalogs import Builder, sample
 from tests.dns.test_answer import WALL_S, answerer, ask, crowd, texts, values
+from tests.support.properties import examples
 
 
 def found(
@@ -350,7 +351,7 @@ def test_unknown_options_are_passed_over() -> None:
     assert reply.options == ()
 
 
-@settings(max_examples=40)
+@settings(max_examples=examples(40))
 @given(st.integers(0, 70_000), st.sampled_from(["A", "SRV", "ANY", "TXT", "NS"]), st.booleans())
 def test_udp_answers_never_amplify_beyond_bounds(size: int, rdtype: str, whole: bool) -> None:
     """An answer by UDP has at most what the client takes, and at most 4096 bytes."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster
 from tests.e2e.dump import same_everywhere
@@ -32,6 +34,7 @@ async def test_all_servers_killed_at_once_under_load_lose_nothing(
         assert lost == [[]] * len(cluster.servers)
 
 
+@pytest.mark.smoke
 async def test_the_leader_killed_under_load_loses_nothing(cluster: Cluster, api: Api) -> None:
     """Kill -9 of leader after leader while writes go on: nothing acknowledged is lost."""
     async with loading(api, cluster.servers, "leaders") as load:

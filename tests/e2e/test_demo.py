@@ -18,8 +18,6 @@ from raftreg.clock import new_id
 from tests.e2e.cluster import clean_environment, raftreg
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 _MARK = "DEMO_TEST_MARK"
 _START_S_MAX = 60.0
 

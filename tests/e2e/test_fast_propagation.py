@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.targets import target
@@ -17,6 +19,7 @@ async def _in_dns(api: Api, members: list[Member], service: str, expected: set[s
     return all(view == expected for view in found)
 
 
+@pytest.mark.smoke
 async def test_changes_reach_every_resolver(cluster: Cluster, api: Api) -> None:
     """Registered, failed, recovered, deregistered: DNS of every host tells, through no cache."""
     agent = cluster.agents[0]
@@ -43,6 +46,7 @@ async def test_changes_reach_every_resolver(cluster: Cluster, api: Api) -> None:
         await shown(set())
 
 
+@pytest.mark.smoke
 async def test_a_failing_instance_leaves_every_view(cluster: Cluster, api: Api) -> None:
     """An instance whose check fails goes from all resolvers, however many fail with it."""
     agents = cluster.agents

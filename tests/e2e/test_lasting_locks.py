@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.support.waiting import until
@@ -73,6 +75,7 @@ async def test_sessions_of_a_dead_host_end_with_it(cluster: Cluster, api: Api) -
     await until("both locks are free", ended)
 
 
+@pytest.mark.smoke
 async def test_a_session_ends_when_its_check_fails(cluster: Cluster, api: Api) -> None:
     """A session that depends on a node check is gone as soon as that check is critical."""
     agent = cluster.agents[0]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.support.waiting import until
@@ -16,6 +18,7 @@ async def _gone_everywhere(api: Api, cluster: Cluster, service: str, instance: s
     return all(instance not in view for view in views)
 
 
+@pytest.mark.smoke
 async def test_no_ghosts_when_a_host_dies(cluster: Cluster, api: Api) -> None:
     """An agent killed with -9 takes its instance out of discovery, by HTTP and by DNS."""
     stays, dies = cluster.agents

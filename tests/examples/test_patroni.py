@@ -22,8 +22,6 @@ from tests.examples.programs import Program, Programs, demoted, install
 from tests.support.tools import find, missing
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 USER = "postgres"
 PASSWORD = "change-me-1"  # as in the example
 _WAIT_S_MAX = 60.0

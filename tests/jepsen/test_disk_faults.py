@@ -29,7 +29,7 @@ from jepsen_like.nemeses.membership import TransferLeader, WipeOne
 from tests.support.tools import unable
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 KEYS = 30
 

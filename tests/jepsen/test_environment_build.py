@@ -23,8 +23,6 @@ from tests.jepsen.test_environment_sandbox import ENTER, REFUSED, require_sandbo
 from tests.support.processes import runs
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 SLOW_S = 90.0
 
 

@@ -6,11 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from jepsen_like.figures import record as records
-
-pytestmark = pytest.mark.slow
 
 
 def test_a_quick_figure_is_measured_on_real_processes(tmp_path: Path) -> None:

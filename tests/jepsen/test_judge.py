@@ -15,6 +15,7 @@ from jepsen_like.history import Event, Type
 from jepsen_like.judge import judge, main
 from jepsen_like.judge.judging import load
 from jepsen_like.judge.parts import Unreadable
+from tests.support.properties import examples
 
 HISTORIES = Path(__file__).parent / "histories"
 VERDICTS = json.loads((HISTORIES / "verdicts.json").read_text())["histories"]
@@ -128,7 +129,7 @@ def test_a_malformed_file_is_an_error(name: str, tmp_path: Path) -> None:
     assert "\n" not in reason
 
 
-@settings(max_examples=100)
+@settings(max_examples=examples(100))
 @given(data=st.data())
 def test_no_bytes_crash_the_readers(
     data: st.DataObject, tmp_path_factory: pytest.TempPathFactory

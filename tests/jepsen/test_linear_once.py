@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from jepsen_like.checkers.once import check_once
 from jepsen_like.checkers.verdict import Valid
 from jepsen_like.history import Event, MalformedHistory, Type
+from tests.support.properties import examples
 
 
 class Record:
@@ -117,7 +118,7 @@ def test_a_malformed_history_is_refused(record: Record) -> None:
         check_once(record.events)
 
 
-@settings(max_examples=100)
+@settings(max_examples=examples(100))
 @given(data=st.data())
 def test_a_real_run_is_accepted_and_its_mutations_are_not(data: st.DataObject) -> None:
     """Appends with lost answers, read now and then, are fine; a doubled or dropped one is not."""

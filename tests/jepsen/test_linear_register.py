@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from jepsen_like.checkers.register import MISMATCH, check_register
 from jepsen_like.checkers.verdict import Valid, Verdict
 from jepsen_like.history import Event, MalformedHistory, Type
+from tests.support.properties import examples
 
 
 class Record:
@@ -201,7 +202,7 @@ def test_a_malformed_history_is_refused(record: Record) -> None:
         record.verdict()
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(data=st.data())
 def test_a_run_with_indexes_is_accepted_and_its_mutation_refused(data: st.DataObject) -> None:
     """The run is linearizable by its indexes. With one outdated read it is not."""

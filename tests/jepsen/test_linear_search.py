@@ -9,6 +9,7 @@ from jepsen_like.checkers.linear_search import Op, Search
 from jepsen_like.checkers.linear_witness import is_linearization, witness
 from jepsen_like.checkers.models import CAS_REGISTER, Action, Cas, Model, Read, State, Write
 from tests.jepsen.linear_cases import ACTIONS, by_definition, histories, runs
+from tests.support.properties import examples
 
 
 def search(ops: list[Op], initial: State) -> Search:
@@ -19,7 +20,7 @@ def search(ops: list[Op], initial: State) -> Search:
 
 
 @pytest.mark.parametrize("name", ACTIONS)
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 @given(data=st.data())
 def test_agrees_with_the_definition(name: str, data: st.DataObject) -> None:
     """Of tiny histories, the verdict is that of trying all orders, and an order given is one."""
@@ -31,7 +32,7 @@ def test_agrees_with_the_definition(name: str, data: st.DataObject) -> None:
         assert is_linearization(found.order(), ops, model.initial)
 
 
-@settings(max_examples=100)
+@settings(max_examples=examples(100))
 @given(run=runs())
 def test_accepts_runs_of_the_model(run: tuple[Model, list[Op]]) -> None:
     """Their operations may overlap in any way."""
@@ -41,7 +42,7 @@ def test_accepts_runs_of_the_model(run: tuple[Model, list[Op]]) -> None:
     assert is_linearization(found.order(), ops, model.initial)
 
 
-@settings(max_examples=100)
+@settings(max_examples=examples(100))
 @given(run=runs(lost=False))
 def test_needs_no_search_where_indexes_tell_the_order(run: tuple[Model, list[Op]]) -> None:
     """With the index of each effect, a run of the model is explained by its witness."""
@@ -53,7 +54,7 @@ def test_needs_no_search_where_indexes_tell_the_order(run: tuple[Model, list[Op]
 
 
 @pytest.mark.parametrize("name", ACTIONS)
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(data=st.data())
 def test_no_index_decides(name: str, data: st.DataObject) -> None:
     """Whatever indexes come with the answers, the verdict is the same as without."""
@@ -65,7 +66,7 @@ def test_no_index_decides(name: str, data: st.DataObject) -> None:
     assert found.linearizable is search(ops, model.initial).linearizable
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(data=st.data())
 def test_objects_are_decided_together(data: st.DataObject) -> None:
     """A history of several objects is linearizable exactly if that of each is."""

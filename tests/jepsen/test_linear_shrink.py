@@ -10,6 +10,7 @@ from jepsen_like.checkers.linear_search import Op, Search
 from jepsen_like.checkers.linear_shrink import smallest_part
 from jepsen_like.checkers.models import CAS_REGISTER, REGISTER, Append, Read, State, Write
 from tests.jepsen.linear_cases import ACTIONS, by_definition, histories
+from tests.support.properties import examples
 
 
 def relaxed(ops: Sequence[Op], kept: Sequence[Op]) -> list[Op]:
@@ -23,7 +24,7 @@ def relaxed(ops: Sequence[Op], kept: Sequence[Op]) -> list[Op]:
 
 
 @pytest.mark.parametrize("name", ACTIONS)
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(data=st.data())
 def test_the_part_fails_alone_and_is_minimal(name: str, data: st.DataObject) -> None:
     """The part fails by itself and with all others relaxed; with one more relaxed it does not."""

@@ -16,7 +16,7 @@ from jepsen_like.nemeses import process
 from jepsen_like.nemeses.base import Fault
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
 @pytest_asyncio.fixture(loop_scope="module", scope="module")

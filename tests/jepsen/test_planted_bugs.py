@@ -18,7 +18,6 @@ from jepsen_like.planted.bug import Bug, replace
 from jepsen_like.workloads import WORKLOADS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["blind-cas", "torn-txn"])
 def test_a_bug_is_caught_by_the_run_that_is_named_for_it(name: str, tmp_path: Path) -> None:
     """Real servers with the bug, real clients, and the anomaly that the bug must show."""

@@ -91,10 +91,7 @@ def assert_nothing_left(folder: Path) -> None:
     assert list(folder.iterdir()) == []
 
 
-@pytest.mark.parametrize(
-    ("workload", "nemesis"),
-    [*CELLS[:2], *(pytest.param(*cell, marks=pytest.mark.slow) for cell in CELLS[2:])],
-)
+@pytest.mark.parametrize(("workload", "nemesis"), CELLS)
 def test_the_cluster_holds(tmp_path: Path, workload: str, nemesis: str) -> None:
     """No anomaly, nothing unknown, and the fault is proved to have acted."""
     code, said, folder = execute(
@@ -108,7 +105,6 @@ def test_the_cluster_holds(tmp_path: Path, workload: str, nemesis: str) -> None:
     assert results.acknowledged > 0
 
 
-@pytest.mark.slow
 def test_services_go_on_calling_each_other(tmp_path: Path) -> None:
     """An instance is killed; calls go on, and go by what is set."""
     code, said, folder = execute(
@@ -121,7 +117,6 @@ def test_services_go_on_calling_each_other(tmp_path: Path) -> None:
     assert folder.read_results().faults["kill-instance"].acted == 1
 
 
-@pytest.mark.slow
 def test_a_folder_can_be_checked_again(tmp_path: Path) -> None:
     """It has history, injections, settings, logs, results and report.
 
@@ -156,7 +151,6 @@ def test_a_folder_can_be_checked_again(tmp_path: Path) -> None:
     assert folder.report.exists()
 
 
-@pytest.mark.slow
 def test_a_history_that_was_changed_is_found_by_check(tmp_path: Path) -> None:
     """`check` decides from the record, not from what was decided before."""
     code, said, folder = execute(
@@ -175,7 +169,6 @@ def test_a_history_that_was_changed_is_found_by_check(tmp_path: Path) -> None:
     assert folder.read_results().valid is Valid.FALSE
 
 
-@pytest.mark.slow
 def test_a_fault_that_can_not_act_makes_the_run_unknown(tmp_path: Path) -> None:
     """A single server can't transfer its leadership.
 
@@ -193,7 +186,6 @@ def test_a_fault_that_can_not_act_makes_the_run_unknown(tmp_path: Path) -> None:
     assert "transfer-leader" in said
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("more", [(), LOOPBACK], ids=["default", "no-root"])
 def test_ctrl_c_leaves_a_readable_folder_and_nothing_else(
     tmp_path: Path, more: tuple[str, ...]
@@ -263,7 +255,6 @@ def test_list_shows_names_and_capabilities(monkeypatch: pytest.MonkeyPatch) -> N
     assert all(f"\n{need}: " in text for need in ("network", "disk", "clock"))
 
 
-@pytest.mark.slow
 def test_a_matrix_is_resumed(tmp_path: Path) -> None:
     """Valid runs are kept, the others are run again. Page and JSON contain all."""
     out = tmp_path / "matrix"

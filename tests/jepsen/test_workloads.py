@@ -24,8 +24,6 @@ from tests.jepsen import lying
 from tests.jepsen.lying import Call, LyingClient
 from tests.jepsen.workload_rig import verdict_of
 
-pytestmark = pytest.mark.slow
-
 _SETTLING = (
     jepsen_like.checkers.answers,
     jepsen_like.checkers.catalog,

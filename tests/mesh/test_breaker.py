@@ -30,6 +30,7 @@ from raftreg.mesh.resilience.breaker import (
     Transition,
 )
 from raftreg.mesh.types import Failure, Outcome
+from tests.support.properties import examples
 
 GOOD = Outcome(status=200, duration_s=0.01)
 BAD = Outcome(status=503, duration_s=0.01)
@@ -504,6 +505,6 @@ class CountingBreakerAgainstModel(BreakerAgainstModel):
 
 
 TestByTime = BreakerAgainstModel.TestCase
-TestByTime.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestByTime.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)
 TestByCount = CountingBreakerAgainstModel.TestCase
-TestByCount.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestByCount.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)

@@ -13,6 +13,7 @@ from raftreg.core.config.entries.mesh_settings import AdaptiveSettings, Bulkhead
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.mesh.resilience.adaptive import Sample
 from raftreg.mesh.resilience.bulkhead import Bulkhead, Overload, Stage, Ticket
+from tests.support.properties import examples
 
 
 def test_who_finds_no_room_waits_and_who_finds_no_queue_is_refused() -> None:
@@ -191,4 +192,4 @@ class BulkheadBounds(RuleBasedStateMachine):
 
 
 TestBounds = BulkheadBounds.TestCase
-TestBounds.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestBounds.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)

@@ -45,6 +45,7 @@ from tests.mesh.decide_rig import (
     Rig,
     instances,
 )
+from tests.support.properties import examples
 
 BUSY = ServiceSettings(
     breaker=BreakerSettings(consecutive_failures_max=4, open_s=1.0, trials_max=1),
@@ -182,4 +183,6 @@ class AnyOrder(RuleBasedStateMachine):
 
 
 TestAnyOrder = AnyOrder.TestCase
-TestAnyOrder.settings = hypothesis_settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestAnyOrder.settings = hypothesis_settings(
+    max_examples=examples(60), stateful_step_count=40, deadline=None
+)

@@ -24,6 +24,7 @@ from raftreg.mesh.resilience.recovery import DELAYS, delay_of, delay_s, from_wir
 from raftreg.mesh.resilience.retry import Again, RetryPolicy
 from raftreg.mesh.resilience.retry_planner import Plan, RetryPlanner, best_plan, expected
 from raftreg.mesh.types import Call, Outcome
+from tests.support.properties import examples
 
 curves = st.lists(st.floats(0, 1), min_size=DELAYS, max_size=DELAYS).map(sorted)
 
@@ -38,7 +39,7 @@ def worth(plan: Plan, costs: LearnSettings) -> float:
 
 
 @given(curves, st.floats(0, 0.5), st.floats(0, 1))
-@settings(max_examples=25)
+@settings(max_examples=examples(25))
 def test_no_other_plan_is_worth_more(
     curve: list[float], try_cost: float, wait_cost_per_s: float
 ) -> None:
@@ -53,7 +54,7 @@ def test_no_other_plan_is_worth_more(
 
 
 @given(curves, st.integers(1, 5), st.floats(0.01, 60))
-@settings(max_examples=25)
+@settings(max_examples=examples(25))
 def test_a_plan_keeps_its_limits(curve: list[float], retries_max: int, horizon_s: float) -> None:
     """No more repeats than allowed, ascending, and with all jitter within the horizon."""
     limits = LearnSettings(retries_max=retries_max, horizon_s=horizon_s)

@@ -47,6 +47,7 @@ from raftreg.mesh.settings import (
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.mesh.types import Reason
 from raftreg.schema.config_body import config_entry
+from tests.support.properties import examples
 
 
 def written(block: dict[str, Any]) -> dict[str, Any]:
@@ -266,7 +267,7 @@ def bounded(inner: Any, notes: tuple[Any, ...]) -> st.SearchStrategy[Any]:
     return values(inner)
 
 
-@settings(max_examples=60, suppress_health_check=[HealthCheck.too_slow], deadline=None)
+@settings(max_examples=examples(60), suppress_health_check=[HealthCheck.too_slow], deadline=None)
 @given(values(Resilience))
 def test_what_is_accepted_can_be_carried_out(block: dict[str, Any]) -> None:
     """No block that may be written is refused by those who carry it out."""
@@ -280,7 +281,7 @@ def test_what_is_accepted_can_be_carried_out(block: dict[str, Any]) -> None:
 GROUPS = get_type_hints(Resilience, include_extras=True)
 
 
-@settings(max_examples=150, suppress_health_check=[HealthCheck.too_slow], deadline=None)
+@settings(max_examples=examples(150), suppress_health_check=[HealthCheck.too_slow], deadline=None)
 @given(st.one_of([st.fixed_dictionaries({name: values(GROUPS[name])}) for name in GROUPS]))
 def test_each_group_alone(block: dict[str, Any]) -> None:
     """The same of each group alone, where fewer are refused for another's sake."""

@@ -14,7 +14,6 @@ from __future__ import annotations
 import os
 from typing import Any
 
-import pytest
 import schemathesis
 from schemathesis.checks import CheckFunction
 from schemathesis.config import SchemathesisConfig
@@ -22,8 +21,6 @@ from schemathesis.specs.openapi import checks
 
 from tests.cli.conftest import Dev
 from tests.openapi.document import document
-
-pytestmark = pytest.mark.slow
 
 #: Ends the process, or never ends its answer.
 LEFT_OUT = ("/v1/agent/leave", "/v1/agent/monitor", "/v1/agent/metrics/stream")

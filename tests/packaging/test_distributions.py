@@ -12,6 +12,8 @@ import pytest
 
 from tests.support.wheel import build, install
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 #: What may lie at the top of the sdist.

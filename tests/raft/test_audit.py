@@ -24,6 +24,8 @@ from tests.raft.audit_scenarios import SCENARIOS, Finding
 from tests.raft.lab import BY_HAND, EnvelopeLab
 from tests.sim import planted
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).parents[2]
 
 

@@ -24,6 +24,7 @@ from raftreg.raft.entries import KINDS
 from raftreg.raft.errors import InvariantViolation, ProtocolViolation
 from tests.raft.lab import EnvelopeLab
 from tests.sim.schedule import run_seed
+from tests.support.properties import examples
 
 #: SHA-256 (first 16 digits) of the source of each method, as it was when engine.py was written.
 PINNED = {
@@ -262,7 +263,7 @@ def broken_messages(draw: st.DrawFn) -> dict[str, Any]:
     return message
 
 
-@settings(max_examples=400)
+@settings(max_examples=examples(400))
 @given(message=broken_messages(), target=st.sampled_from("AB"), sender=st.sampled_from("ACX"))
 def test_no_message_ends_a_server(message: dict[str, Any], target: str, sender: str) -> None:
     """Whatever a peer sends is taken, dropped or refused as a violation of the protocol."""

@@ -12,6 +12,8 @@ import pytest
 from raftreg.raft.storage.disk import RealDisk
 from raftreg.raft.storage.journal import DurableJournal
 
+pytestmark = pytest.mark.system
+
 CHILD = Path(__file__).with_name("kill9_child.py")
 
 

@@ -11,6 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from raftreg.raft.storage.retained import Entry
 from tests.raft.storage_rig import Rig, command
+from tests.support.properties import examples
 
 
 class State(NamedTuple):
@@ -174,4 +175,4 @@ class JournalMachine(RuleBasedStateMachine):
 
 
 TestJournal = JournalMachine.TestCase
-TestJournal.settings = settings(max_examples=200, stateful_step_count=40)
+TestJournal.settings = settings(max_examples=examples(200), stateful_step_count=40)

@@ -15,6 +15,7 @@ from raftreg.raft.storage import snapshots
 from raftreg.raft.storage.snapshots import SnapshotMeta, SnapshotStore
 from tests.raft.storage_rig import Events
 from tests.sim.sim_disk import SimDisk, SimulatedCrash
+from tests.support.properties import examples
 
 CHUNKS = [b"first" * 10, b"", b"third" * 1000, b"\xff" * 4]
 
@@ -64,7 +65,7 @@ def test_what_is_written_is_read_back() -> None:
     assert store.size(meta_at(10)) == disk.size(meta_at(10).name)
 
 
-@settings(max_examples=50)
+@settings(max_examples=examples(50))
 @given(chunks=st.lists(st.binary(max_size=300), max_size=8), configuration=st.binary(max_size=100))
 def test_any_chunks_are_read_back(chunks: list[bytes], configuration: bytes) -> None:
     """Any content can be written and read, with and without chunks."""
@@ -234,7 +235,7 @@ def test_snapshot_is_streamed_to_another_store() -> None:
     assert list(SnapshotStore(disk).read(meta_at(10))) == CHUNKS
 
 
-@settings(max_examples=100)
+@settings(max_examples=examples(100))
 @given(flip=st.integers(0, 10_000), cut=st.integers(0, 200))
 def test_bad_bytes_from_a_peer_never_become_a_snapshot(flip: int, cut: int) -> None:
     """A flipped or missing byte on the way: refused, thrown away, the old snapshot stands."""

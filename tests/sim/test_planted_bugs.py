@@ -9,8 +9,6 @@ from tests.sim.planted import PLANTS, Plant, acks_before_sync
 from tests.sim.schedule import run_seed
 from tests.sim.scheduler import Violation
 
-pytestmark = pytest.mark.slow
-
 SEEDS_MAX = 150
 #: Each bug is found by one of these seeds today, so they come first.
 FIRST = (4, 12, 36, 0, 24, 72, 124)

@@ -16,8 +16,6 @@ import pytest
 from tests.sim.__main__ import main
 from tests.sim.schedule import run_seed
 
-pytestmark = pytest.mark.slow
-
 SEEDS = 40
 CHUNK = 10
 SECONDS = 8.0

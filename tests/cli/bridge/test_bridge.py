@@ -30,6 +30,8 @@ from tests.examples.programs import Program, Programs
 from tests.support.tools import find
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
 Sides = tuple[Side, Side]
 
 

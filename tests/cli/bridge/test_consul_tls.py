@@ -18,6 +18,8 @@ from tests.examples.programs import Programs
 from tests.support.tools import find
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
 SETTINGS = """
 ports {{ http = -1 https = 8501 }}
 verify_incoming = true

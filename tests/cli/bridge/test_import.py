@@ -19,6 +19,8 @@ from tests.cli.conftest import Ran
 from tests.compat.sides import Side, both
 from tests.compat.test_access_control import SETTINGS, _is_bootstrapped
 
+pytestmark = pytest.mark.system
+
 PROGRAM = "0f1b6a0e-0a1e-4d5a-8c1a-000000000001"
 RULES = 'service "web" { policy = "write" } key_prefix "web/" { policy = "write" }'
 ENTRIES: list[dict[str, Any]] = [

@@ -27,6 +27,8 @@ from tests.examples.programs import Program, Programs
 from tests.support.tools import find
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
 _ANSWER_S_MAX = 60.0
 
 

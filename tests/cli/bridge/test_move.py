@@ -24,6 +24,8 @@ from tests.examples.programs import Program, Programs
 from tests.support.tools import find
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
 _HOST = "host-3"
 
 

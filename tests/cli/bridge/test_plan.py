@@ -17,6 +17,7 @@ from raftreg_cli.bridge.plan import Plan, Side, compare
 from raftreg_cli.bridge.ready import obstacle
 from raftreg_cli.bridge.transactions import change
 from tests.cli.bridge.model import Registry
+from tests.support.properties import examples
 
 Row = dict[str, Any]
 NOW = 1_000_000.0
@@ -80,7 +81,7 @@ CHANGES = st.lists(
 )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(st.lists(CHANGES, min_size=1, max_size=4))
 def test_both_registries_become_equal_and_stay_so(rounds: list[Any]) -> None:
     """After any changes both have the same instances, once each, and originals are unchanged."""

@@ -26,7 +26,7 @@ from tests.e2e.addresses import AddressBlock
 from tests.support.streams import stream_server
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 READ = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
 

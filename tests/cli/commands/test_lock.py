@@ -7,9 +7,13 @@ import json
 import signal
 import sys
 
+import pytest
+
 from raftreg.client.api import RegistryClient
 from raftreg.client.lock import LOCK_FLAGS
 from tests.cli.conftest import Dev, command_line
+
+pytestmark = pytest.mark.system
 
 _WAIT_S_MAX = 30.0
 _HOLD = (

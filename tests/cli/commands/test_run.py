@@ -6,8 +6,12 @@ import asyncio
 import signal
 import sys
 
+import pytest
+
 from raftreg.client.api import RegistryClient
 from tests.cli.conftest import Dev, command_line, free_address
+
+pytestmark = pytest.mark.system
 
 _WAIT_S_MAX = 30.0
 #: Says that it runs, then waits for a signal.

@@ -68,7 +68,7 @@ def test_the_output_of_etcdctl_is_imported(raftreg_here: Callable[..., Ran]) -> 
 
 
 @pytest.fixture(scope="module")
-def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def etcd_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Address of a running etcd."""
     directory = tmp_path_factory.mktemp("etcd")
     with closing(AddressBlock()) as block:
@@ -89,9 +89,9 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.fixture
-async def members(url: str) -> AsyncIterator[RegistryClient]:
+async def members(etcd_url: str) -> AsyncIterator[RegistryClient]:
     """Client of etcd, once that answers."""
-    async with RegistryClient([url], token="") as client:
+    async with RegistryClient([etcd_url], token="") as client:
 
         async def answers() -> bool:
             try:
@@ -133,9 +133,9 @@ async def test_changes_in_etcd_are_followed(members: RegistryClient, dev: Dev) -
         assert await registry.kv.value("copy/app/own") == b"kept"
 
 
-def test_the_command_imports_from_etcd(url: str, raftreg_here: Callable[..., Ran]) -> None:
+def test_the_command_imports_from_etcd(etcd_url: str, raftreg_here: Callable[..., Ran]) -> None:
     """Once without --follow."""
-    ran = raftreg_here("kv", "import", "--etcd", url, "--etcd-prefix", "/nothing/")
+    ran = raftreg_here("kv", "import", "--etcd", etcd_url, "--etcd-prefix", "/nothing/")
     assert (ran.code, ran.out) == (0, "Imported 0 keys.\n")
     assert raftreg_here("kv", "import", "--follow").code == 2
 

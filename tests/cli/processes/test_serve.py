@@ -22,6 +22,8 @@ from raftreg_cli.processes import run_server, serve
 from raftreg_cli.supervise import die_with_parent
 from tests.cli.conftest import Dev, command_line, free_address
 
+pytestmark = pytest.mark.system
+
 _WAIT_S_MAX = 30.0
 
 

@@ -26,6 +26,8 @@ from tests.cli.conftest import Dev, command_line
 from tests.support.processes import runs
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.system
+
 _WAIT_S_MAX = 30.0
 #: Starts a descendant, says both numbers, and waits.
 _PROGRAM = """

@@ -63,7 +63,7 @@ async def test_signals_are_passed_on(number: signal.Signals) -> None:
 #: Runs the rest of its command line through `child`, and exits with its code.
 _RUN = """
 import asyncio, sys
-from raftreg_cli import child
+from raftreg_cli.supervise import child
 async def main():
     async with child.started(sys.argv[1:]) as program:
         return await program.wait()
@@ -76,7 +76,7 @@ async def test_no_program_outlives_its_starter() -> None:
     read_end, write_end = os.pipe()
     program = f"import os, signal; os.write({write_end}, b'r'); signal.pause()"
     starter = (
-        "import os, subprocess, sys; from raftreg_cli import die_with_parent;"
+        "import os, subprocess, sys; from raftreg_cli.supervise import die_with_parent;"
         f"subprocess.Popen(die_with_parent.command([sys.executable, '-c', {program!r}]),"
         f" pass_fds=[{write_end}]).wait()"
     )

@@ -21,6 +21,8 @@ from tests.cli.conftest import Dev, Ran, command_line
 from tests.cli.relay import Relay
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
 _STOP_S_MAX = 20.0
 #: Appends a line; fails while the file given second exists.
 _NOTE = (

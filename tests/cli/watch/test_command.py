@@ -22,6 +22,8 @@ from raftreg_cli.watch.plan import Kind, Pending
 from tests.cli.conftest import Dev, Ran, command_line
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.system
+
 _WAIT_S_MAX = 30.0
 #: Writes what it was told to a file, line by line; holds a lock file while it runs.
 _HANDLER = """

@@ -30,6 +30,7 @@ from raftreg.http.access import UNCHECKED
 from raftreg.http.authorizer import Authorizer
 from raftreg.http.fastpath.access import FastAuthorizer, SentToken
 from tests.http.fastpath_server import QUIET_TURNS, Client, FastpathServer, comparable, serving
+from tests.support.properties import examples
 
 _IDS = UUID(int=3)
 SECRETS = [str(uuid5(_IDS, f"secret {number}")) for number in range(3)]
@@ -268,7 +269,7 @@ async def _both(steps: list[Step], *, waits: bool) -> None:
         assert found_late == expected_late
 
 
-@settings(max_examples=40)
+@settings(max_examples=examples(40))
 @given(st.lists(_steps, max_size=25), st.booleans())
 @example(steps=_EXPIRES, waits=False)
 @example(steps=_OTHER_CALLER, waits=False)

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from raftreg.core.config.entries.chaos import Fault, FaultKind
 from raftreg.mesh.chaos.orders import ORDER_S_MAX, Order, OrderTable
+from tests.support.properties import examples
 
 ORDER = Order(
     experiment="1", instance="api-1", fault=Fault(kind=FaultKind.MAINTENANCE), for_ms=10_000
@@ -20,7 +21,7 @@ MOMENTS = st.lists(
 )
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(MOMENTS)
 def test_no_fault_lives_longer_than_ten_seconds_without_a_leader(moments):
     """Agent and executor only ever shorten an order, even if responses are late."""

@@ -26,6 +26,7 @@ from tests.server.access_rig import (
     turn_on,
 )
 from tests.server.conftest import running
+from tests.support.properties import examples
 
 FILTERED = "X-Consul-Results-Filtered-By-ACLs"
 READS_WEB = 'service "web" { policy = "read" } node_prefix "" { policy = "read" }'
@@ -439,7 +440,7 @@ PATHS = (
 
 
 @settings(
-    max_examples=15,
+    max_examples=examples(15),
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )

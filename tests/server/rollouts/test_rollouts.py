@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from urllib.parse import quote
 
 import pytest
@@ -70,6 +71,12 @@ class Service:
         """Return the share of each subset."""
         splitter = await self.server.json("GET", "/v1/config/service-splitter/api")
         return {leg["ServiceSubset"]: leg["Weight"] for leg in splitter["Splits"]}
+
+
+@pytest.fixture(autouse=True)
+def _only_tests_judge(monkeypatch):
+    """The leader's own loop runs on real time, and would overlap with `Service.judge`."""
+    monkeypatch.setattr("raftreg.server.rollouts.leader.TICK_S", math.inf)
 
 
 @pytest.fixture

@@ -8,8 +8,6 @@ from tests.sim.scheduler import Violation
 from tests.sim.whole.plants import PLANTS, Plant, blind_cas
 from tests.sim.whole.run import run_whole_seed
 
-pytestmark = pytest.mark.slow
-
 SEEDS_MAX = 40
 SECONDS = 10.0
 

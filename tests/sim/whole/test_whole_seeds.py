@@ -13,8 +13,6 @@ from jepsen_like.workloads import SIMULATED
 from tests.sim.__main__ import main
 from tests.sim.whole.run import run_whole_seed
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[3]
 SECONDS = 8.0
 
