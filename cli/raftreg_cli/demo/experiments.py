@@ -50,7 +50,9 @@ class ChaosScenario:
         caller = self._caller
         before = await self._program_ids()
         calls, errors = caller.count, caller.errors
-        output = await raftreg(self._host, *START, *_FOR, "--yes", "--output", "json")
+        output = await self._probe.until(
+            f"{WEB.name} to meet its objective", self._start, _END_S_MAX, poll_s=2.0
+        )
         found = await self._ended(msgspec.json.decode(output)["ID"])
         after = await self._program_ids()
         calls, errors = caller.count - calls, caller.errors - errors
@@ -64,6 +66,15 @@ class ChaosScenario:
             f"raftreg {' '.join((*START, *_FOR))}",
             result,
         )
+
+    async def _start(self) -> bytes:
+        """Start the experiment; return b"" while errors of the demo's first seconds forbid it."""
+        try:
+            return await raftreg(self._host, *START, *_FOR, "--yes", "--output", "json")
+        except DemoFailure as failure:
+            if "misses its objective" not in str(failure):
+                raise
+            return b""
 
     async def _ended(self, number: str) -> dict[str, Any]:
         """Wait for the end of the fault, and return the experiment."""

@@ -47,8 +47,9 @@ async def test_no_shell_reads_the_arguments(capfd: pytest.CaptureFixture[str]) -
 async def test_signals_are_passed_on(number: signal.Signals) -> None:
     """Signals are forwarded to the program, and do not end this process."""
     program = (
-        f"import os, signal; signal.signal({int(number)}, lambda *_: os._exit(42));"
-        "print('ready', flush=True); signal.pause()"
+        f"import os, signal, time; signal.signal({int(number)}, lambda *_: os._exit(42));"
+        # Not signal.pause(): the handler of a signal that comes just before it would never run.
+        "print('ready', flush=True)\nwhile True: time.sleep(0.05)"
     )
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-c", _RUN, sys.executable, "-c", program),
