@@ -17,9 +17,9 @@ pytestmark = pytest.mark.system
 
 _WAIT_S_MAX = 30.0
 _HOLD = (
-    "import os, signal; signal.signal(signal.SIGTERM, lambda *_: os._exit(0));"
-    "print(os.environ['CONSUL_LOCK_HELD'], os.environ['RAFTREG_FENCING_TOKEN'], flush=True);"
-    "signal.pause()"
+    "import os, signal, time; signal.signal(signal.SIGTERM, lambda *_: os._exit(0));"
+    "print(os.environ['CONSUL_LOCK_HELD'], os.environ['RAFTREG_FENCING_TOKEN'], flush=True)\n"
+    "while True: time.sleep(0.05)"
 )
 
 

@@ -16,8 +16,8 @@ pytestmark = pytest.mark.system
 _WAIT_S_MAX = 30.0
 #: Says that it runs, then waits for a signal.
 _PROGRAM = (
-    "import os, signal, sys; signal.signal(signal.SIGTERM, lambda *_: os._exit(17));"
-    "print('running', flush=True); signal.pause()"
+    "import os, signal, sys, time; signal.signal(signal.SIGTERM, lambda *_: os._exit(17));"
+    "print('running', flush=True)\nwhile True: time.sleep(0.05)"
 )
 
 
