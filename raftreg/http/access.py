@@ -18,7 +18,7 @@ waits until these rows are up to date.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from posixpath import commonprefix
+from itertools import takewhile
 from typing import ClassVar, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -286,7 +286,7 @@ class Authorization:
         key = (missing.resource, missing.level)
         known = self._hidden.setdefault(key, missing)
         if known != missing:
-            prefix = commonprefix((known.name, missing.name))
+            prefix = _common_prefix(known.name, missing.name)
             self._hidden[key] = Missing(missing.resource, prefix, missing.level, below=True)
 
     def hidden(self) -> tuple[Missing, ...]:
@@ -344,3 +344,8 @@ def denial_text(principal: Principal, resource: Resource, name: str, level: Leve
             "when a request does not specify a token."
         )
     return f"Permission denied: token with AccessorID '{principal.accessor}' {lacks}"
+
+
+def _common_prefix(first: str, second: str) -> str:
+    pairs = takewhile(lambda pair: pair[0] == pair[1], zip(first, second, strict=False))
+    return "".join(char for char, _ in pairs)
