@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 
 import pytest
 
@@ -111,8 +112,10 @@ class Stage:
 
 
 @pytest.fixture
-async def stage():
+async def stage(monkeypatch):
     """A server whose settings let anybody start faults."""
+    # The leader's own loop runs on real time, and would overlap with `Stage.tick`.
+    monkeypatch.setattr("raftreg.server.chaos.leader.TICK_S", math.inf)
     settings = ChaosHostSettings(open=True)
     async with running(ManualClock(), chaos=settings, lease_ttl_s=3600) as server:
         found = Stage(server)
