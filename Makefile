@@ -23,7 +23,7 @@ SEED  ?=
 JOBS  ?= 3
 SECONDS_EACH ?= 60
 EXAMPLES ?= 200
-PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist loadgroup
+PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:

@@ -15,7 +15,7 @@ from tests.support.tools import find
 _COMMAND_S_MAX = 20.0
 _SHORT_ID = re.compile(r"\b[0-9a-f]{8}\b")
 _VERSION = re.compile(r"\b1\.\d+\.\d+\b")
-_CREATED = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d[.\d]* \+0000 UTC")
+_CREATED = re.compile(r"(\d{4}-\d\d-\d\d|\w+, \d\d-\w+-\d\d) \d\d:\d\d:\d\d[.\d]*( \+0000)? UTC")
 _NUMBER = re.compile(r"(?i)((?:index|ltime)\W+)\d+")
 _SERVICE = """
 service {

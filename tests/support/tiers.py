@@ -1,4 +1,4 @@
-"""Tiers of tests by their kind, and their distribution to processes. A plugin of pytest.
+"""Tiers of tests by their kind, and their order. A plugin of pytest.
 
 * **Unit tests** run in the process of pytest, with real servers and sockets where they need them.
 * **System tests** start raftreg's processes or other programs, or simulate whole clusters. They are
@@ -13,7 +13,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from xdist.scheduler import LoadGroupScheduling
 
 TESTS = Path(__file__).parents[1]
 SMOKE_FOLDER = "e2e"
@@ -22,7 +21,8 @@ SYSTEM_FOLDERS = {
     *("sim", "ui"),
 }
 SYSTEM_FIXTURES = {"raftreg", "etcd_url"}
-#: Fixtures that take seconds to start. All tests that use one run in the same process.
+#: Fixtures that take seconds to start. Their tests run one after the other, so that
+#: `--dist worksteal` gives them to few processes.
 SHARED_FIXTURES = ("shared_cluster", "shared_registry", "browser", "started", "shared")
 
 
@@ -38,36 +38,21 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
-    """Mark a system test, and its group for pytest-xdist."""
+    """Mark a system test."""
     if _folder(item.path) in SYSTEM_FOLDERS or SYSTEM_FIXTURES.intersection(item.fixturenames):
         item.add_marker("system")
-    if shared := next((name for name in SHARED_FIXTURES if name in item.fixturenames), None):
-        item.add_marker(pytest.mark.xdist_group(shared))
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave system tests out of a quick run."""
-    if config.getoption("quick"):
-        items[:] = [
-            item
-            for item in items
-            if item.get_closest_marker("smoke") or not item.get_closest_marker("system")
-        ]
-
-
-class _GroupsAndModules(LoadGroupScheduling):
-    """Keeps the tests of a module together, too.
-
-    They share its fixtures, and the scheduler's time per test grows with the number of groups.
-    """
-
-    def _split_scope(self, nodeid: str) -> str:
-        return super()._split_scope(nodeid).partition("::")[0]
-
-
-def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> LoadGroupScheduling | None:
-    """Extend `--dist loadgroup`."""
-    return _GroupsAndModules(config, log) if config.getoption("dist") == "loadgroup" else None
+@pytest.hookimpl(trylast=True)  # after the shuffle
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
+    """Leave system tests out of a quick run, and move the tests of a shared fixture together."""
+    groups: dict[object, list[pytest.Function]] = {}
+    for item in items:
+        is_quick = item.get_closest_marker("smoke") or not item.get_closest_marker("system")
+        if is_quick or not config.getoption("quick"):
+            key = next((name for name in SHARED_FIXTURES if name in item.fixturenames), id(item))
+            groups.setdefault(key, []).append(item)
+    items[:] = [item for group in groups.values() for item in group]
 
 
 def _folder(path: Path) -> str:

@@ -149,7 +149,7 @@ async def test_a_first_split_is_not_deleted_from_the_changes(
     await browser.shows("service-splitter", "tbody tr")
     await browser.click("tbody tr a")
     assert "Undo this change" not in await browser.shows("Undo it in the view of api", "main")
-    await browser.click("section p a")
+    await browser.click("section .row a")
     await browser.shows("Undo: back to v1 100 %, v2 0 %", ".routing")
 
 

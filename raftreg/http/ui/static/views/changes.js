@@ -99,7 +99,8 @@ function Details({ version, before, present }) {
       </tr>`)}</tbody>
     </table>
     ${isRouting
-      ? html`<p>This change moves calls between versions. <a href=${path`#/services/${Name}`}>Undo it in the view of ${Name}</a>, which shows the shares that result.</p>`
+      ? html`<div class="row"><a href=${path`#/services/${Name}`}>Undo it in the view of ${Name}</a></div>
+          <p class="quiet">This change moves calls between versions. That view shows the shares after an undo.</p>`
       : html`<div class="row">
           <button disabled=${!plan.write || lack} title=${lack} onClick=${() => run("Undone", plan.write)}>Undo this change</button>
           ${plan.reason ? html`<span class="quiet">${plan.reason}</span>` : html`<${Lack} text=${lack} />`}
