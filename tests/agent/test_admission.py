@@ -17,6 +17,9 @@ from raftreg_agent.admission import NotAdmitted
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
 
+#: A running agent may rename these files while they are copied.
+BEING_WRITTEN = shutil.ignore_patterns("*.tmp")
+
 _WEB = ServiceDefinition(ServiceInstance(node="n1", id="web", name="web", port=80))
 
 
@@ -93,7 +96,7 @@ async def test_a_copied_data_directory_gets_an_id_of_its_own(
         nodes = found.machine.state.catalog.nodes
         async with running(agent_of(found, data_dir=str(tmp_path / "a"))) as first:
             await eventually(lambda: "n1" in nodes)
-            shutil.copytree(tmp_path / "a", tmp_path / "b")
+            shutil.copytree(tmp_path / "a", tmp_path / "b", ignore=BEING_WRITTEN)
             copy = agent_of(found, node="n2", data_dir=str(tmp_path / "b"))
             async with running(copy) as second:
                 second.local.lease.admission._patience_s = 0.0
@@ -115,7 +118,7 @@ async def test_a_copy_with_the_same_name_is_told(tmp_path: Path, eventually: Any
         running(agent_of(found, data_dir=str(tmp_path / "a"))) as first,
     ):
         await eventually(lambda: first.local.lease.renewals_total)
-        shutil.copytree(tmp_path / "a", tmp_path / "b")
+        shutil.copytree(tmp_path / "a", tmp_path / "b", ignore=BEING_WRITTEN)
         copy = agent_of(found, data_dir=str(tmp_path / "b"), bind="127.0.0.2")
         with capture_logs() as logs:
             async with running(copy):
