@@ -83,6 +83,8 @@ class KVOp(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="k
         session: Session id for `lock`, `unlock` and `check-session`.
         ttl_ms: Time to live from now on, in milliseconds of cluster time; 0: no limit. For `renew`,
             0 keeps the TTL of the key.
+        ranges: Half-open ranges (start, end) of the keys that `get-tree` may read; "" as the end
+            means no end. None: all keys.
     """
 
     verb: KVVerb
@@ -92,6 +94,7 @@ class KVOp(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="k
     index: int = 0
     session: str = ""
     ttl_ms: int = 0
+    ranges: tuple[tuple[str, str], ...] | None = None
 
 
 class NodeOp(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="node"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping
 from typing import Any, Final, TypeVar
 
@@ -17,11 +18,12 @@ from raftreg.core.access.commands import (
     AclTokenDelete,
     AclTokenSet,
 )
-from raftreg.core.commands import KeysCopy, RequestClaim, RestoreChunk, SharedKeysSet
+from raftreg.core.commands import KeysCopy, KVOp, RequestClaim, RestoreChunk, SharedKeysSet
 from raftreg.core.connect_ca import AuthoritySet
-from raftreg.core.levels import FIRST
+from raftreg.core.levels import FIRST, READABLE_TREES
 
 _T = TypeVar("_T")
+_NESTED = (tuple, msgspec.Struct)
 
 #: New commands, each with the first level at which every server can decode it.
 COMMANDS: Final[Mapping[type[msgspec.Struct], int]] = {
@@ -40,6 +42,7 @@ COMMANDS: Final[Mapping[type[msgspec.Struct], int]] = {
 #: New fields of commands and of replicated rows, by type and name, each with its level.
 FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
     AuthoritySet: {"passive": 1},
+    KVOp: {"ranges": READABLE_TREES},
     RestoreChunk: {"keep_acl": 1},
 }
 
@@ -63,17 +66,21 @@ def at_level(value: _T, level: int) -> _T:
         return value
     levels = FIELDS.get(type(value), {})
     changes: dict[str, Any] = {}
-    for field in msgspec.structs.fields(type(value)):
-        old = getattr(value, field.name)
-        newer = levels.get(field.name, FIRST) > level
-        new = _default(field) if newer else at_level(old, level)
+    for name in value.__struct_fields__:
+        old = new = getattr(value, name)
+        if name in levels and levels[name] > level:
+            new = _default(type(value), name)
+        elif isinstance(old, _NESTED):
+            new = at_level(old, level)
         if new is not old:
-            changes[field.name] = new
+            changes[name] = new
     return msgspec.structs.replace(value, **changes) if changes else value
 
 
-def _default(field: msgspec.structs.FieldInfo) -> Any:
-    """Return the default of a field of a struct."""
+@functools.cache
+def _default(kind: type[msgspec.Struct], name: str) -> Any:
+    """Return the default of a field of a struct. Cached, since `fields` evaluates annotations."""
+    field = next(field for field in msgspec.structs.fields(kind) if field.name == name)
     if field.default_factory is not msgspec.NODEFAULT:
         return field.default_factory()
     return field.default

@@ -25,7 +25,7 @@ from typing import Final
 #: Level of a log that has raised no level yet: release 0.1.
 FIRST: Final = 0
 #: Highest level that this version knows. New clusters start with it.
-NEWEST: Final = 1
+NEWEST: Final = 2
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
 #: A negative timeout of a route or a resolver is valid and means "no limit".
@@ -40,3 +40,7 @@ LONG_TRANSACTIONS: Final = 1
 ONE_AGENT_A_NAME: Final = 1
 #: Keys can be shared with Consul, which then owns some of them.
 SHARED_KEYS: Final = 1
+#: Commands are refused if they exceed a limit of `raftreg.core.limits`.
+LIMITS: Final = 2
+#: `get-tree` in a transaction reads only the ranges of keys that the command names.
+READABLE_TREES: Final = 2

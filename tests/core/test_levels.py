@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from raftreg.core import compatibility, levels
-from raftreg.core.commands import KVOp, KVVerb, Register, encode, unknown_kind
+from raftreg.core.commands import KVOp, KVVerb, Register, Txn, decode, encode, unknown_kind
 from raftreg.core.results import Refused
 from raftreg.core.snapshot import SnapshotError, Table, restore, snapshot
 from raftreg.core.state import State
@@ -43,6 +43,15 @@ def test_a_machine_applies_newer_fields_from_their_level_on(
         assert check is not None
         notes.append(check.notes)
     assert notes == ["", "new"]
+
+
+def test_ranges_of_a_tree_count_from_their_level_on() -> None:
+    """An operation without them has the bytes that version 0.2 writes."""
+    plain = KVOp(verb=KVVerb.GET_TREE, key="a")
+    assert encode(plain) == msgspec.msgpack.encode({"type": "kv", "verb": "get-tree", "key": "a"})
+    narrow = Txn(operations=(msgspec.structs.replace(plain, ranges=()),))
+    assert compatibility.at_level(decode(encode(narrow)), levels.READABLE_TREES) == narrow
+    assert compatibility.at_level(narrow, levels.READABLE_TREES - 1) == Txn(operations=(plain,))
 
 
 def test_a_command_of_a_newer_version_stops_the_server() -> None:
