@@ -6,11 +6,8 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any
 
-import structlog
-
+from raftreg.background import run_logged
 from raftreg.errors import NotProposed
-
-log = structlog.get_logger(__name__)
 
 
 class BackgroundTasks:
@@ -36,7 +33,7 @@ class BackgroundTasks:
         if self._group is None:
             work.close()
             raise NotProposed("the agent is not running")
-        task = self._group.create_task(_logged(work))
+        task = self._group.create_task(run_logged("agent", work))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -46,10 +43,3 @@ class BackgroundTasks:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-
-
-async def _logged(work: Coroutine[Any, Any, None]) -> None:
-    try:
-        await work
-    except Exception:
-        log.exception("background_task_failed")

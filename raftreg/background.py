@@ -1,0 +1,52 @@
+"""Error policy of the background tasks of servers and agents.
+
+A task reads replicated data or registrations, so an unexpected error in it could end each server in
+turn, and again after each restart. It is therefore logged, and the process goes on. Only the tasks
+that end leases, sessions and other things with a time to live run without this module: a leader
+that can't do that must stop, so that another one takes over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+import structlog
+
+RESTART_AFTER_S: Final = 1.0
+
+_log = structlog.get_logger(__name__)
+
+
+async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
+    """Run a loop until it returns or is cancelled. After an error, log it and start it again."""
+    while True:
+        with logged_errors(name):
+            return await run()
+        await asyncio.sleep(RESTART_AFTER_S)
+
+
+async def run_logged(name: str, work: Awaitable[None]) -> None:
+    """Run a task once. An error is logged, and does not reach the task group."""
+    try:  # not `logged_errors`, which takes longer: the fast path starts a task for each write
+        await work
+    except Exception:  # noqa: BLE001 - see the module's docstring
+        _log.exception("background_task_failed", task=name)
+
+
+@contextmanager
+def logged_errors(name: str, *passed_on: type[Exception]) -> Iterator[None]:
+    """Log an error in one part of a loop, and go on behind the block.
+
+    Args:
+        name: Name of the part, for the log.
+        passed_on: Expected errors, which the caller handles.
+    """
+    try:
+        yield
+    except passed_on:
+        raise
+    except Exception:  # noqa: BLE001 - see the module's docstring
+        _log.exception("background_loop_failed", loop=name)
