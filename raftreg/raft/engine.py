@@ -19,6 +19,7 @@ Rules, with the faults that they correct (numbers of the audit in ADR 0001):
 * A log that differs from the leader's is corrected from the commit index in one step, not with one
   round trip per entry.
 * Entries are applied once and one by one, and an exception in `apply` stops the node (S10, S11).
+* The stubs that stand for the end of an installed snapshot are never sent as entries.
 * Only kinds of entries that contain no pickle are accepted (S12).
 """
 
@@ -253,6 +254,19 @@ class Engine(SyncObj):
         """Install a snapshot whose last part has arrived and was verified."""
         del clearJournal
         self._install()
+
+    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
+        """Send each peer the entries that it lacks, or the snapshot if the first one is a stub.
+
+        PySyncObj sends all entries but the first of the log. A follower would apply the second stub
+        as a no-op, and lose the writes of the real entry.
+        """
+        if self._log.begins_with_stubs:
+            first, next_index = self._log.first_index, self._SyncObj__raftNextIndex
+            for peer, index in next_index.items():
+                if index == first + 1:
+                    next_index[peer] = first
+        super()._SyncObj__sendAppendEntries()
 
     def _SyncObj__sendNextNodeIdx(  # noqa: N802
         self,

@@ -282,6 +282,12 @@ class DurableJournal(Journal):
         return self._log.first_index
 
     @property
+    def begins_with_stubs(self) -> bool:
+        """True if the first two entries may be those of `reset_to`. Real no-ops look the same."""
+        entries = self._log.entries
+        return len(entries) > 1 and entries[0][0] == entries[1][0] == STUB and entries[0][1] > 1
+
+    @property
     def last_index(self) -> int:
         """Index of the last entry; 0 for an empty log."""
         return self._log.last_index
