@@ -13,6 +13,7 @@ from typing import TypeVar
 import msgspec
 
 from raftreg.core.catalog import Catalog
+from raftreg.core.sizes import size_of
 from raftreg.core.vivaldi import is_valid, round_trip_s
 from raftreg.model import Coordinate, NodeCoordinate
 
@@ -41,12 +42,14 @@ class Coordinates:
         rows: Rows of each node by segment, in order of their first update.
         changed: Index of the last write or deletion.
         dropped: Index of the last deletion.
+        size_bytes: Size of all rows (`raftreg.core.sizes`).
     """
 
     def __init__(self) -> None:
         self.rows: dict[str, dict[str, CoordinateRow]] = {}
         self.changed = 0
         self.dropped = 0
+        self.size_bytes = 0
 
     def load(self, rows: Iterable[CoordinateRow], *, changed: int, dropped: int) -> None:
         """Fill an empty table.
@@ -58,6 +61,7 @@ class Coordinates:
             if not is_valid(row.coordinate):
                 raise ValueError(f"the coordinate of node {row.node!r} is invalid")
             self.rows.setdefault(row.node, {})[row.segment] = row
+            self.size_bytes += size_of(row)
         self.changed, self.dropped = changed, dropped
 
     def all_rows(self) -> list[CoordinateRow]:
@@ -88,13 +92,15 @@ class Coordinates:
         self.rows.setdefault(row.node, rows)[row.segment] = CoordinateRow(
             node=row.node, segment=row.segment, coordinate=row.coordinate, modify_index=index
         )
+        self.size_bytes += size_of(rows[row.segment]) - size_of(old)
         self.changed = index
         return True
 
     def remove(self, node: str, index: int) -> bool:
         """Delete all coordinates of a node; False if there are none."""
-        if self.rows.pop(node, None) is None:
+        if node not in self.rows:
             return False
+        self.size_bytes -= sum(map(size_of, self.rows.pop(node).values()))
         self.changed = self.dropped = index
         return True
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from raftreg.core.sizes import size_of
 from raftreg.model import PreparedQuery
 
 
@@ -19,12 +20,14 @@ class PreparedQueryTable:
         rows: Queries by id, in order of creation.
         changed: Index of the last write or deletion.
         deleted: Index of the last deletion.
+        size_bytes: Size of all rows (`raftreg.core.sizes`).
     """
 
     def __init__(self) -> None:
         self.rows: dict[str, PreparedQuery] = {}
         self.changed = 0
         self.deleted = 0
+        self.size_bytes = 0
         self._named: dict[str, str] = {}
         self._templates: dict[str, str] = {}
         self._of_session: dict[str, set[str]] = {}
@@ -47,6 +50,7 @@ class PreparedQueryTable:
         if old is not None:
             self._forget(old)
         self.rows[row.id] = row
+        self.size_bytes += size_of(row)
         folded = row.name.lower()
         if row.name:
             self._named[folded] = row.id
@@ -60,7 +64,8 @@ class PreparedQueryTable:
         self._forget(self.rows.pop(query_id))
 
     def _forget(self, row: PreparedQuery) -> None:
-        """Remove a query from the indexes by name, prefix and session."""
+        """Remove a query from the size, and from the indexes by name, prefix and session."""
+        self.size_bytes -= size_of(row)
         folded = row.name.lower()
         if row.name:
             del self._named[folded]

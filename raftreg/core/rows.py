@@ -16,6 +16,7 @@ from typing import TypeVar
 
 from raftreg.core.changes import fold
 from raftreg.core.sharing import share_check, share_instance, share_node
+from raftreg.core.sizes import size_of
 from raftreg.model import Check, Node, ServiceInstance, Status
 
 _K = TypeVar("_K")
@@ -31,10 +32,15 @@ class CatalogRows:
     Rows are immutable, and tables keep the order of insertion. So a snapshot in table order
     restores the same tables. Empty inner tables are removed for the same reason. `Catalog` adds the
     rules of writes.
+
+    Attributes:
+        nodes: Nodes by name.
+        size_bytes: Size of all rows (`raftreg.core.sizes`).
     """
 
     def __init__(self) -> None:
         self.nodes: dict[str, Node] = {}
+        self.size_bytes = 0
         self._services: dict[str, dict[str, ServiceInstance]] = {}
         self._checks: dict[str, dict[str, Check]] = {}
         #: Node names by node id.
@@ -206,6 +212,7 @@ class CatalogRows:
     def _set_node(self, name: str, row: Node | None) -> None:
         """Write or delete a node, and update the indexes by id and by spelling."""
         old = self.nodes.get(name)
+        self.size_bytes += size_of(row) - size_of(old)
         if old is not None and self._name_of_id.get(old.id) == name:
             del self._name_of_id[old.id]
             self._note_spelling(old.id)
@@ -239,6 +246,7 @@ class CatalogRows:
             True if the set of service names changed, or the set of tags of a service.
         """
         old = self._services.get(node, {}).get(service_id)
+        self.size_bytes += size_of(row) - size_of(old)
         if row is not None:
             share_instance(row, self.nodes.get(node), old or self._neighbour(row.name))
             node, service_id = row.node, row.id
@@ -293,6 +301,7 @@ class CatalogRows:
     def _set_check(self, node: str, check_id: str, row: Check | None) -> None:
         """Write or delete a check, and update the indexes by instance and by status."""
         old = self._checks.get(node, {}).get(check_id)
+        self.size_bytes += size_of(row) - size_of(old)
         if row is not None:
             instance = self.service(node, row.service_id) if row.service_id else None
             share_check(row, instance, old or self._neighbouring_check(row))

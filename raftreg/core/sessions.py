@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 
 import msgspec
@@ -16,7 +17,7 @@ from raftreg.model import Session, SessionBehavior, Status
 
 LOCK_DELAY_S_MAX = 60.0
 TTL_S_MAX = 86_400.0
-#: Above this number of lock delays, each new one first removes those that have passed.
+#: Lock delays that have passed are removed when there are this many more than twice those kept.
 _LOCK_DELAYS_SWEPT_ABOVE = 1_024
 
 
@@ -34,7 +35,7 @@ def create(state: State, command: SessionCreate, changes: Changes) -> str | Refu
         return refused
     index = state.index
     session = msgspec.structs.replace(session, create_index=index, modify_index=index)
-    _set_session(state, session.id, session, index, state.sessions_ended)
+    _add(state, session, index, state.sessions_ended)
     _publish(session, changes)
     return session.id
 
@@ -56,8 +57,9 @@ def end(state: State, session: Session, changes: Changes) -> None:
     undo = changes.undo
     if undo is not None:
         before = (state.sessions_changed, state.sessions_ended)
-        undo.append(partial(_set_session, state, session.id, session, *before))
-    _set_session(state, session.id, None, state.index, state.index)
+        undo.append(partial(_add, state, session, *before))
+    state.sessions.remove(session)
+    state.sessions_changed = state.sessions_ended = state.index
     _publish(session, changes)
     # Sorted, because the order of tombstones is part of the replicated state.
     for key in sorted(state.kv.held.get(session.id, ())):
@@ -87,26 +89,22 @@ def end_orphaned(state: State, changes: Changes, since: int = 0) -> None:
         since: Position in `changes.deltas` to start from. Operations of a transaction skip the
             changes of earlier ones.
     """
+    if not state.sessions:
+        return
     for delta in changes.deltas[since:]:
-        ids = state.sessions_of.get(delta.node)
-        if not ids or not _is_unavailable(state, delta):
-            continue
-        for session_id in sorted(ids):
-            session = state.sessions[session_id]
-            if delta.kind == "node" or _is_bound_to(session, delta.id):
-                end(state, session, changes)
+        for session_id in sorted(_orphans(state, delta)):
+            end(state, state.sessions[session_id], changes)
 
 
-def _is_unavailable(state: State, delta: CatalogDelta) -> bool:
-    """Return True if the changed node is missing, or the changed check missing or critical."""
-    if delta.kind == "node":
-        return delta.node not in state.catalog.nodes
-    check = state.catalog.check(delta.node, delta.id)
-    return delta.kind == "check" and (check is None or check.status is Status.CRITICAL)
-
-
-def _is_bound_to(session: Session, check_id: str) -> bool:
-    return check_id in session.node_checks or check_id in session.service_checks
+def _orphans(state: State, delta: CatalogDelta) -> Iterable[str]:
+    """Return the sessions of a changed row that is missing now, or is a critical check."""
+    if delta.kind == "node" and delta.node not in state.catalog.nodes:
+        return state.sessions.of_node.get(delta.node, ())
+    if delta.kind == "check" and (ids := state.sessions.of_check.get((delta.node, delta.id))):
+        check = state.catalog.check(delta.node, delta.id)
+        if check is None or check.status is Status.CRITICAL:
+            return ids
+    return ()
 
 
 def _shape_refusal(state: State, session: Session) -> Refused | None:
@@ -134,19 +132,9 @@ def _health_refusal(state: State, session: Session) -> Refused | None:
     return None
 
 
-def _set_session(
-    state: State, session_id: str, session: Session | None, changed: int, ended: int
-) -> None:
-    """Write or delete (None) a session, and set the indexes of the last change and end."""
-    old = state.sessions.pop(session_id, None)
-    if old is not None:
-        ids = state.sessions_of[old.node]
-        ids.discard(session_id)
-        if not ids:
-            del state.sessions_of[old.node]
-    if session is not None:
-        state.sessions[session_id] = session
-        state.sessions_of.setdefault(session.node, set()).add(session_id)
+def _add(state: State, session: Session, changed: int, ended: int) -> None:
+    """Add a session, and set the indexes of the last change and end."""
+    state.sessions.add(session)
     state.sessions_changed = changed
     state.sessions_ended = ended
 
@@ -176,10 +164,11 @@ def _free_key(state: State, session: Session, key: str, changes: Changes) -> Non
 def _start_lock_delay(state: State, key: str, until_ms: int, changes: Changes) -> None:
     """Prevent new locks of a key until a cluster time."""
     delays = state.lock_delays
-    if len(delays) >= _LOCK_DELAYS_SWEPT_ABOVE:
+    if len(delays) >= _LOCK_DELAYS_SWEPT_ABOVE + 2 * state.lock_delays_kept:
         # A delay that has passed has no effect, so the time of its removal does not matter.
         for passed in [k for k, until in delays.items() if until <= state.time_ms]:
             del delays[passed]
+        state.lock_delays_kept = len(delays)
     if changes.undo is not None:
         changes.undo.append(partial(_set_lock_delay, delays, key, delays.get(key)))
     delays[key] = until_ms

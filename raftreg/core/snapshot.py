@@ -410,8 +410,8 @@ def _build(header: Header, level: int, tables: dict[Table, _Rows]) -> State:
     catalog.index, catalog.index_floor = header.index, header.index_floor
     for session in tables[Table.SESSIONS]:
         _require(session.node in catalog.nodes, f"session {session.id} has no node")
-        state.sessions[session.id] = session
-        state.sessions_of.setdefault(session.node, set()).add(session.id)
+        _require(session.id not in state.sessions, f"session {session.id} exists twice")
+        state.sessions.add(session)
     state.sessions_changed, state.sessions_ended = header.sessions_changed, header.sessions_ended
     for holder in state.kv.held:
         _require(holder in state.sessions, f"a key is locked by session {holder}, which is missing")

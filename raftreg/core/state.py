@@ -16,8 +16,8 @@ from raftreg.core.events import EventRing
 from raftreg.core.kvstore import KVStore
 from raftreg.core.levels import ENTRIES_IN_ANY_CASE, FIRST
 from raftreg.core.prepared_query_table import PreparedQueryTable
+from raftreg.core.session_table import SessionTable
 from raftreg.core.staging import Staging
-from raftreg.model import Session
 
 
 class State:
@@ -31,9 +31,10 @@ class State:
         time_ms: Cluster time in milliseconds, taken from log entries; never decreases.
         kv: Keys and values, locks, tombstones.
         lock_delays: Cluster time in milliseconds before which a key can't be locked.
+        lock_delays_kept: Number of lock delays after those that had passed were last removed.
+            It is not replicated.
         catalog: Nodes, service instances and checks.
         sessions: Sessions by id.
-        sessions_of: Ids of the sessions of each node that has any.
         sessions_changed: Index at which a session was last created or ended.
         sessions_ended: Index at which a session last ended.
         config: Configuration entries by (kind, name).
@@ -61,11 +62,11 @@ class State:
         "index",
         "kv",
         "lock_delays",
+        "lock_delays_kept",
         "queries",
         "sessions",
         "sessions_changed",
         "sessions_ended",
-        "sessions_of",
         "staging",
         "time_ms",
     )
@@ -76,9 +77,9 @@ class State:
         self.time_ms = 0
         self.kv = KVStore()
         self.lock_delays: dict[str, int] = {}
+        self.lock_delays_kept = 0
         self.catalog = Catalog()
-        self.sessions: dict[str, Session] = {}
-        self.sessions_of: dict[str, set[str]] = {}
+        self.sessions = SessionTable()
         self.sessions_changed = 0
         self.sessions_ended = 0
         self.config = ConfigTable(folds=False)
@@ -90,6 +91,24 @@ class State:
         self.coordinates = Coordinates()
         self.acl = AclTable()
         self.staging: Staging | None = None
+
+    @property
+    def size_bytes(self) -> int:
+        """Approximate memory of the tables that clients can grow (`raftreg.core.sizes`)."""
+        return (
+            self.catalog.size_bytes
+            + self.sessions.size_bytes
+            + self.config.size_bytes
+            + self.config_history.size_bytes
+            + self.queries.size_bytes
+            + self.coordinates.size_bytes
+            + self.acl.size_bytes
+        )
+
+    @property
+    def sessions_of(self) -> dict[str, set[str]]:
+        """Ids of the sessions of each node that has any."""
+        return self.sessions.of_node
 
     @property
     def index_floor(self) -> int:
@@ -125,7 +144,6 @@ class State:
         self.kv.shift_deadlines(self.time_ms - other.time_ms)
         self.catalog = other.catalog
         self.sessions = other.sessions
-        self.sessions_of = other.sessions_of
         self.sessions_changed = other.sessions_changed
         self.sessions_ended = other.sessions_ended
         self.config = other.config

@@ -11,9 +11,11 @@ from raftreg.core import commands, compatibility, levels, snapshot
 from raftreg.core.apply import apply
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.delta import CatalogDelta
-from raftreg.core.results import Outcome, Refused, decode_outcome, encode_outcome
+from raftreg.core.results import Outcome, Refused, decode_outcome
 from raftreg.core.state import State
 from raftreg.errors import RaftregError
+from raftreg.raft.dedup import Forgotten
+from raftreg.server import kept_results
 
 _log = structlog.get_logger(__name__)
 
@@ -47,6 +49,11 @@ class RegistryMachine:
         self._listeners: list[Listener] = []
         self._topics: dict[Topic, None] = {}
         self._deltas: list[CatalogDelta] = []
+
+    @property
+    def size_bytes(self) -> int:
+        """Size of the state, as the quota counts it."""
+        return self.state.size_bytes
 
     def on_change(self, listener: Listener) -> None:
         """Add a listener, called on the event loop after each log entry that changed something.
@@ -118,9 +125,13 @@ class RegistryMachine:
         for listener in self._listeners:
             listener((ALL,), (), self.state.index)
 
-    def encode_result(self, result: Outcome) -> bytes:
-        """Encode a result of `apply`."""
-        return encode_outcome(result)
+    def result_bytes(self, result: Outcome) -> int:
+        """Return an upper bound for the size of an encoded result."""
+        return kept_results.result_bytes(result)
+
+    def encode_result(self, result: Outcome | Forgotten) -> bytes:
+        """Encode a result of `apply`, or the mark of one that was deleted."""
+        return kept_results.encode_result(result)
 
     def decode_result(self, data: bytes) -> Outcome:
         """Decode a result of `apply`."""

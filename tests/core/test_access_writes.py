@@ -118,6 +118,7 @@ def test_rows_are_written_as_in_a_plain_model(script):
     }
     image = b"".join(snapshot(registry.state))
     assert b"".join(snapshot(restore([image]))) == image
+    assert restore([image]).size_bytes == registry.state.size_bytes
 
 
 def test_only_one_bootstrap_succeeds_until_a_reset():

@@ -139,6 +139,7 @@ def test_the_same_commands_give_the_same_bytes(
     run(other, [(ms, decode(encode(command))) for ms, command in script[cut:]])
     assert visible(one) == visible(other)
     assert list(snapshot(one)) == list(snapshot(other))
+    assert one.size_bytes == other.size_bytes == restore(snapshot(one)).size_bytes
     asked = [answers(catalog_watches(s.catalog) | state_watches(s)) for s in (one, other)]
     assert asked[0] == asked[1]
 

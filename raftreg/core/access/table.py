@@ -19,6 +19,7 @@ from raftreg.core.access.records import (
     Mode,
     hash_secret,
 )
+from raftreg.core.sizes import size_of
 
 #: The anonymous token exists without having been written.
 _ANONYMOUS: Final = AclToken(
@@ -43,6 +44,7 @@ class AclTable:
         generation: Another number after each change, and in each table.
         removed_index: Registry index of the last removal of a policy or role; 0 if there was none
             since the table was made.
+        size_bytes: Size of the rows that commands have written (`raftreg.core.sizes`).
     """
 
     def __init__(self) -> None:
@@ -52,6 +54,7 @@ class AclTable:
         self.roles: dict[str, AclRole] = {}
         self.generation = next(_generations)
         self.removed_index = 0
+        self.size_bytes = 0
         self._accessors: dict[bytes, str] = {_ANONYMOUS.secret_hash: ANONYMOUS_ID}
         self._policy_ids = {row.name.lower(): row.id for row in self.policies.values()}
         self._role_ids: dict[str, str] = {}
@@ -84,11 +87,13 @@ class AclTable:
         if old is not None:
             _unlink(self._accessors, old.secret_hash, row.accessor)
         self.tokens[row.accessor] = row
+        self.size_bytes += size_of(row) - (0 if old is _ANONYMOUS else size_of(old))
         self._accessors[row.secret_hash] = row.accessor
         self.generation = next(_generations)
 
     def remove_token(self, accessor: str) -> None:
         """Delete an existing token, other than the anonymous one."""
+        self.size_bytes -= size_of(self.tokens[accessor])
         _unlink(self._accessors, self.tokens.pop(accessor).secret_hash, accessor)
         self.generation = next(_generations)
 
@@ -98,12 +103,14 @@ class AclTable:
         if old is not None:
             _unlink(self._policy_ids, old.name.lower(), row.id)
         self.policies[row.id] = row
+        self.size_bytes += size_of(row) - size_of(old)
         self._policy_ids[row.name.lower()] = row.id
         self.generation = next(_generations)
 
     def remove_policy(self, policy_id: str, index: int = 0) -> None:
         """Delete an existing policy at a registry index. Links to it stay, and grant nothing."""
         self.removed_index = index
+        self.size_bytes -= size_of(self.policies[policy_id])
         _unlink(self._policy_ids, self.policies.pop(policy_id).name.lower(), policy_id)
         self.generation = next(_generations)
 
@@ -113,12 +120,14 @@ class AclTable:
         if old is not None:
             _unlink(self._role_ids, old.name.lower(), row.id)
         self.roles[row.id] = row
+        self.size_bytes += size_of(row) - size_of(old)
         self._role_ids[row.name.lower()] = row.id
         self.generation = next(_generations)
 
     def remove_role(self, role_id: str, index: int = 0) -> None:
         """Delete an existing role at a registry index. Links to it stay, and grant nothing."""
         self.removed_index = index
+        self.size_bytes -= size_of(self.roles[role_id])
         _unlink(self._role_ids, self.roles.pop(role_id).name.lower(), role_id)
         self.generation = next(_generations)
 

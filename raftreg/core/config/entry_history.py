@@ -21,6 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftreg.core.sizes import ROW_BYTES, size_of
 from raftreg.model import ConfigEntry
 
 FORMER_MAX = 100  #: versions of an entry besides the current one
@@ -109,11 +110,17 @@ class History:
         self._revisions: dict[Key, deque[int]] = {}
         self._present: dict[Key, Version] = {}
         self._size_bytes = 0
+        self._present_bytes = 0
         for row in rows:
             if row.is_former:
                 self._keep(row)
             else:
-                self._present[row.kind, row.name] = row
+                self._set_present(row)
+
+    @property
+    def size_bytes(self) -> int:
+        """Size of all versions (`raftreg.core.sizes`)."""
+        return self._size_bytes + ROW_BYTES * len(self._former) + self._present_bytes
 
     def written(
         self, old: ConfigEntry | None, new: ConfigEntry, stamp: Stamp, restored: int | None
@@ -131,10 +138,10 @@ class History:
         if old is not None:
             changed = differences(old.body, new.body)
             if not changed:
-                self._present.setdefault(key, _without_stamp(old))
+                self._set_present(self._present.get(key) or _without_stamp(old))
                 return
             self._keep_replaced(old)
-        self._present[key] = Version(
+        version = Version(
             kind=new.kind,
             name=new.name,
             revision=new.modify_index,
@@ -143,11 +150,12 @@ class History:
             changed=changed,
             restored=restored,
         )
+        self._set_present(version)
 
     def deleted(self, old: ConfigEntry, index: int, stamp: Stamp, restored: int | None) -> None:
         """Record a deletion. The arguments are as in `written`."""
         self._keep_replaced(old)
-        self._present.pop((old.kind, old.name), None)
+        self._present_bytes -= size_of(self._present.pop((old.kind, old.name), None))
         self._keep(
             Version(
                 kind=old.kind,
@@ -172,6 +180,12 @@ class History:
     def rows(self) -> list[Version]:
         """Return all versions for a snapshot: the former ones, then the current ones."""
         return [*self._former.values(), *self._present.values()]
+
+    def _set_present(self, version: Version) -> None:
+        """Write the current version of an entry."""
+        key = (version.kind, version.name)
+        self._present_bytes += size_of(version) - size_of(self._present.get(key))
+        self._present[key] = version
 
     def _keep_replaced(self, old: ConfigEntry) -> None:
         """Store the body of an entry that is replaced or deleted."""

@@ -30,6 +30,7 @@ from raftreg.core.config.entries.routing import (
     ServiceSplitter,
 )
 from raftreg.core.delta import ConfigDelta
+from raftreg.core.sizes import size_of
 from raftreg.model import ConfigEntry
 
 GLOBAL = "global"
@@ -50,12 +51,14 @@ class ConfigTable(dict[Key, ConfigEntry]):
             on the feature level (`levels.ENTRIES_IN_ANY_CASE`).
         writes: Number of changes so far. Readers compare it to see if results that they derived are
             still valid.
+        size_bytes: Size of all entries (`raftreg.core.sizes`).
     """
 
     def __init__(self, entries: Iterable[ConfigEntry] = (), *, folds: bool = True) -> None:
         super().__init__()
         self.folds = folds
         self.writes = 0
+        self.size_bytes = 0
         #: Names of the entries of each kind.
         self._names: dict[str, dict[str, None]] = {}
         #: Names as written, by kind and lower-case name.
@@ -70,6 +73,7 @@ class ConfigTable(dict[Key, ConfigEntry]):
     def __setitem__(self, key: Key, entry: ConfigEntry) -> None:
         """Write an entry. It is inactive if it does not match the type of its kind."""
         self.writes += 1
+        self.size_bytes += size_of(entry) - size_of(self.get(key))
         self.deactivate(key)
         super().__setitem__(key, entry)
         self._names.setdefault(entry.kind, {})[entry.name] = None
@@ -82,6 +86,7 @@ class ConfigTable(dict[Key, ConfigEntry]):
 
     def __delitem__(self, key: Key) -> None:
         self.writes += 1
+        self.size_bytes -= size_of(self[key])
         self.deactivate(key)
         super().__delitem__(key)
         names = self._names[key[0]]
@@ -97,6 +102,7 @@ class ConfigTable(dict[Key, ConfigEntry]):
         """Return a copy for trying changes, without checking the entries again."""
         other = ConfigTable(folds=self.folds)
         dict.update(other, self)  # around `__setitem__`
+        other.size_bytes = self.size_bytes
         other._names = {kind: dict(names) for kind, names in self._names.items()}
         other._spellings = {key: dict(names) for key, names in self._spellings.items()}
         other._active = set(self._active)
