@@ -38,9 +38,9 @@ log = structlog.get_logger(__name__)
 class AgentAuthorizer(Authorizer):
     """Authorizes the requests of an agent.
 
-    An agent that never received the tables can't decide. If it has a token, or the servers refuse
-    to send the tables, access control is on: then all but the recovery token is refused. The same
-    goes for saved tables from before access control was enforced.
+    An agent that never received the tables can't decide. If it has a token or the setting
+    `enforce`, or the servers refuse to send the tables, access control is on: then all but the
+    recovery token is refused. The same goes for saved tables from before it was enforced.
 
     Args:
         view: Has the tables.
@@ -49,6 +49,7 @@ class AgentAuthorizer(Authorizer):
         datacenter: Name of this datacenter.
         node: Name of this host.
         now_ms: Returns milliseconds since the Unix epoch.
+        enforce: The settings say that access control is enforced.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class AgentAuthorizer(Authorizer):
         datacenter: str,
         node: str,
         now_ms: Callable[[], int],
+        enforce: bool = False,
     ) -> None:
         super().__init__(
             lambda: view.acl,
@@ -69,16 +71,13 @@ class AgentAuthorizer(Authorizer):
             lambda: tokens.default,
             node=node,
             own=tokens.own_principal,
+            is_closed=self.lacks_tables,
         )
+        self._enforce = enforce
         self._view = view
         self._tokens = tokens
         self._confirming = Coalescer(freshness.confirm)
         tokens.on_change(self.default_token_changed)
-
-    @property
-    def mode(self) -> Mode:
-        """See `Authorizer.mode`."""
-        return Mode.ENFORCE if self.lacks_tables() else super().mode
 
     @property
     def is_on(self) -> bool:
@@ -100,8 +99,8 @@ class AgentAuthorizer(Authorizer):
     def lacks_tables(self) -> bool:
         """Return whether access control is on, but the agent does not have its present tables."""
         if self._view.refusal:  # only a cluster that enforces it refuses an agent
-            return super().mode is not Mode.ENFORCE
-        return not self._view.resets_total and bool(self._tokens.agent)
+            return self.settings.mode is not Mode.ENFORCE
+        return not self._view.resets_total and (self._enforce or bool(self._tokens.agent))
 
     async def authorize(self, token: Token, *, strict: bool = False) -> Authorization:
         """See `Authorizer.authorize`.

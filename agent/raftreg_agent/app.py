@@ -130,6 +130,7 @@ class AgentApp:
             datacenter=settings.datacenter,
             node=settings.node,
             now_ms=clock_ms,
+            enforce=settings.acl.enabled and settings.acl.enforce,
         )
         # The clients for forwarded requests have no token: those carry that of their callers.
         self.proxy = ServerProxy(

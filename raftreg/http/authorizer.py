@@ -111,6 +111,8 @@ class Authorizer:
             confirmed the state.
         awaits_tables: Returns whether access control is on according to the settings, but the
             tables have not arrived yet. Then all requests wait for `confirm`.
+        is_closed: Returns whether the mode counts as `ENFORCE` meanwhile. So DNS, which does not
+            wait, shows nothing.
 
     Attributes:
         denials: Denials of this process.
@@ -130,6 +132,7 @@ class Authorizer:
         *,
         lags: Callable[[], bool] = lambda: False,
         awaits_tables: Callable[[], bool] = lambda: False,
+        is_closed: Callable[[], bool] = lambda: False,
     ) -> None:
         self.denials = Denials(now_ms)
         self.url_tokens = UrlTokens()
@@ -142,6 +145,7 @@ class Authorizer:
         self._own = own
         self.lags = lags
         self.awaits_tables = awaits_tables
+        self._is_closed = is_closed
         self._on_default_token: list[Callable[[], None]] = []
 
     def on_default_token(self, callback: Callable[[], None]) -> None:
@@ -161,7 +165,7 @@ class Authorizer:
     @property
     def mode(self) -> Mode:
         """Present mode of the cluster, as far as it is known."""
-        return self.settings.mode
+        return Mode.ENFORCE if self._is_closed() else self.settings.mode
 
     @property
     def generation(self) -> int:
@@ -256,6 +260,8 @@ class Authorizer:
                 await self.catch_up(strict=strict)
             found = await self.authorize(token, strict=strict)
             self._check(request, found, needs)
+        elif self.awaits_tables() and _is_strict(request):
+            await self._confirm()  # else the route would say that access control is disabled
 
     async def catch_up(self, *, strict: bool = False) -> None:
         """Wait before a change until the tables are up to date, if they decide about it.

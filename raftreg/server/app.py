@@ -37,6 +37,7 @@ from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
 from raftreg.server.access_reports import AccessReports
 from raftreg.server.acl.denials import AccessModes
+from raftreg.server.acl.first_tables import FirstTables
 from raftreg.server.acl.routes import AccessControl
 from raftreg.server.acl.upkeep import AccessUpkeep
 from raftreg.server.api.autopilot import Autopilot
@@ -195,27 +196,20 @@ class RegistryServer:
             datacenter=settings.datacenter,
             timeout_s=settings.http.read_timeout_s,
         )
-
-        async def confirm_tables() -> None:
-            await replica.read_index(settings.http.read_timeout_s)
-            self._has_caught_up = True
-
-        def awaits_tables() -> bool:
-            """Return True for a server that has just joined: its state is still empty."""
-            is_on = settings.acl.enabled and not self._has_caught_up
-            return is_on and not machine.state.acl.is_on
-
-        self._has_caught_up = False
+        tables = FirstTables(
+            settings.acl, machine, lambda: replica.read_index(settings.http.read_timeout_s)
+        )
         self.authorizer = Authorizer(
             lambda: machine.state.acl,
             settings.datacenter,
-            confirm_tables,
+            tables.confirm,
             lambda: int(clock.wall() * 1000),
             default_token,
             settings.node,
             own_principal,
             lags=lambda: not leadership.is_certain(),
-            awaits_tables=awaits_tables,
+            awaits_tables=tables.are_awaited,
+            is_closed=tables.is_closed,
         )
         self.access_reports = AccessReports(
             replica,

@@ -1,6 +1,6 @@
 """Duties of the leader for access control.
 
-It turns access control on, creates the configured management token, deletes expired tokens, and
+It creates the configured management token, turns access control on, deletes expired tokens, and
 replaces tokens in prepared queries of earlier versions by their hashes.
 """
 
@@ -73,8 +73,8 @@ class AccessUpkeep:
         if self.waits_for_level:
             return None
         return (
-            self._mode(table)
-            or self._initial_token(table)
+            self._initial_token(table)  # first, so that it works as soon as tokens are checked
+            or self._mode(table)
             or self._expired(table)
             or self._plain_token()
         )
