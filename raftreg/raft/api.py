@@ -25,7 +25,8 @@ class RequestId(msgspec.Struct, frozen=True):
     """Unique id of a proposal: proposals with the same id take effect once.
 
     Attributes:
-        proposer: Random id of the client, or of one run of a server; at most 64 characters.
+        proposer: Random id of the client, or of one run of a server; `raftreg.raft.dedup` tells
+            how it names an owner.
         sequence: 1, 2, 3, … for each proposer.
         low: Lowest sequence number whose result the proposer may still ask for. Results below it
             are deleted (RIFL, Lee et al., SOSP 2015, section 3).
@@ -89,6 +90,11 @@ class StateMachine(Protocol):
 
     newest_level: int
 
+    @property
+    def size_bytes(self) -> int:
+        """Approximate size of the state. Cheap. The log is shortened after it has fallen."""
+        ...
+
     def raise_level(self, level: int) -> None:
         """Set the feature level for the following commands. The level may be unchanged."""
         ...
@@ -120,8 +126,15 @@ class StateMachine(Protocol):
         """Replace the whole state. Raises an exception if the chunks are no complete snapshot."""
         ...
 
+    def result_bytes(self, result: Any) -> int:
+        """Return the size of a result of `apply` when it is encoded, or more. Cheap."""
+        ...
+
     def encode_result(self, result: Any) -> bytes:
-        """Encode a result of `apply`, to store it with the applied requests in a snapshot."""
+        """Encode a result of `apply`, to store it with the applied requests in a snapshot.
+
+        A large result may have been replaced by `raftreg.raft.dedup.Forgotten`.
+        """
         ...
 
     def decode_result(self, data: bytes) -> Any:

@@ -22,7 +22,8 @@ from raftreg.raft.storage.snapshots import SnapshotMeta, SnapshotReceiver, Snaps
 FORMAT = 1
 #: First byte of a chunk: header, rows of `AppliedRequests`, or data of the state machine.
 _HEADER, _REQUESTS, _MACHINE = b"H", b"R", b"M"
-_ROWS_PER_CHUNK = 64
+#: No row is added to a chunk whose rows have about this size.
+_ROWS_BYTES = 64 * 1024
 
 
 class Worker(Protocol):
@@ -390,12 +391,14 @@ def _snapshot_chunks(
 ) -> Iterator[bytes]:
     """Encode a snapshot: header, applied requests, state machine. The first byte tells the part."""
     yield _HEADER + msgspec.msgpack.encode(Header(FORMAT, time_ms))
-    pending: list[Row] = []
+    pending: list[msgspec.Raw] = []
+    size_bytes = 0
     for row in rows:
-        pending.append(row)
-        if len(pending) == _ROWS_PER_CHUNK:
+        pending.append(msgspec.Raw(msgspec.msgpack.encode(row)))
+        size_bytes += len(pending[-1])
+        if size_bytes >= _ROWS_BYTES:
             yield _REQUESTS + msgspec.msgpack.encode(pending)
-            pending = []
+            pending, size_bytes = [], 0
     if pending:
         yield _REQUESTS + msgspec.msgpack.encode(pending)
     for chunk in machine_chunks:

@@ -69,7 +69,9 @@ class InMemoryReplica:
         result = self._machine.apply(command, self.cluster_time_ms())
         if request_id is not None:
             proposer, sequence, low = request_id.proposer, request_id.sequence, request_id.low
-            self._applied.record(proposer, sequence, low, result)
+            self._applied.record(
+                proposer, sequence, low, result, self._machine.result_bytes(result)
+            )
         self._machine.entry_applied(self._index)
         return result
 

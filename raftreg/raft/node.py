@@ -24,7 +24,7 @@ from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachin
 from raftreg.raft.compaction import Compaction, CompactionLimits, Worker
 from raftreg.raft.configuration_tracker import Changed, ConfigurationTracker
 from raftreg.raft.contacts import Contacts
-from raftreg.raft.dedup import AppliedRequests
+from raftreg.raft.dedup import AppliedRequests, of_server
 from raftreg.raft.election import Election, PreVote
 from raftreg.raft.engine import Engine, EnginePort
 from raftreg.raft.entries import (
@@ -150,7 +150,7 @@ class RaftNode:
         self._time_ms = 0
         self._time_at = clock()
         self._election = Election(timing.election_min_s, timing.election_max_s, rng, clock())
-        self._proposals = ProposalQueue(incarnation, timing.retry_s)
+        self._proposals = ProposalQueue(of_server(incarnation), timing.retry_s)
         self._outbox: deque[tuple[int, str, Message]] = deque()
         self._contacts = Contacts(clock)
         self._resolved: list[tuple[Pending, Any]] = []
@@ -298,7 +298,9 @@ class RaftNode:
             known, result = requests.seen(proposer, sequence)
             if not known:
                 result = machine.apply(proposal.command, time_ms)
-                requests.record(proposer, sequence, proposal.low, result)
+                requests.record(
+                    proposer, sequence, proposal.low, result, machine.result_bytes(result)
+                )
             pending = self._proposals.applied(proposer, sequence)
             if pending is not None:
                 self._resolved.append((pending, result))

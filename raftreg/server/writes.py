@@ -5,19 +5,23 @@ from __future__ import annotations
 from aiohttp import web
 from msgspec.structs import replace
 
-from raftreg.core import commands
+from raftreg.core import commands, levels
 from raftreg.core.commands import Command
 from raftreg.core.compatibility import level_of
 from raftreg.core.results import Outcome, Refused
 from raftreg.errors import InvalidRequest, RaftregError, Rejected, UnknownOutcome
+from raftreg.http.access import authorization_of
 from raftreg.http.params import parse_uint
 from raftreg.raft.api import ReplicaAPI, RequestId
+from raftreg.raft.dedup import owned
 from raftreg.server.machine import RegistryMachine
 
 REQUEST_ID_HEADER = "X-Raftreg-Request-Id"
 PROPOSER_CHARS_MAX = 64
 #: Time limit for the changes that a leader makes by itself.
 PROPOSAL_TIMEOUT_S = 5.0
+#: As long as a proposal waits for a leader.
+_LEVEL_WAIT_S = 4.0
 
 
 class RefusedByRules(RaftregError):
@@ -51,6 +55,8 @@ class Writes:
     async def run(self, request: web.Request, command: Command, attempt: int = 0) -> Outcome:
         """Propose the command of a request, under the request's id if it has one.
 
+        The id belongs to the caller's token, once all servers agree on that.
+
         Args:
             request: The request.
             command: The command.
@@ -64,11 +70,18 @@ class Writes:
             UnknownOutcome: The command was proposed and may still take effect.
         """
         text = request.headers.get(REQUEST_ID_HEADER)
-        request_id = None if text is None else parse_request_id(text)
-        if request_id is not None and attempt:
-            proposer = f"{request_id.proposer[: PROPOSER_CHARS_MAX - 4]}+{attempt}"
-            request_id = replace(request_id, proposer=proposer)
-        return await self.propose(command, request_id)
+        if text is None:
+            return await self.propose(command)
+        request_id = parse_request_id(text)
+        proposer = request_id.proposer
+        if attempt:
+            proposer = f"{proposer[: PROPOSER_CHARS_MAX - 4]}+{attempt}"
+        if self._machine.state.level < levels.LIMITS:
+            # This server may lag, and another one may have bound the id of the first attempt.
+            await self._replica.read_index(min(self._timeout_s, _LEVEL_WAIT_S))
+        if self._machine.state.level >= levels.LIMITS:
+            proposer = owned(id_owner(request), proposer)
+        return await self.propose(command, replace(request_id, proposer=proposer))
 
     async def propose(self, command: Command, request_id: RequestId | None = None) -> Outcome:
         """Propose a command; see `run` for more errors.
@@ -120,6 +133,12 @@ def write_head(outcome: Outcome) -> bytes:
     which it was checked.
     """
     return b"X-Consul-Index: %d\r\n" % outcome.index
+
+
+def id_owner(request: web.Request) -> str:
+    """Return the owner of a request's id: the accessor of its token; "-" if there is none."""
+    principal = authorization_of(request).principal
+    return "-" if principal is None else principal.accessor or "-"
 
 
 def parse_request_id(text: str) -> RequestId:

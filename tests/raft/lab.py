@@ -28,6 +28,7 @@ class CountingMachine:
     """Counts the writes of each key."""
 
     newest_level = 0
+    size_bytes = 0
 
     def __init__(self, applied: Callable[[str], None]) -> None:
         self._applied = applied
@@ -55,6 +56,10 @@ class CountingMachine:
     def restore(self, chunks: Iterable[bytes]) -> None:
         """See `StateMachine.restore`."""
         self.values = dict(msgspec.msgpack.decode(chunk, type=tuple[str, int]) for chunk in chunks)
+
+    def result_bytes(self, result: int) -> int:
+        """See `StateMachine.result_bytes`."""
+        return 9
 
     def encode_result(self, result: int) -> bytes:
         """See `StateMachine.encode_result`."""

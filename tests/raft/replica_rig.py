@@ -28,6 +28,7 @@ class Words:
     """State machine that holds the list of all commands."""
 
     newest_level = 0
+    size_bytes = 0
 
     def __init__(self) -> None:
         self.words: list[bytes] = []
@@ -58,6 +59,10 @@ class Words:
         for chunk in chunks:
             self.level, words = msgspec.msgpack.decode(chunk, type=tuple[int, list[bytes]])
             self.words += words
+
+    def result_bytes(self, result: int) -> int:
+        """See `StateMachine.result_bytes`."""
+        return 9
 
     def encode_result(self, result: int) -> bytes:
         """See `StateMachine.encode_result`."""

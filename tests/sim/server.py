@@ -30,6 +30,7 @@ class ListMachine:
     """State machine that keeps every command, so that order and repetitions are visible."""
 
     newest_level = 0
+    size_bytes = 0
 
     def __init__(self, world: World, name: str) -> None:
         self._world = world
@@ -67,6 +68,10 @@ class ListMachine:
             for command in part:
                 self.commands.append(command)
                 self._world.invariants.applied(self._name, len(self.commands) - 1, command)
+
+    def result_bytes(self, result: int) -> int:
+        """See `StateMachine.result_bytes`."""
+        return 9
 
     def encode_result(self, result: int) -> bytes:
         """Encode a position."""
