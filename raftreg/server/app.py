@@ -13,6 +13,7 @@ import structlog
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
+from raftreg.background import keep_running, run_logged
 from raftreg.clock import Clock, new_id
 from raftreg.config import ServerSettings
 from raftreg.config.addresses import why_not_bound
@@ -62,7 +63,6 @@ from raftreg.server.api.snapshot import Snapshots
 from raftreg.server.api.status import Operator
 from raftreg.server.api.txn import Transactions
 from raftreg.server.api.ui import UserInterface
-from raftreg.server.background import keep_running
 from raftreg.server.call_records import CallRecords
 from raftreg.server.certificate_issuer import CertificateIssuer
 from raftreg.server.chaos.dates import DateKeeper
@@ -289,7 +289,12 @@ class RegistryServer:
         """
         self._work = tasks.create_task(self._run(), name="registry server")
         settings = self.settings
-        router = server_router(self._context, self.meter, tasks.create_task, self._extra_endpoints)
+        router = server_router(
+            self._context,
+            self.meter,
+            lambda work: tasks.create_task(run_logged("fast path", work)),
+            self._extra_endpoints,
+        )
         self._http = http_listener(
             settings, self.application(), router, self.meter, self._clock.monotonic
         )
@@ -330,8 +335,9 @@ class RegistryServer:
         await self._context.shared_keys.close()
 
     async def _run(self) -> None:
-        """Run the background tasks; see `raftreg.server.background` for their errors."""
+        """Run the background tasks; see `raftreg.background` for their errors."""
         optional = {
+            "maintenance": self._maintenance.run,
             "call records": self.records.run,
             "disks": self._disks.run,
             "access reports": self.access_reports.run,
@@ -343,7 +349,6 @@ class RegistryServer:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.leases.run(tasks), name="leases")
             tasks.create_task(self._context.renewals.run(tasks), name="renewals")
-            tasks.create_task(self._maintenance.run(), name="maintenance")
             tasks.create_task(self.expiry.run(), name="key expiry")
             tasks.create_task(self.external_ttls.run(tasks), name="external TTLs")
             for name, run in optional.items():

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import structlog
 
+from raftreg.background import logged_errors
 from raftreg.clock import Clock
 from raftreg.core import reads
 from raftreg.core.changes import ALL, Topic
@@ -101,14 +102,24 @@ class Maintenance:
         if term is None:
             self._marks.clear()
             return
+        for name, part in (
+            ("cluster id", self._write_identity),
+            ("first entries", self._write_first_entries),
+            ("access control", self._keep_access_control),
+            ("tombstones", self._reap_tombstones),
+        ):
+            with logged_errors(name, RaftregError):
+                await part(term)
+
+    async def _write_identity(self, term: int) -> None:
         if not self.epoch():
             entry = identity_entry(self._new_id())
             await self._propose(ConfigSet(entry=entry, cas=0), term)
+
+    async def _write_first_entries(self, term: int) -> None:
         if self._bootstrapped_in != term:
             await self._bootstrap.write(term)
             self._bootstrapped_in = term
-        await self._keep_access_control(term)
-        await self._reap_tombstones(term)
 
     async def _keep_access_control(self, term: int) -> None:
         """Propose the changes of access control that are due. Log a refusal, and stop at it."""

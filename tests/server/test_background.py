@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from raftreg import background
 from raftreg.clock import SystemClock
-from raftreg.server import background
 from tests.server.conftest import running
 from tests.support.waiting import eventually
 

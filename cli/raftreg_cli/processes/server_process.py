@@ -14,6 +14,7 @@ from typing import Any
 
 import structlog
 
+from raftreg.background import keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock, new_id
 from raftreg.config import ServerSettings, join_host_port
@@ -122,7 +123,9 @@ async def run_server_process(parts: ServerParts) -> None:
         hangup = asyncio.Event()
         with stop_on_signals(hangup.set) as stop:
             await _start(stack, parts, agent, own, own_token, tasks)
-            reloading = tasks.create_task(_reload_on(hangup, parts, agent))
+            reloading = tasks.create_task(
+                keep_running("reload", partial(_reload_on, hangup, parts, agent))
+            )
             stack.callback(reloading.cancel)
             sd_notify(READY)
             _log.info(
@@ -185,12 +188,14 @@ async def _start(
         registry = ServerRegistry(settings.node, replica, machine, server)
         checks = external_checks(settings, registry, parts.clock, parts.rng)
         server.metrics.register(ExternalCollector(checks))
-        stack.callback(tasks.create_task(checks.run(tasks)).cancel)
+        checking = keep_running("external checks", partial(checks.run, tasks))
+        stack.callback(tasks.create_task(checking).cancel)
     if settings.dns_port >= 0:
         tokens, wall = agent.tokens, parts.clock.wall
         identity = DnsIdentity(server.authorizer, tokens, lambda: int(wall() * 1000))
         view = dns_view(machine, tokens, identity)
-        stack.callback(tasks.create_task(identity.keep_fresh(view)).cancel)
+        refreshing = keep_running("DNS token", partial(identity.keep_fresh, view))
+        stack.callback(tasks.create_task(refreshing).cancel)
         server.queries.dns_token = lambda: tokens.dns
         dns = DnsServer(
             view.catalog,
