@@ -12,7 +12,8 @@ from raftreg.raft.dedup import Forgotten
 
 #: Field names, indexes and the session of an encoded key.
 _KEY_ROW_BYTES: Final = 192
-_PLAIN_BYTES: Final = 48
+#: An encoded outcome without rows and texts.
+_PLAIN_BYTES: Final = 96
 
 
 def result_bytes(outcome: Outcome) -> int:

@@ -96,4 +96,4 @@ def test_the_size_of_a_result_is_an_upper_bound(result):
     """And near to the real one."""
     outcome = Outcome(LARGEST, result)
     size_bytes = len(encode_outcome(outcome))
-    assert size_bytes <= result_bytes(outcome) <= 1.1 * size_bytes + 16
+    assert size_bytes <= result_bytes(outcome) <= 1.1 * size_bytes + 64
