@@ -16,6 +16,8 @@ from raftreg.core import (
     coordinates,
     events,
     kv,
+    levels,
+    limits,
     prepared_queries,
     registration,
     restore,
@@ -101,7 +103,8 @@ def apply(state: State, command: Command, time_ms: int) -> Applied:
     state.time_ms = max(state.time_ms, time_ms)
     kind = type(command)
     changes = Changes(reversible=kind is Txn)
-    result = _HANDLERS[kind](state, command, changes)
+    refused = limits.refusal(state, command) if state.level >= levels.LIMITS else None
+    result = refused or _HANDLERS[kind](state, command, changes)
     if changes.deltas:
         state.catalog.commit(changes, index)
     elif state.catalog.index < index:

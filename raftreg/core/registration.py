@@ -22,6 +22,7 @@ SERF_ALIVE_OUTPUT = "Agent alive and reachable"
 SERF_FAILED_OUTPUT = "Agent not live or unreachable"
 #: Levels of nested JSON objects. Comparing and encoding them is recursive.
 NESTING_MAX = 64
+_CONTAINERS = (dict, list, tuple)
 
 NAME_TAKEN = "node_name_taken"
 MISSING_NODE = Refused("missing_node", "Missing node registration")
@@ -80,7 +81,7 @@ def node_sync(state: State, command: NodeSync, changes: Changes) -> bool | Refus
     services = [service_on_node(name, service) for service in command.services]
     checks = [check_on_node(name, check) for check in command.checks]
     checks = [check for check in checks if check.check_id != SERF_HEALTH]
-    removed = _removed_services(state, command, {service.id for service in services})
+    removed = removed_services(state, command, services)
     refused = (
         node_refusal(command.node)
         or _name_refusal(state, command.node)
@@ -94,7 +95,7 @@ def node_sync(state: State, command: NodeSync, changes: Changes) -> bool | Refus
         sessions.end_of_node(state, name, changes)
     catalog.put_node(command.node, index, changes)
     # Checks first: a check that moves from a deleted instance to another is written again below.
-    for check_id in _removed_checks(state, command, {check.check_id for check in checks}):
+    for check_id in sorted(removed_checks(state, command, checks)):
         catalog.delete_check(name, check_id, index, changes)
     for service_id in sorted(removed):
         catalog.delete_service(name, service_id, index, changes)
@@ -194,18 +195,24 @@ def check_refusal(row: Check) -> Refused | None:
 
 def nesting_refusal(*objects: dict[str, Any]) -> Refused | None:
     """Refuse JSON objects with more than `NESTING_MAX` levels."""
-    if any(objects) and not all(_fits(value, NESTING_MAX) for value in objects):
+    if any(objects) and not _fits(list(objects)):
         message = f"objects may be nested at most {NESTING_MAX} deep"
         return Refused("invalid_request", message, 400)
     return None
 
 
-def _fits(value: object, levels: int) -> bool:
-    """Return True if a JSON value has at most this many levels."""
-    if not isinstance(value, dict | list | tuple):
-        return True
-    inner = value.values() if isinstance(value, dict) else value
-    return levels > 0 and all(_fits(item, levels - 1) for item in inner)
+def _fits(containers: list[Any]) -> bool:
+    """Return True if these objects and lists have at most `NESTING_MAX` levels."""
+    for _ in range(NESTING_MAX):
+        containers = [
+            item
+            for each in containers
+            for item in (each.values() if isinstance(each, dict) else each)
+            if isinstance(item, _CONTAINERS)
+        ]
+        if not containers:
+            return True
+    return False
 
 
 # -- parts ---------------------------------------------------------------------------------------
@@ -254,17 +261,17 @@ def _put_rows(
         state.catalog.put_check(check, state.index, changes)
 
 
-def _removed_services(state: State, command: NodeSync, kept: set[str]) -> set[str]:
+def removed_services(state: State, command: NodeSync, kept: Iterable[ServiceInstance]) -> set[str]:
     """Return the ids of the instances that a report deletes."""
     removed = set(command.remove_services)
     if command.full:
         removed.update(row.id for row in state.catalog.services_of(command.node.name))
-    return removed - kept
+    return removed - {row.id for row in kept}
 
 
-def _removed_checks(state: State, command: NodeSync, kept: set[str]) -> list[str]:
-    """Return the ids of the checks that a report deletes, sorted."""
+def removed_checks(state: State, command: NodeSync, kept: Iterable[Check]) -> set[str]:
+    """Return the ids of the checks that a report deletes."""
     removed = set(command.remove_checks)
     if command.full:
         removed.update(row.check_id for row in state.catalog.checks_of(command.node.name))
-    return sorted(removed - kept - {SERF_HEALTH})
+    return removed - {row.check_id for row in kept} - {SERF_HEALTH}

@@ -131,6 +131,10 @@ class CatalogRows:
         rows = self._services.get(node)
         return [rows[key] for key in sorted(rows)] if rows else []
 
+    def row_counts(self, node: str) -> tuple[int, int]:
+        """Return the number of instances on a node, and that of all checks on it."""
+        return len(self._services.get(node, ())), len(self._checks.get(node, ()))
+
     def stored_service_id(self, node: str, service_id: str) -> str:
         """Return the id of an instance on a node that differs in letter case at most.
 
@@ -164,6 +168,11 @@ class CatalogRows:
         if rows is None:
             return []
         return [rows[key] for key in sorted(rows)] if isinstance(rows, dict) else [rows]
+
+    def check_count(self, node: str, service_id: str) -> int:
+        """Return the number of checks of an instance; for the id "", of the node itself."""
+        rows = self._checks_of.get((node, service_id))
+        return len(rows) if isinstance(rows, dict) else int(rows is not None)
 
     def health_checks(self, instance: ServiceInstance) -> tuple[Check, ...]:
         """Return the checks that decide the health of an instance: its node's, then its own."""

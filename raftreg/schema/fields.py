@@ -14,12 +14,18 @@ from msgspec import Meta as Limit
 
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
-from raftreg.model import KV_TTL_MS_MAX, KV_TTL_MS_MIN, ServiceAddress, Status, Weights
+from raftreg.model import (
+    KV_TTL_MS_MAX,
+    KV_TTL_MS_MIN,
+    META_KEY_CHARS_MAX,
+    META_PAIRS_MAX,
+    META_VALUE_CHARS_MAX,
+    NAME_BYTES_MAX,
+    ServiceAddress,
+    Status,
+    Weights,
+)
 
-META_PAIRS_MAX = 64
-META_KEY_CHARS_MAX = 128
-META_VALUE_CHARS_MAX = 512
-NAME_BYTES_MAX = 1024
 WEIGHT_MAX = 65_535
 PORT_MAX = 65_535
 

@@ -17,11 +17,8 @@ from raftreg.core.config.common_rules import BadEntry, require
 from raftreg.core.config.entries import SERVICE_RESOLVER, SERVICE_ROUTER
 from raftreg.core.config.entry_table import GLOBAL, schema_error
 from raftreg.core.results import quoted
-from raftreg.model import ConfigEntry
+from raftreg.model import META_KEY_CHARS_MAX, META_PAIRS_MAX, META_VALUE_CHARS_MAX, ConfigEntry
 
-META_PAIRS_MAX = 64
-META_KEY_CHARS_MAX = 128
-META_VALUE_CHARS_MAX = 512
 NAME_CHARS_MAX = 1024
 #: Kinds that have a single entry, with its name.
 ONLY_NAMES: Final = {"proxy-defaults": GLOBAL, "mesh": "mesh", "exported-services": "default"}

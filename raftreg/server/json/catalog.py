@@ -145,7 +145,7 @@ def _registered_check(item: object, node: str, service: ServiceInstance | None) 
     """Read a check of a catalog registration, for its node or for the registered instance."""
     check = check_row(Fields(item, "Check"), node)
     if service is not None and check.service_id == service.id:
-        return msgspec.structs.replace(check, service_name=service.name, service_tags=service.tags)
+        return msgspec.structs.replace(check, service_name=service.name)
     return check
 
 

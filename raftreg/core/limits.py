@@ -1,0 +1,261 @@
+"""Limits of the catalog and of sessions: the same for every route, for agents and for `apply`.
+
+Servers check a command before they propose it. `apply` checks it again from `levels.LIMITS` on,
+since commands that are proposed together may exceed a limit together. Only growth is refused: rows
+and counts above a limit stay valid. `raftreg.core.row_limits` has the limits of single rows.
+
+The counts bound the work of one command: a node is removed with all its rows, sessions and locks.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence, Set
+from typing import Any, Final, Protocol
+
+from raftreg.core.commands import (
+    CatalogVerb,
+    CheckOp,
+    Command,
+    KVOp,
+    KVVerb,
+    NodeOp,
+    NodeSync,
+    Register,
+    ServiceOp,
+    SessionCreate,
+    Txn,
+)
+from raftreg.core.registration import (
+    check_on_node,
+    removed_checks,
+    removed_services,
+    service_on_node,
+)
+from raftreg.core.results import Refused
+from raftreg.core.row_limits import over_limit, row_refusal
+from raftreg.core.state import State
+from raftreg.model import (
+    NODE_MAINTENANCE,
+    SERF_HEALTH,
+    SERVICE_MAINTENANCE_PREFIX,
+    Check,
+    ServiceInstance,
+)
+
+NODE_INSTANCES_MAX: Final = 10_000
+#: Checks of a node together with those of its instances.
+NODE_CHECKS_MAX: Final = 20_000
+#: Checks of one instance, and checks of a node itself.
+OWN_CHECKS_MAX: Final = 256
+#: Instances and checks that one command writes on a node. A new name or new tags of an instance
+#: write all its checks.
+WRITTEN_ROWS_MAX: Final = 4_096
+SESSIONS_MAX: Final = 100_000
+NODE_SESSIONS_MAX: Final = 20_000
+#: Locks of all sessions of a node.
+NODE_LOCKS_MAX: Final = 20_000
+
+_WRITES: Final = (CatalogVerb.SET, CatalogVerb.CAS)
+
+
+class StoredRows(Protocol):
+    """The rows that a write replaces: those of the catalog, or the registrations of an agent."""
+
+    def service(self, node: str, service_id: str) -> ServiceInstance | None:
+        """Return an instance; None if there is none."""
+        ...
+
+    def check(self, node: str, check_id: str) -> Check | None:
+        """Return a check; None if there is none."""
+        ...
+
+    def check_count(self, node: str, service_id: str) -> int:
+        """Return the number of checks of an instance; for the id "", of the node itself."""
+        ...
+
+    def row_counts(self, node: str) -> tuple[int, int]:
+        """Return the number of instances on a node, and that of all checks on it."""
+        ...
+
+
+def refusal(state: State, command: Command) -> Refused | None:
+    """Refuse a command that would exceed a limit; None if it would not."""
+    rule = _RULES.get(type(command))
+    return None if rule is None else rule(state, command)
+
+
+def rows_refusal(
+    stored: StoredRows,
+    node: str,
+    services: Sequence[ServiceInstance],
+    checks: Sequence[Check],
+    gone_services: Set[str] = frozenset(),
+    gone_checks: Set[str] = frozenset(),
+) -> Refused | None:
+    """Refuse a write of instances and checks on one node that would exceed a limit.
+
+    Args:
+        stored: The present rows.
+        node: Name of the node.
+        services: Instances to write, with their ids.
+        checks: Checks to write, with their ids.
+        gone_services: Ids of other instances, which are deleted in the same step.
+        gone_checks: The same for checks.
+    """
+    written = len(services) + len(checks)
+    if written <= WRITTEN_ROWS_MAX:
+        written += sum(copies_written(stored, node, service) for service in services)
+    return (
+        _growth_refusal("instances and checks written at once", 0, written, WRITTEN_ROWS_MAX)
+        or _services_refusal(stored, node, services, gone_services)
+        or _checks_refusal(stored, node, checks, gone_checks)
+    )
+
+
+def copies_written(stored: StoredRows, node: str, service: ServiceInstance) -> int:
+    """Return the number of checks to which a write of an instance copies its name and tags."""
+    old = stored.service(node, service.id)
+    if old is None or (old.name, old.tags) == (service.name, service.tags):
+        return 0
+    return stored.check_count(node, service.id)
+
+
+def _services_refusal(
+    stored: StoredRows, node: str, services: Sequence[ServiceInstance], gone: Set[str]
+) -> Refused | None:
+    """Refuse instances that are too large, or too many for their node."""
+    new: set[str] = set()
+    for service in services:
+        old = stored.service(node, service.id)
+        if refused := row_refusal(service, old):
+            return refused
+        if old is None:
+            new.add(service.id)
+    if not new:
+        return None
+    added = len(new) - sum(stored.service(node, each) is not None for each in gone)
+    count = stored.row_counts(node)[0]
+    return _growth_refusal("instances of a node", count, added, NODE_INSTANCES_MAX)
+
+
+def _checks_refusal(
+    stored: StoredRows, node: str, checks: Sequence[Check], gone: Set[str]
+) -> Refused | None:
+    """Refuse checks that are too large, or too many for their node or their instance."""
+    new: set[str] = set()
+    arriving: dict[str, set[str]] = {}
+    for check in checks:
+        old = stored.check(node, check.check_id)
+        if refused := row_refusal(check, old):
+            return refused
+        if (old is None or old.service_id != check.service_id) and not _is_builtin(check):
+            arriving.setdefault(check.service_id, set()).add(check.check_id)
+            if old is None:
+                new.add(check.check_id)
+    if not arriving:
+        return None
+    leaving = Counter(row.service_id for each in gone if (row := stored.check(node, each)))
+    for owner, ids in arriving.items():
+        name = "checks of an instance" if owner else "checks of a node itself"
+        count, added = stored.check_count(node, owner), len(ids) - leaving[owner]
+        if refused := _growth_refusal(name, count, added, OWN_CHECKS_MAX):
+            return refused
+    count, added = stored.row_counts(node)[1], len(new) - leaving.total()
+    return _growth_refusal("checks on a node", count, added, NODE_CHECKS_MAX)
+
+
+def _is_builtin(check: Check) -> bool:
+    """Return True for the checks of leases and maintenance, which must work at any count."""
+    if check.service_id:
+        return check.check_id == SERVICE_MAINTENANCE_PREFIX + check.service_id
+    return check.check_id in (SERF_HEALTH, NODE_MAINTENANCE)
+
+
+def _growth_refusal(name: str, count: int, added: int, most: int) -> Refused | None:
+    """Refuse a count that grows to more than its limit."""
+    return over_limit(name, count + added, most) if added > 0 and count + added > most else None
+
+
+def _register(state: State, command: Register) -> Refused | None:
+    catalog, name = state.catalog, command.node.name
+    services = [] if command.service is None else [service_on_node(name, command.service)]
+    checks = [check_on_node(name, check) for check in command.checks]
+    return row_refusal(command.node, catalog.nodes.get(name)) or rows_refusal(
+        catalog, name, services, checks
+    )
+
+
+def _node_sync(state: State, command: NodeSync) -> Refused | None:
+    catalog, name = state.catalog, command.node.name
+    services = [service_on_node(name, service) for service in command.services]
+    checks = [check_on_node(name, check) for check in command.checks]
+    return row_refusal(command.node, catalog.nodes.get(name)) or rows_refusal(
+        catalog,
+        name,
+        services,
+        checks,
+        removed_services(state, command, services),
+        removed_checks(state, command, checks),
+    )
+
+
+def _txn(state: State, command: Txn) -> Refused | None:
+    """Check the writes of a transaction together. Its deletions make no room for them."""
+    keys: list[KVOp] = []
+    rows: dict[str, tuple[list[ServiceInstance], list[Check]]] = {}
+    for op in command.operations:
+        if isinstance(op, KVOp):
+            keys.append(op)
+        elif op.verb not in _WRITES:
+            continue
+        elif isinstance(op, ServiceOp):
+            node = op.service.node
+            rows.setdefault(node, ([], []))[0].append(service_on_node(node, op.service))
+        elif isinstance(op, CheckOp):
+            node = op.check.node
+            rows.setdefault(node, ([], []))[1].append(check_on_node(node, op.check))
+        elif refused := _node_op(state, op):
+            return refused
+    refusals = (rows_refusal(state.catalog, node, *written) for node, written in rows.items())
+    return _locks_refusal(state, keys) or next(filter(None, refusals), None)
+
+
+def _node_op(state: State, op: NodeOp) -> Refused | None:
+    return row_refusal(op.node, state.catalog.nodes.get(op.node.name))
+
+
+def _kv(state: State, op: KVOp) -> Refused | None:
+    return _locks_refusal(state, (op,)) if op.verb is KVVerb.LOCK else None
+
+
+def _locks_refusal(state: State, operations: Iterable[KVOp]) -> Refused | None:
+    """Refuse operations that would give the sessions of a node too many locks."""
+    added: Counter[str] = Counter()
+    for op in operations:
+        if op.verb is KVVerb.LOCK and (session := state.sessions.get(op.session)):
+            entry = state.kv.rows.get(op.key)
+            added[session.node] += entry is None or entry.session is None
+    for node, count in added.items():
+        held = sum(len(state.kv.held.get(each, ())) for each in state.sessions.of_node[node])
+        if refused := _growth_refusal("locks of a node's sessions", held, count, NODE_LOCKS_MAX):
+            return refused
+    return None
+
+
+def _session_create(state: State, command: SessionCreate) -> Refused | None:
+    of_node = len(state.sessions.of_node.get(command.session.node, ()))
+    return (
+        row_refusal(command.session, None)
+        or _growth_refusal("sessions of a node", of_node, 1, NODE_SESSIONS_MAX)
+        or _growth_refusal("sessions", len(state.sessions), 1, SESSIONS_MAX)
+    )
+
+
+_RULES: Final[dict[type[Any], Callable[[State, Any], Refused | None]]] = {
+    KVOp: _kv,
+    Txn: _txn,
+    Register: _register,
+    NodeSync: _node_sync,
+    SessionCreate: _session_create,
+}
