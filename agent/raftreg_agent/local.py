@@ -7,7 +7,7 @@ the server in that process.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from difflib import get_close_matches
 from itertools import islice
 from pathlib import Path
@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 import structlog
 
+from raftreg.background import keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
@@ -263,24 +264,24 @@ class LocalAgent:
                 meta={HTTP_META: self.settings.public_http, "version": CONSUL_API_VERSION},
             )
             self.state.put_service(ServiceDefinition(row), Source.BUILTIN, self._clock.monotonic())
-        for loop in self._all_loops(tasks):
-            self._loops.append(tasks.create_task(loop))
+        for name, run in self._all_loops(tasks).items():
+            self._loops.append(tasks.create_task(keep_running(name, run), name=name))
         self.background.open(tasks)
 
-    def _all_loops(self, tasks: asyncio.TaskGroup) -> list[Coroutine[Any, Any, None]]:
-        return [
-            self.scheduler.run(tasks),
-            self.registrar.run(),
-            self.lease.run(),
-            self._aliases.run(),
-            self._persistence.run(),
-            self.coordinates.run(),
-            self.certificates.run(),
-            self.reports.run(),
-            self._clean_up(),
-            self.tokens.run(),
-            self.chaos.run(),
-        ]
+    def _all_loops(self, tasks: asyncio.TaskGroup) -> dict[str, Callable[[], Awaitable[None]]]:
+        return {
+            "checks": lambda: self.scheduler.run(tasks),
+            "registrations": self.registrar.run,
+            "lease": self.lease.run,
+            "alias checks": self._aliases.run,
+            "stored statuses": self._persistence.run,
+            "own coordinate": self.coordinates.run,
+            "mesh roots": self.certificates.run,
+            "reports of proxies": self.reports.run,
+            "clean-up": self._clean_up,
+            "token files": self.tokens.run,
+            "chaos orders": self.chaos.run,
+        }
 
     def _servers(self) -> list[str]:
         """List the HTTP addresses of the servers to measure.
@@ -367,12 +368,17 @@ class LocalAgent:
 
         Raises:
             InvalidRequest: A check can't run on this host.
-            Rejected: The registry refuses it, or it could not be written to disk.
+            Rejected: The instance of a check is unknown, the registry refuses the registration, or
+                it could not be written to disk.
         """
         service_id = definition.service.id
         sidecar = self.registrations.sidecar_with_port(definition)
+        own = (service_id, sidecar.service.id if sidecar else service_id)
         for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
             self.registrations.admit(check)
+            owner = check.service_id
+            if owner and owner not in own and owner not in self.state.services:
+                raise Rejected(f'ServiceID "{owner}" does not exist')
         self.registrations.refuse_builtin(service_id)
         for each in (definition, sidecar):
             if each is not None:
@@ -381,8 +387,14 @@ class LocalAgent:
                 self._persistence.put_token(service_key(each.service.id), token)
         await self._settle(service_key(service_id))
 
-    async def deregister_service(self, service_id: str) -> None:
+    async def deregister_service(
+        self, service_id: str, shows: Callable[[str], bool] = lambda _: True
+    ) -> None:
         """Remove an instance with its checks and sidecar; return when the catalog has it no more.
+
+        Args:
+            service_id: The instance.
+            shows: Returns whether an error may name the instances of a service.
 
         Raises:
             InvalidRequest: It is the instance that represents this server.
@@ -390,7 +402,8 @@ class LocalAgent:
         """
         self.registrations.refuse_builtin(service_id)
         if not self.registrations.remove_service(service_id):
-            known = {row.id: row.name for row in self.state.service_rows().values()}
+            rows = self.state.service_rows().values()
+            known = {row.id: row.name for row in rows if shows(row.name)}
             raise unknown_id("service", service_id, known)
         await self._settle()
 
@@ -402,14 +415,21 @@ class LocalAgent:
         self._persistence.put_token(check_key(check.check_id), token)
         await self._settle(check_key(check.check_id))
 
-    async def deregister_check(self, check_id: str) -> None:
+    async def deregister_check(
+        self, check_id: str, shows: Callable[[str], bool] = lambda _: True
+    ) -> None:
         """Remove a check; return when the catalog does not have it any more.
+
+        Args:
+            check_id: The check.
+            shows: Returns whether an error may name the check with an id.
 
         Raises:
             NotFound: There is no such check; the text names similar ids.
         """
         if not self.registrations.remove_check(check_id):
-            known = {id_: check.definition.name for id_, check in self.state.checks.items()}
+            checks = self.state.checks.items()
+            known = {id_: check.definition.name for id_, check in checks if shows(id_)}
             raise unknown_id("check", check_id, known)
         await self._settle()
 
@@ -454,9 +474,12 @@ class LocalAgent:
         if service_id and service_id not in self.state.services:
             raise NotFound(f'Unknown service ID "{service_id}"')
         check = maintenance_check(service_id, reason)
-        if enable and check.check_id in self.state.checks:
-            return  # keep the first reason, as Consul does
         if enable:
+            if present := self.state.checks.get(check.check_id):
+                if present.definition == maintenance_check(service_id, present.definition.notes):
+                    return  # keep the first reason, as Consul does
+                # Somebody has registered a check with this id. Its status must not stay.
+                self.registrations.remove_check(check.check_id)
             self.registrations.put_check(check, Source.API)
             self._persistence.put_check(check.check_id)
         elif not self.registrations.remove_check(check.check_id):

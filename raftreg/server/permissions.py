@@ -1,30 +1,19 @@
-"""Permissions that writes need, by what they change. The rules are Consul's.
+"""Permissions that depend on present rows, and those for configuration entries and intentions.
 
-Error texts have no names that only the state knows, such as the service of an instance id. A
-missing row needs the same permission as a hidden one, so an error does not tell whether it exists.
+The rules are Consul's. Those of the catalog are in `raftreg.server.catalog_permissions`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable
 from typing import Final
 
-from msgspec.structs import replace
+from aiohttp import web
 
-from raftreg.core.access.rights import Level, Resource
-from raftreg.core.catalog import Catalog
-from raftreg.core.commands import (
-    CatalogVerb,
-    CheckOp,
-    Deregister,
-    KVOp,
-    KVVerb,
-    NodeOp,
-    Register,
-    ServiceOp,
-)
+from raftreg.core.access.rights import EVERYTHING, Level, Resource
 from raftreg.core.config.entries import (
     INGRESS_GATEWAY,
+    KINDS,
     MESH,
     PROXY_DEFAULTS,
     SERVICE_DEFAULTS,
@@ -34,14 +23,17 @@ from raftreg.core.config.entries import (
     SERVICE_SPLITTER,
     TERMINATING_GATEWAY,
 )
+from raftreg.core.config.entry_rules import ONLY_NAMES
 from raftreg.core.config.entry_table import referenced_services
-from raftreg.core.rows import written_services
 from raftreg.http.access import UNCHECKED, Authorization
-from raftreg.model import Check, ConfigEntry, Node, ServiceInstance
+from raftreg.http.authorizer import WaitingCaller
+from raftreg.http.early_refusal import refuse_early
+from raftreg.http.params import DEFAULT_READ, ReadOptions
+from raftreg.model import ConfigEntry
+from raftreg.schema.fields import Fields
+from raftreg.server.reads import Reads
 
 READ, WRITE = Level.READ, Level.WRITE
-Operation = KVOp | NodeOp | ServiceOp | CheckOp
-_DELETES: Final = frozenset({CatalogVerb.DELETE, CatalogVerb.DELETE_CAS})
 _OF_SERVICES: Final = frozenset(
     {SERVICE_DEFAULTS, SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER}
 )
@@ -50,209 +42,43 @@ _OF_GATEWAYS: Final = frozenset({INGRESS_GATEWAY, TERMINATING_GATEWAY, "api-gate
 _SHARED: Final = frozenset({PROXY_DEFAULTS, MESH})
 
 
-# -- catalog ---------------------------------------------------------------------------------------
+async def require_by_state(
+    reads: Reads,
+    request: web.Request,
+    require: Callable[[Authorization], None],
+    options: ReadOptions = DEFAULT_READ,
+) -> None:
+    """Check a write whose permission depends on the present rows.
 
+    A refusal waits for nothing: `Authorizer.admit` has brought the state up to date. An allowed
+    request is checked again after a majority has confirmed the state.
 
-def require_registration(access: Authorization, catalog: Catalog, command: Register) -> None:
-    """Check a registration. Repeating the data of a node needs no permission for the node.
+    Args:
+        reads: Confirms the state.
+        request: The request.
+        require: Checks the permissions of a caller against the present state.
+        options: How new the state must be.
 
     Raises:
-        PermissionDenied: A permission is missing.
+        AclNotFound, PermissionDenied: The request is refused.
+        NoLeader: No majority confirmed the state in time.
     """
+    caller = WaitingCaller(request)
+    access = caller.check()
     if access is UNCHECKED:
         return
-    name, service = command.node.name, command.service
-    known = catalog.nodes.get(name)
-    if known is None or not (command.skip_node_update or _is_same(known, command.node)):
-        require_node(access, catalog, command.node)
-    if service is not None:
-        require_instance(access, catalog, replace(service, node=name))
-    for check in command.checks:
-        require_check(
-            access, catalog, replace(check, node=name), () if service is None else (service,)
-        )
+    if access.rights is not EVERYTHING:  # audit mode counts each denial once
+        require(access)
+    await reads.ready(options)
+    require(caller.check())
 
 
-def require_deregistration(access: Authorization, catalog: Catalog, command: Deregister) -> None:
-    """Check a deregistration.
+def unwritten_head(reads: Reads) -> bytes:
+    """Return the header line of a write that was not proposed, since it would change nothing.
 
-    Raises:
-        PermissionDenied: A permission is missing.
+    Such a write needs no permission, so it must not grow the log.
     """
-    if command.service_id:
-        require_instance_removal(access, catalog, command.node, command.service_id)
-    elif command.check_id:
-        require_check_removal(access, catalog, command.node, command.check_id)
-    else:
-        access.require(Resource.NODE, command.node, WRITE)
-
-
-def require_node(access: Authorization, catalog: Catalog, row: Node) -> None:
-    """Check the write of a node. A new name for a known id also deletes the node's former name."""
-    access.require(Resource.NODE, row.name, WRITE)
-    former = catalog.node_by_id(row.id) if row.id else None
-    if former is not None and former.name != row.name:
-        access.require(Resource.NODE, former.name, WRITE, (Resource.NODE, row.id))
-
-
-def require_instance(access: Authorization, catalog: Catalog, row: ServiceInstance) -> None:
-    """Check the write of an instance, which may replace one of another service."""
-    for name in written_services(row):
-        access.require(Resource.SERVICE, name, WRITE)
-    old = catalog.service(row.node, row.id or row.name)
-    if old is not None and old.name != row.name:
-        access.require(Resource.SERVICE, old.name, WRITE, (Resource.SERVICE, old.id))
-
-
-def require_instance_removal(
-    access: Authorization, catalog: Catalog, node: str, service_id: str
-) -> None:
-    """Check the removal of an instance: `service:write`, or `node:write` on its node."""
-    if not access.has(Resource.NODE, node, WRITE):
-        old = catalog.service(node, service_id)
-        name = service_id if old is None else old.name
-        access.require(Resource.SERVICE, name, WRITE, (Resource.SERVICE, service_id))
-
-
-def require_check(
-    access: Authorization, catalog: Catalog, row: Check, services: Iterable[ServiceInstance] = ()
-) -> None:
-    """Check the write of a check: the permission for its instance, or else for its node.
-
-    `node:write` also suffices to update a check, so that an agent can do it after the token of the
-    service was deleted.
-
-    Args:
-        access: The caller.
-        catalog: The present rows.
-        row: The check.
-        services: Instances that are written together with it.
-    """
-    old = catalog.check(row.node, row.check_id or row.name)
-    if old is not None and old.service_id != row.service_id:
-        require_check_removal(access, catalog, row.node, old.check_id)
-    elif old is not None and access.has(Resource.NODE, row.node, WRITE):
-        return
-    if not row.service_id:
-        access.require(Resource.NODE, row.node, WRITE)
-        return
-    owner = catalog.service(row.node, row.service_id)
-    written = (each for each in services if (each.id or each.name) == row.service_id)
-    service = next(written, owner)
-    name = row.service_id if service is None else service.name
-    access.require(Resource.SERVICE, name, WRITE, (Resource.SERVICE, row.service_id))
-
-
-def require_check_removal(
-    access: Authorization, catalog: Catalog, node: str, check_id: str
-) -> None:
-    """Check the removal of a check: `node:write`, or `service:write` if it has a service."""
-    if not access.has(Resource.NODE, node, WRITE):
-        old = catalog.check(node, check_id)
-        if old is not None and old.service_name:
-            access.require(Resource.SERVICE, old.service_name, WRITE, (Resource.NODE, node))
-        else:
-            access.require(Resource.NODE, node, WRITE)
-
-
-def _is_same(known: Node, row: Node) -> bool:
-    """Return whether a node would not change; a missing id keeps the known one."""
-    return known == replace(
-        row,
-        id=row.id or known.id,
-        create_index=known.create_index,
-        modify_index=known.modify_index,
-    )
-
-
-# -- operations of transactions --------------------------------------------------------------------
-
-
-def is_hidden(access: Authorization, catalog: Catalog, operation: Operation) -> bool:
-    """Return whether an operation only reads a row that the caller may not see.
-
-    As in Consul, the results of a transaction lack such rows, and those of a service need no
-    permission for its node.
-    """
-    match operation:
-        case KVOp(verb=KVVerb.GET):
-            return not access.shows(Resource.KEY, operation.key)
-        case NodeOp(verb=CatalogVerb.GET):
-            row = operation.node
-            node = catalog.nodes.get(row.name) if row.name else catalog.node_by_id(row.id)
-            return not access.shows(Resource.NODE, node.name if node else row.name or row.id)
-        case ServiceOp(verb=CatalogVerb.GET):
-            named = operation.service
-            service = catalog.service(named.node, named.id) or named
-            return not access.shows(Resource.SERVICE, service.name)
-        case CheckOp(verb=CatalogVerb.GET):
-            check = catalog.check(operation.check.node, operation.check.check_id)
-            if check is not None and check.service_name:
-                return not access.shows(Resource.SERVICE, check.service_name)
-            return not access.shows(Resource.NODE, operation.check.node)
-        case _:
-            return False
-
-
-def require_operation(
-    access: Authorization,
-    catalog: Catalog,
-    operation: Operation,
-    services: Iterable[ServiceInstance] = (),
-) -> None:
-    """Check an operation of a transaction. Rows in its result are not checked.
-
-    Args:
-        access: The caller.
-        catalog: The present rows.
-        operation: The operation.
-        services: Instances that the same transaction writes.
-
-    Raises:
-        PermissionDenied: A permission is missing.
-    """
-    deletes = operation.verb in _DELETES
-    match operation:
-        case KVOp():
-            _require_key(access, operation)
-        case _ if operation.verb is CatalogVerb.GET:
-            pass
-        case NodeOp():
-            _require_node_write(access, catalog, operation.node, deletes=deletes)
-        case ServiceOp(service=row):
-            if deletes:
-                require_instance_removal(access, catalog, row.node, row.id)
-            else:
-                require_instance(access, catalog, row)
-        case CheckOp(check=check):
-            if deletes:
-                require_check_removal(access, catalog, check.node, check.check_id or check.name)
-            else:
-                require_check(access, catalog, check, services)
-
-
-def _require_node_write(
-    access: Authorization, catalog: Catalog, row: Node, *, deletes: bool
-) -> None:
-    """Check a write of a node, which may be named by its id only."""
-    if row.name and not deletes:
-        require_node(access, catalog, row)
-        return
-    node = None if row.name else catalog.node_by_id(row.id)
-    told = row.name or row.id
-    access.require(Resource.NODE, told if node is None else node.name, WRITE, (Resource.NODE, told))
-
-
-def _require_key(access: Authorization, operation: KVOp) -> None:
-    match operation.verb:
-        case KVVerb.GET | KVVerb.GET_TREE:
-            pass
-        case KVVerb.CHECK_INDEX | KVVerb.CHECK_SESSION | KVVerb.CHECK_NOT_EXISTS:
-            access.require(Resource.KEY, operation.key, READ)
-        case KVVerb.DELETE_TREE:
-            access.require_below(Resource.KEY, operation.key, WRITE)
-        case _:
-            access.require(Resource.KEY, operation.key, WRITE)
+    return b"X-Consul-Index: %d\r\n" % reads.state.index
 
 
 # -- configuration entries -------------------------------------------------------------------------
@@ -281,15 +107,36 @@ def require_entry(access: Authorization, kind: str, name: str, level: Level) -> 
         access.require(*needed, level)
 
 
+def refuse_entry_early(access: Authorization, body: object) -> None:
+    """Refuse the write of an entry by kind and name in its body; see `refuse_early`."""
+    if not isinstance(body, dict):
+        return
+    fields = Fields(body)
+    kind = fields.get("Kind")
+    if isinstance(kind, str) and kind in KINDS:
+        name = str(fields.get("Name") or ONLY_NAMES.get(kind, ""))
+        if name and (needed := entry_permission(kind, name, WRITE)) is not None:
+            refuse_early(access, *needed)
+
+
 def require_entry_write(access: Authorization, entry: ConfigEntry) -> None:
-    """Check the permission to write an entry, and to read the services that it sends calls to.
+    """Check the permission to write an entry; see also `require_destinations`.
+
+    Raises:
+        PermissionDenied: A permission is missing.
+    """
+    require_entry(access, entry.kind, entry.name, WRITE)
+    require_destinations(access, entry)
+
+
+def require_destinations(access: Authorization, entry: ConfigEntry) -> None:
+    """Check the permission to read the services that an entry sends calls to.
 
     Otherwise the proxies of its service would show the instances of hidden services.
 
     Raises:
         PermissionDenied: A permission is missing.
     """
-    require_entry(access, entry.kind, entry.name, WRITE)
     for service in referenced_services(entry):
         access.require(Resource.SERVICE, service, READ)
 

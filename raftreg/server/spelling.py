@@ -45,7 +45,11 @@ async def as_stored(
     """
     if not all(_is_known(reads.catalog(), part) for part in _parts(command)):
         await reads.ready(options)
-    catalog = reads.catalog()
+    return respelled(reads.catalog(), command)
+
+
+def respelled(catalog: Catalog, command: _Command) -> _Command:
+    """Do the same as `as_stored` by the present rows, without waiting."""
     match command:
         case Txn():
             operations = tuple(_respelled(catalog, part) for part in command.operations)

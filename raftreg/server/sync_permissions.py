@@ -52,7 +52,7 @@ class _Services:
 
     Attributes:
         allowed, refused: The result.
-        names: Names of the services in the sync, by id.
+        names: Services of the instances in the sync by id, as they will be in the registry.
         missing: Ids of refused services that the registry does not have.
     """
 
@@ -72,7 +72,9 @@ class _Services:
             self.refused.append(RefusedRow(key=key, reason=why, rule=rule, service=held))
             if held is None:
                 self.missing.add(row.id)
-            elif command.full:  # a full sync deletes what it does not name
+                continue
+            self.names[row.id] = held.name
+            if command.full:  # a full sync deletes what it does not name
                 self.allowed.append(held)
 
 

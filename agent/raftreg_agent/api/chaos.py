@@ -67,8 +67,8 @@ class ChaosRoutes:
         if not 0 < len(instance) <= ID_CHARS_MAX:
             raise InvalidRequest(f"instance: 1 to {ID_CHARS_MAX} characters are required")
         service = self._local.state.services.get(instance)
-        name = "" if service is None else service.row.name
-        authorization_of(request).require(Resource.SERVICE, name, Level.WRITE)
+        name, told = "" if service is None else service.row.name, (Resource.SERVICE, instance)
+        authorization_of(request).require(Resource.SERVICE, name, Level.WRITE, told)
         if not self._local.settings.chaos.enabled:
             raise NotFound("this host has not agreed: set enabled = true in [chaos]")
         kinds = {each.value for each in FaultKind}

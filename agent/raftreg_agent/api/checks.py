@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Literal
 
 from aiohttp import web
@@ -21,7 +22,12 @@ from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import CHECK
 from raftreg.schema.registration_warnings import check_warnings
 from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
-from raftreg_agent.api.permissions import require_alias_target, require_check, require_new_check
+from raftreg_agent.api.permissions import (
+    require_check_change,
+    require_check_content,
+    require_check_owner,
+    shows_check,
+)
 from raftreg_agent.api.services import FILTER
 from raftreg_agent.local import LocalAgent
 
@@ -86,10 +92,10 @@ class CheckRoutes:
     async def register(self, request: web.Request) -> web.Response:
         """Register a check."""
         body = json.loads(await request.read())
+        access = authorization_of(request)
+        require_check_owner(access, self._local.state, Fields(body).text("ServiceID"))
         check = check_definition(body)
-        require_new_check(request, self._local.state, check.service_id)
-        require_alias_target(request, self._local, check)
-        self._require_change(request, check.check_id)  # of the check that it replaces
+        require_check_content(access, self._local, check)
         await self._local.register_check(check, token=token_of(request).secret)
         self._remarks.add(check_warnings(body))
         return web.Response()
@@ -99,9 +105,10 @@ class CheckRoutes:
     )
     async def deregister(self, request: web.Request) -> web.Response:
         """Remove a check."""
-        check_id = id_in_path(request, "check ID")
-        self._require_change(request, check_id)
-        await self._local.deregister_check(check_id)
+        check_id, state = id_in_path(request, "check ID"), self._local.state
+        access = authorization_of(request)
+        require_check_change(access, state, check_id)
+        await self._local.deregister_check(check_id, partial(shows_check, access.rights, state))
         return web.Response()
 
     @operation(
@@ -136,13 +143,8 @@ class CheckRoutes:
 
     async def _set_status(self, request: web.Request, status: Status, output: str) -> None:
         check_id = id_in_path(request, "check ID")
-        self._require_change(request, check_id)
+        require_check_change(authorization_of(request), self._local.state, check_id)
         await self._local.set_check_status(check_id, status, output)
-
-    def _require_change(self, request: web.Request, check_id: str) -> None:
-        """Check that the caller may change a check; see `require_check`."""
-        state = self._local.state
-        require_check(request, state, state.checks.get(check_id))
 
 
 def check_update(body: bytes) -> tuple[Status, str]:

@@ -7,8 +7,8 @@ from typing import Any, Literal
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
-from raftreg.errors import InvalidRequest, NotFound
-from raftreg.http.access import BY_HANDLER, Need
+from raftreg.errors import InvalidRequest
+from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import PLAIN, Param, operation
 from raftreg.http.problems import text_response
 from raftreg.http.reply import header_value
@@ -16,8 +16,8 @@ from raftreg.model import ServiceInstance
 from raftreg.schema import catalog_json
 from raftreg.schema.catalog_json import AgentHealthJson
 from raftreg_agent.api.common import HandlerTable, id_in_path, json_response
-from raftreg_agent.api.permissions import require_service
-from raftreg_agent.api.services import visible_service, visible_services
+from raftreg_agent.api.permissions import readable_service
+from raftreg_agent.api.services import visible_services
 from raftreg_agent.local import LocalAgent
 
 #: HTTP status for each aggregated status.
@@ -56,13 +56,11 @@ class HealthRoutes:
     async def by_id(self, request: web.Request) -> web.Response:
         """Show the health of one instance."""
         service_id = id_in_path(request, "service ID")
-        try:
-            row = visible_service(self._local.state, service_id)
-        except NotFound:
+        row = readable_service(authorization_of(request), self._local.state, service_id)
+        if row is None:
             reason = f"ServiceId {service_id} not found"
             empty = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
             return _response(request, empty, reason, 404)
-        require_service(request, row.name, Level.READ)
         info = self._health(row)
         status = str(info["AggregatedStatus"])
         return _response(request, info, status, _HTTP_STATUS[status])

@@ -2,20 +2,27 @@
 
 A caller who may write the host may also remove its services, and update or remove their checks. So
 a service can still be removed after its token was deleted.
+
+Errors repeat the ids of the request, and do not name the service behind an id. A caller who may
+write nothing on this host is refused whether or not an id exists.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
-from aiohttp import web
-
 from raftreg.core.access.rights import Level, Resource, Rights
+from raftreg.core.reserved_checks import is_reserved_for_other
+from raftreg.core.rows import written_services
 from raftreg.http.access import OWN_NODE as _NODE
-from raftreg.http.access import Need, authorization_of
+from raftreg.http.access import Authorization, Need
+from raftreg.http.early_refusal import refuse_early, writes_on_node
+from raftreg.model import ServiceInstance
 from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.service_definition import ServiceDefinition, with_port
 from raftreg_agent.local import LocalAgent
-from raftreg_agent.registration.state import LocalCheck, LocalState
+from raftreg_agent.registration.state import LocalState, Source
 
 READ_AGENT: Final = Need(Resource.AGENT, Level.READ, _NODE)
 WRITE_AGENT: Final = Need(Resource.AGENT, Level.WRITE, _NODE)
@@ -26,79 +33,158 @@ _SERVICES: Final = Resource.SERVICE
 _WRITE: Final = Level.WRITE
 
 
-def require_service(request: web.Request, name: str, level: Level) -> None:
-    """Check a permission on a service.
+def readable_service(
+    access: Authorization, state: LocalState, service_id: str
+) -> ServiceInstance | None:
+    """Return an instance; None if it is missing, hidden, or the server's own service.
 
     Raises:
-        PermissionDenied: The caller does not have it.
+        PermissionDenied: The caller may read no service at all.
     """
-    authorization_of(request).require(Resource.SERVICE, name, level)
+    if not access.rights.allows_any(_SERVICES, Level.READ):
+        access.require(_SERVICES, service_id, Level.READ)
+    service = state.services.get(service_id)
+    if service is None or service.source is Source.BUILTIN:
+        return None
+    return service.row if access.allows(_SERVICES, service.row.name, Level.READ) else None
 
 
-def require_service_or_node(request: web.Request, name: str, node: str) -> None:
-    """Check that the caller may write a service or its host.
-
-    Raises:
-        PermissionDenied: The caller may write neither.
-    """
-    found = authorization_of(request)
-    if not found.has(Resource.NODE, node, Level.WRITE):
-        found.require(Resource.SERVICE, name, Level.WRITE)
+def shows_check(rights: Rights, state: LocalState, check_id: str) -> bool:
+    """Return whether rights allow reading a check of this host, without counting a denial."""
+    service = state.services.get(state.checks[check_id].definition.service_id)
+    if service is None:
+        return rights.allows(_NODES, state.node.name, Level.READ)
+    return rights.allows(_SERVICES, service.row.name, Level.READ)
 
 
-def require_new_check(request: web.Request, state: LocalState, service_id: str) -> None:
-    """Check that the caller may add a check to a service, or to the host if `service_id` is empty.
+def require_registration(
+    access: Authorization, local: LocalAgent, definition: ServiceDefinition
+) -> None:
+    """Check that the caller may write a service, its sidecar and their checks.
 
-    Raises:
-        PermissionDenied: The caller does not have the permission.
-    """
-    if not service_id:
-        authorization_of(request).require(Resource.NODE, state.node.name, Level.WRITE)
-    elif service := state.services.get(service_id):  # otherwise the handler refuses the check
-        require_service(request, service.row.name, Level.WRITE)
-
-
-def require_alias_target(request: web.Request, local: LocalAgent, check: CheckDefinition) -> None:
-    """Check that the caller may read the service or other host whose health a check copies.
-
-    The output of such a check shows that of failing checks there.
+    The same goes for the instances and checks that they replace, which may be of others.
 
     Raises:
         PermissionDenied: The caller may not.
     """
-    if check.kind is not CheckKind.ALIAS:
-        return
-    found, service_id = authorization_of(request), check.alias_service
-    if check.alias_node in ("", local.node.name):
-        service = local.state.services.get(service_id)
-        row = None if service is None else service.row
-    else:
-        found.require(Resource.NODE, check.alias_node, Level.READ)
-        row = local.catalog().service(check.alias_node, service_id)
-    if row is not None:
-        found.require(Resource.SERVICE, row.name, Level.READ, (Resource.SERVICE, service_id))
+    parts = [definition]
+    if definition.sidecar is not None:  # with the checks that it gets by default
+        parts.append(with_port(definition.sidecar, definition.sidecar.service.port))
+    written = {part.service.id: part.service for part in parts}
+    for row in written.values():
+        for name in written_services(row):
+            access.require(_SERVICES, name, _WRITE)
+    for row in written.values():
+        replaced = local.state.services.get(row.id)
+        if replaced is not None and replaced.row.name != row.name:
+            _require_instance(access, local.state, row.id)
+    for check in (check for part in parts for check in part.checks):
+        if check.service_id not in written:
+            require_check_owner(access, local.state, check.service_id)
+        require_check_content(access, local, check, written)
 
 
-def require_check(request: web.Request, state: LocalState, check: LocalCheck | None) -> None:
-    """Check that the caller may update or remove a check. An unknown one needs no permission.
+def require_service_change(access: Authorization, state: LocalState, service_id: str) -> None:
+    """Check that the caller may remove an instance, or change its maintenance.
+
+    Raises:
+        PermissionDenied: The caller may write neither its service nor the host.
+    """
+    if not access.has(_NODES, state.node.name, _WRITE):
+        _require_instance(access, state, service_id)
+
+
+def require_check_owner(access: Authorization, state: LocalState, service_id: str) -> None:
+    """Check that the caller may add a check to an instance, or to the host if the id is empty.
 
     Raises:
         PermissionDenied: The caller does not have the permission.
     """
-    if check is None:
-        return
-    service = state.services.get(check.definition.service_id)
-    if service is None:
-        authorization_of(request).require(Resource.NODE, state.node.name, Level.WRITE)
+    if service_id:
+        _require_instance(access, state, service_id)
     else:
-        require_service_or_node(request, service.row.name, state.node.name)
+        access.require(_NODES, state.node.name, _WRITE)
+
+
+def _require_instance(access: Authorization, state: LocalState, service_id: str) -> None:
+    """Check `service:write` for an instance. A missing one is left to the handler."""
+    service = state.services.get(service_id)
+    if service is not None:
+        access.require(_SERVICES, service.row.name, _WRITE, (_SERVICES, service_id))
+    elif not writes_on_node(access, state.node.name):
+        refuse_early(access, _SERVICES, service_id)
+
+
+def require_check_content(
+    access: Authorization,
+    local: LocalAgent,
+    check: CheckDefinition,
+    written: Collection[str] = (),
+) -> None:
+    """Check the id of a new check, the check that it replaces, and the target of an alias.
+
+    Args:
+        access: The caller.
+        local: The agent.
+        check: The check.
+        written: Ids of the instances that are registered together with it.
+
+    Raises:
+        PermissionDenied: A permission is missing.
+    """
+    if is_reserved_for_other(check.check_id, check.service_id):
+        access.require(_NODES, local.node.name, _WRITE)
+    if check.kind is CheckKind.ALIAS:
+        _require_alias_target(access, local, check, written)
+    if check.check_id in local.state.checks:
+        require_check_change(access, local.state, check.check_id)
+
+
+def _require_alias_target(
+    access: Authorization, local: LocalAgent, check: CheckDefinition, written: Collection[str]
+) -> None:
+    """Check that the caller may read the service or other host whose health a check copies.
+
+    The output of such a check shows that of failing checks there. The id of a missing instance
+    counts as its name, since the instance may come later.
+    """
+    service_id = check.alias_service
+    if check.alias_node in ("", local.node.name):
+        if service_id in written:
+            return
+        service = local.state.services.get(service_id)
+        row = None if service is None else service.row
+    else:
+        access.require(_NODES, check.alias_node, Level.READ)
+        row = local.catalog().service(check.alias_node, service_id)
+    if service_id:
+        name = service_id if row is None else row.name
+        access.require(_SERVICES, name, Level.READ, (_SERVICES, service_id))
+
+
+def require_check_change(access: Authorization, state: LocalState, check_id: str) -> None:
+    """Check that the caller may update or remove a check.
+
+    Raises:
+        PermissionDenied: The caller may write neither its service nor the host.
+    """
+    node, check = state.node.name, state.checks.get(check_id)
+    if access.has(_NODES, node, _WRITE):
+        return
+    if check is None:
+        if not writes_on_node(access, node):
+            refuse_early(access, _NODES, node)
+    elif service := state.services.get(check.definition.service_id):
+        access.require(_SERVICES, service.row.name, _WRITE, (_NODES, node))
+    else:
+        access.require(_NODES, node, _WRITE)
 
 
 def may_change_check(rights: Rights, state: LocalState, check_id: str) -> bool:
-    """Return whether `require_check` would pass, without counting a denial."""
+    """Return whether a check exists and `require_check_change` would pass. Count no denial."""
     check = state.checks.get(check_id)
     if check is None:
-        return True
+        return False
     service = state.services.get(check.definition.service_id)
     if service is not None and rights.allows(_SERVICES, service.row.name, _WRITE):
         return True

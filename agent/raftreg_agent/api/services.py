@@ -9,10 +9,10 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Topic
-from raftreg.core.rows import written_services
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access import BY_HANDLER, UNCHECKED, authorization_of
 from raftreg.http.authorizer import WaitingCaller, token_of
+from raftreg.http.early_refusal import refuse_early
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import parse_bool
 from raftreg.http.reads.watch import WatchHub
@@ -20,18 +20,17 @@ from raftreg.http.request_options import options_of, query_of
 from raftreg.model import ServiceInstance
 from raftreg.schema import catalog_json, json
 from raftreg.schema.catalog_json import AgentServiceHashJson, AgentServiceJson
-from raftreg.schema.fields import Duration
+from raftreg.schema.fields import Duration, Fields
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import SERVICE
 from raftreg.schema.registration_warnings import service_warnings
-from raftreg.schema.service_definition import ServiceBody, ServiceDefinition, service_definition
+from raftreg.schema.service_definition import ServiceBody, service_definition
 from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
 from raftreg_agent.api.permissions import (
     WRITE_NODE,
-    require_alias_target,
-    require_check,
-    require_service,
-    require_service_or_node,
+    readable_service,
+    require_registration,
+    require_service_change,
 )
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.state import LocalState, Source
@@ -54,18 +53,6 @@ def visible_services(state: LocalState) -> list[ServiceInstance]:
     return [
         service.row for service in state.services.values() if service.source is not Source.BUILTIN
     ]
-
-
-def visible_service(state: LocalState, service_id: str) -> ServiceInstance:
-    """Return one of `visible_services`.
-
-    Raises:
-        NotFound: There is no such instance.
-    """
-    service = state.services.get(service_id)
-    if service is None or service.source is Source.BUILTIN:
-        raise NotFound(f"unknown service ID: {service_id}")
-    return service.row
 
 
 class ServiceRoutes:
@@ -129,8 +116,7 @@ class ServiceRoutes:
         options = options_of(request, self._local.settings.datacenter)
         service_id = id_in_path(request, "service ID")
         known = query_of(request).get("hash", "")
-        require_service(request, visible_service(self._local.state, service_id).name, Level.READ)
-        body, content_hash = self._hashed(service_id)
+        body, content_hash = self._hashed(request, service_id)
         caller = WaitingCaller(request)
         if known:
             until_s = self._local.now() + options.wait_s
@@ -138,8 +124,7 @@ class ServiceRoutes:
                 if not await self._hub.wait([LOCAL_CHANGE], until_s - self._local.now()):
                     break
                 caller.check()
-                body, content_hash = self._hashed(service_id)
-                require_service(request, body["Service"], Level.READ)
+                body, content_hash = self._hashed(request, service_id)
         return json_response(request, body, headers={"X-Consul-ContentHash": content_hash})
 
     @operation(
@@ -154,8 +139,12 @@ class ServiceRoutes:
     async def register(self, request: web.Request) -> web.Response:
         """Register an instance; respond when the catalog has it."""
         body = json.loads(await request.read())
+        access = authorization_of(request)
+        if access is not UNCHECKED and (name := Fields(body).text("Name", "Service")):
+            refuse_early(access, Resource.SERVICE, name)
         definition = service_definition(body, node=self._local.node.name)
-        self._require_registration(request, definition)
+        if access is not UNCHECKED:
+            require_registration(access, self._local, definition)
         replace = "replace-existing-checks" in request.query and parse_bool(
             request.query["replace-existing-checks"] or "true", "replace-existing-checks"
         )
@@ -164,26 +153,6 @@ class ServiceRoutes:
         )
         self._remarks.add(service_warnings(body))  # logs probable mistakes
         return web.Response()
-
-    def _require_registration(self, request: web.Request, definition: ServiceDefinition) -> None:
-        """Check that the caller may write the new service and its sidecar.
-
-        The same goes for the instances and checks that they replace, which may be of others.
-
-        Raises:
-            PermissionDenied: The caller may not.
-        """
-        if authorization_of(request) is UNCHECKED:
-            return
-        state = self._local.state
-        for each in filter(None, (definition, definition.sidecar)):
-            for name in written_services(each.service):
-                require_service(request, name, Level.WRITE)
-            if replaced := state.services.get(each.service.id):
-                require_service(request, replaced.row.name, Level.WRITE)
-            for check in each.checks:
-                require_check(request, state, state.checks.get(check.check_id))
-                require_alias_target(request, self._local, check)
 
     @operation(
         "Removes a service instance",
@@ -194,8 +163,11 @@ class ServiceRoutes:
     async def deregister(self, request: web.Request) -> web.Response:
         """Remove an instance."""
         service_id = id_in_path(request, "service ID")
-        self._require_change(request, service_id)
-        await self._local.deregister_service(service_id)
+        access = authorization_of(request)
+        require_service_change(access, self._local.state, service_id)
+        await self._local.deregister_service(
+            service_id, lambda name: access.rights.allows(Resource.SERVICE, name, Level.READ)
+        )
         return web.Response()
 
     @operation(
@@ -208,7 +180,7 @@ class ServiceRoutes:
     async def service_maintenance(self, request: web.Request) -> web.Response:
         """Start or end the maintenance of an instance."""
         service_id = id_in_path(request, "service ID")
-        self._require_change(request, service_id)
+        require_service_change(authorization_of(request), self._local.state, service_id)
         return await self._maintenance(request, service_id)
 
     @operation(
@@ -221,15 +193,6 @@ class ServiceRoutes:
         """Start or end the maintenance of this host."""
         return await self._maintenance(request, "")
 
-    def _require_change(self, request: web.Request, service_id: str) -> None:
-        """Check that the caller may change an instance. An unknown one needs no permission.
-
-        Raises:
-            PermissionDenied: The caller may not.
-        """
-        if service := self._local.state.services.get(service_id):
-            require_service_or_node(request, service.row.name, self._local.node.name)
-
     async def _maintenance(self, request: web.Request, service_id: str) -> web.Response:
         if "enable" not in request.query:
             raise InvalidRequest("Missing value for enable")
@@ -237,9 +200,15 @@ class ServiceRoutes:
         await self._local.set_maintenance(service_id, enable, request.query.get("reason", ""))
         return web.Response()
 
-    def _hashed(self, service_id: str) -> tuple[dict[str, Any], str]:
-        """Return the JSON object of an instance with its content hash, and the hash."""
-        row = visible_service(self._local.state, service_id)
+    def _hashed(self, request: web.Request, service_id: str) -> tuple[dict[str, Any], str]:
+        """Return the JSON object of an instance with its content hash, and the hash.
+
+        Raises:
+            NotFound: The instance is missing or hidden.
+        """
+        row = readable_service(authorization_of(request), self._local.state, service_id)
+        if row is None:
+            raise NotFound(f"unknown service ID: {service_id}")
         body = catalog_json.agent_service_json(row, datacenter=self._local.settings.datacenter)
         content_hash = hashlib.sha256(json.dumps(body)).hexdigest()[:16]
         return body | {"ContentHash": content_hash}, content_hash

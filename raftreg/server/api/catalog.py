@@ -5,18 +5,24 @@ The reads of /v1/catalog are in `raftreg.http.reads.discovery`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from aiohttp import web
 
+from raftreg.core.access.rights import Level, Resource
 from raftreg.dns.labels import NameWarnings
 from raftreg.errors import NotFound
-from raftreg.http.access import BY_HANDLER
+from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.early_refusal import refuse_early, writes_on_node
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.params import DEFAULT_READ, Consistency, ReadOptions
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TRUE, Reply
-from raftreg.model import Check, Status
+from raftreg.model import Status
 from raftreg.schema.checks import OUTPUT_BYTES_MAX
+from raftreg.schema.fields import Fields
 from raftreg.server.api.base import Context, Endpoints
+from raftreg.server.catalog_permissions import CatalogPermissions
 from raftreg.server.expiry.external_ttl import ExternalTtls, Heartbeat
 from raftreg.server.json.catalog import (
     CatalogDeregistrationBody,
@@ -25,11 +31,7 @@ from raftreg.server.json.catalog import (
     catalog_registration,
     datacenter_of,
 )
-from raftreg.server.permissions import (
-    require_check,
-    require_deregistration,
-    require_registration,
-)
+from raftreg.server.permissions import require_by_state, unwritten_head
 from raftreg.server.spelling import as_stored
 from raftreg.server.writes import write_head
 
@@ -68,12 +70,19 @@ class Catalog(Endpoints):
     )
     async def register(self, request: web.Request) -> Reply:
         """Write a node, and the instance and checks in the body."""
-        command = catalog_registration(await self._body(request), datacenter=self._datacenter)
+        body, access = await self._body(request), authorization_of(request)
+        if access is not UNCHECKED:
+            _refuse_early(access, Fields(body))
+        command = catalog_registration(body, datacenter=self._datacenter)
+        await self._require(request, lambda rows: rows.require_registration(command))
+        is_bare = command.service is None and not command.checks
+        if is_bare and not access.rights.allows(Resource.NODE, command.node.name, Level.WRITE):
+            # It only repeats the data of the node.
+            return Reply(TRUE, head=unwritten_head(self._context.reads))
         # New nodes are common, and a certain leader knows all nodes without a confirmation.
-        options = DEFAULT_READ if self._context.authorizer.lags() else _OWN_STATE
-        command = await as_stored(self._context.reads, command, options)
-        require_registration(await self._access(request), self._context.reads.catalog(), command)
-        outcome = await self._context.writes.run(request, command)
+        lags = access is UNCHECKED and self._context.authorizer.lags()
+        stored = await as_stored(self._context.reads, command, DEFAULT_READ if lags else _OWN_STATE)
+        outcome = await self._context.writes.run(request, stored)
         if command.service is not None:
             self._name_warnings.look_at(command.service.name)
         return Reply(TRUE, head=write_head(outcome))
@@ -89,10 +98,20 @@ class Catalog(Endpoints):
     async def deregister(self, request: web.Request) -> Reply:
         """Delete an instance, a check, or a node with everything on it. It need not exist."""
         command = catalog_deregistration(await self._body(request))
-        command = await as_stored(self._context.reads, command)
-        require_deregistration(await self._access(request), self._context.reads.catalog(), command)
-        outcome = await self._context.writes.run(request, command)
+        await self._require(request, lambda rows: rows.require_deregistration(command))
+        options = DEFAULT_READ if authorization_of(request) is UNCHECKED else _OWN_STATE
+        stored = await as_stored(self._context.reads, command, options)
+        outcome = await self._context.writes.run(request, stored)
         return Reply(TRUE, head=write_head(outcome))
+
+    async def _require(
+        self, request: web.Request, require: Callable[[CatalogPermissions], None]
+    ) -> None:
+        """Check permissions by the present catalog; see `require_by_state`."""
+        reads = self._context.reads
+        await require_by_state(
+            reads, request, lambda access: require(CatalogPermissions(access, reads.catalog()))
+        )
 
     async def _body(self, request: web.Request) -> object:
         """Return the parsed body of a write.
@@ -128,12 +147,18 @@ class Catalog(Endpoints):
         if status is None:
             raise NotFound("404 page not found")
         node, check_id = request.match_info["node"], request.match_info["check"]
-        access, catalog = await self._access(request), self._context.reads.catalog()
-        require_check(access, catalog, catalog.check(node, check_id) or _missing(node, check_id))
+        await self._require(request, lambda rows: rows.require_check_change(node, check_id))
         await self._ttls.beat(Heartbeat(node, check_id, status, note))
         return Reply(TRUE)
 
 
-def _missing(node: str, check_id: str) -> Check:
-    """Return a check that stands for a missing one, which needs the same permission."""
-    return Check(node=node, check_id=check_id, status=Status.CRITICAL)
+def _refuse_early(access: Authorization, body: Fields) -> None:
+    """Refuse a registration by the names in its body; see `refuse_early`."""
+    node, service = body.text("Node"), body.fields("Service")
+    if service is not None and (name := service.text("Service")):
+        refuse_early(access, Resource.SERVICE, name)
+    checks = body.get("Check") or body.get("Checks")
+    if node and checks and not writes_on_node(access, node):
+        first = Fields(checks[0] if isinstance(checks, list) else checks, "Check")
+        service_id = first.text("ServiceID")
+        refuse_early(access, Resource.SERVICE if service_id else Resource.NODE, service_id or node)

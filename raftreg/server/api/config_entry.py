@@ -25,6 +25,7 @@ from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.config_entry import config_entry_json
 from raftreg.server.permissions import (
     entry_permission,
+    refuse_entry_early,
     require_entry,
     require_entry_write,
     shows_entry,
@@ -81,8 +82,10 @@ class ConfigEntries(Endpoints):
     async def write(self, request: web.Request) -> Reply:
         """Validate and write an entry; false if the `cas` condition does not hold."""
         data = await read_body(request, self._context.settings.http.body_bytes_max)
-        entry = config_entry(json.loads(data))
-        require_entry_write(authorization_of(request), entry)
+        body, access = json.loads(data), authorization_of(request)
+        refuse_entry_early(access, body)
+        entry = config_entry(body)
+        require_entry_write(access, entry)
         stamp = stamp_of(request, self._context.clock.wall())
         entry = replace(entry, name=self._spelling(entry.kind, entry.name))
         command = ConfigSet(entry=entry, cas=self._cas(request), stamp=stamp)

@@ -28,7 +28,7 @@ from raftreg.http.params import ReadOptions, parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
-from raftreg.schema.config_body import known_kind
+from raftreg.schema.config_body import known_kind, typed
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest
 from raftreg.server.api.config_entry import log_ineffective, require_entry_read
@@ -38,7 +38,6 @@ from raftreg.server.json.config_batch import (
     is_of_rollout,
     operations,
     restore_operation,
-    restored_entries,
     rollback_of,
     version_at,
 )
@@ -48,7 +47,12 @@ from raftreg.server.json.config_entry import (
     config_entry_json,
     version_json,
 )
-from raftreg.server.permissions import require_entry, require_entry_write, shows_entry
+from raftreg.server.permissions import (
+    refuse_entry_early,
+    require_entry,
+    require_entry_write,
+    shows_entry,
+)
 from raftreg.server.writes import RefusedByRules, write_head
 
 PREFIX = "/v1/mesh/config"
@@ -266,8 +270,9 @@ class ConfigHistory(Endpoints):
         params = self._params(request)
         body = await self._json_body(request)
         access = authorization_of(request)
-        for kind, name in restored_entries(body):
-            require_entry(access, kind, name, Level.WRITE)
+        for given in typed(BatchBody, body)["Operations"]:
+            for verb in ("Write", "Delete", "Restore"):
+                refuse_entry_early(access, given.get(verb))
         await self._context.reads.ready(ReadOptions())
         batch = operations(body, self._context.reads.state)
         for one in batch:

@@ -24,20 +24,26 @@ from raftreg.core.reads import Found
 from raftreg.core.results import Outcome
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, authorization_of
+from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.early_refusal import refuse_early
 from raftreg.http.operation import DATACENTER, IdJson, Param, operation
 from raftreg.http.reply import TEXT, TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.schema import json
 from raftreg.schema.config_body import typed
-from raftreg.schema.fields import meta_of, name_of
+from raftreg.schema.fields import Fields, meta_of, name_of
 from raftreg.schema.filter import Predicate, compile_filter
 from raftreg.schema.filter_fields import fields_of
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.config_entry import IntentionJson, intention_json
-from raftreg.server.permissions import require_intention, shows_intention
+from raftreg.server.permissions import (
+    require_by_state,
+    require_intention,
+    shows_intention,
+    unwritten_head,
+)
 from raftreg.server.writes import write_head
 
 NAMES_MAX = 256  #: in one `match`
@@ -268,10 +274,11 @@ class Intentions(Endpoints):
     )
     async def write_exact(self, request: web.Request) -> Reply:
         """Create or replace the intention of a source and a destination."""
-        body = await self._body(request)
+        source, destination = _pair(request)
+        body = await self._body(request, destination)
         if body.get("Meta"):
             raise InvalidRequest("Meta must not be specified: it belongs to the config entry")
-        outcome = await self._write(request, self._command(body, *_pair(request)))
+        outcome = await self._write(request, self._command(body, source, destination))
         return Reply(TRUE, head=write_head(outcome))
 
     @operation(
@@ -310,10 +317,15 @@ class Intentions(Endpoints):
         require_intention(reading.access, found.value.source, found.value.destination, named)
         return reading.reply(found.index, intention_json(found.value))
 
-    async def _body(self, request: web.Request) -> dict[str, Any]:
+    async def _body(self, request: web.Request, destination: str = "") -> dict[str, Any]:
+        """Read the intention for a destination; "" for that in the body."""
         self._check_datacenter(request)
-        data = await read_body(request, self._context.settings.http.body_bytes_max)
-        return typed(IntentionBody, json.loads(data))
+        body = json.loads(await read_body(request, self._context.settings.http.body_bytes_max))
+        named = Fields(body).get("DestinationName") if isinstance(body, dict) else ""
+        access = authorization_of(request)
+        if destination or named or not access.rights.allows_any(Resource.INTENTION, Level.WRITE):
+            refuse_early(access, Resource.INTENTION, destination or str(named or ""))
+        return typed(IntentionBody, body)
 
     def _command(
         self,
@@ -337,11 +349,15 @@ class Intentions(Endpoints):
             written_ms=int(self._context.clock.wall() * 1000),
         )
 
-    async def _write(
+    async def _write(self, request: web.Request, command: IntentionSet) -> Outcome:
+        """Propose a command, if the caller may."""
+        await self._require_write(request, command)
+        return await self._propose(request, command)
+
+    async def _propose(
         self, request: web.Request, command: IntentionSet | IntentionDelete
     ) -> Outcome:
         """Propose a command with the names as they are stored, and the author of the request."""
-        await self._require_write(request, command)
         if command.destination:  # otherwise the command has only an id
             config = self._context.reads.state.config
             pair = intentions.spelled(config, command.source, command.destination)
@@ -353,19 +369,27 @@ class Intentions(Endpoints):
         self, request: web.Request, command: IntentionSet | IntentionDelete
     ) -> None:
         """Check the permission for the destination, also for that of the present intention."""
-        access = await self._access(request)
-        if command.destination:
-            access.require(Resource.INTENTION, command.destination, Level.WRITE)
+
+        def require(access: Authorization) -> None:
+            if command.destination:
+                access.require(Resource.INTENTION, command.destination, Level.WRITE)
+            if (present := self._with_id(command.id)) is not None:
+                told = (Resource.INTENTION, command.id)
+                access.require(Resource.INTENTION, present.destination, Level.WRITE, told)
+
+        await require_by_state(self._context.reads, request, require)
+
+    def _with_id(self, intention_id: str) -> Intention | None:
         config = self._context.reads.state.config
-        present = intentions.by_id(config, command.id) if command.id else None
-        if present is not None:
-            told = (Resource.INTENTION, command.id)
-            access.require(Resource.INTENTION, present.destination, Level.WRITE, told)
+        return intentions.by_id(config, intention_id) if intention_id else None
 
     async def _delete(self, request: web.Request, command: IntentionDelete) -> Reply:
         self._check_datacenter(request)
-        outcome = await self._write(request, command)
-        return Reply(TRUE, head=write_head(outcome))
+        await self._require_write(request, command)
+        is_checked = authorization_of(request) is not UNCHECKED
+        if is_checked and command.id and self._with_id(command.id) is None:
+            return Reply(TRUE, head=unwritten_head(self._context.reads))
+        return Reply(TRUE, head=write_head(await self._propose(request, command)))
 
 
 _MATCHING: dict[str, Callable[[ConfigTable, str], Any]] = {

@@ -6,9 +6,13 @@ from aiohttp import web
 
 from raftreg.core import prepared_queries
 from raftreg.core.access.rights import Level, Resource
+from raftreg.core.changes import Changes
 from raftreg.core.commands import QueryDelete, QuerySet
+from raftreg.core.results import Outcome, Refused
+from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, Authorization, authorization_of
+from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.early_refusal import refuse_early
 from raftreg.http.operation import Flag, IdJson, Param, Unsigned, operation
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TEXT, Reply
@@ -30,8 +34,9 @@ from raftreg.server.json.prepared_query import (
     query_json,
 )
 from raftreg.server.json.prepared_query import query_of as prepared_query_of
+from raftreg.server.permissions import require_by_state
 from raftreg.server.prepared_queries import Executed, QueryClient, QueryRunner
-from raftreg.server.writes import write_head
+from raftreg.server.writes import REQUEST_ID_HEADER, RefusedByRules, write_head
 
 LIMIT_MAX = 1 << 31
 _NOT_FOUND = b"Query not found"
@@ -39,6 +44,7 @@ _DC = Param("dc", "datacenter: only this one")
 _LIMIT = Param("limit", "largest number of instances; 0 for all", Unsigned)
 _NEAR = Param("near", "sort by distance from this node, `_agent` or `_ip`")
 _UNKNOWN = {404: "no such query"}
+_OWNERS = (Resource.QUERY, Resource.SESSION)
 
 
 class PreparedQueries(Endpoints):
@@ -80,9 +86,8 @@ class PreparedQueries(Endpoints):
         fields = await self._body(request)
         if fields.text("ID"):
             raise InvalidRequest("ID must be empty when creating a new prepared query")
-        query = prepared_query_of(fields, self._context.new_id())
-        _require_write(authorization_of(request), query)
-        outcome = await self._context.writes.run(request, QuerySet(query=query))
+        command = QuerySet(query=prepared_query_of(fields, self._context.new_id()))
+        outcome = await self._write(request, command)
         return Reply(dumps({"ID": outcome.result}), head=write_head(outcome))
 
     @operation(
@@ -99,11 +104,9 @@ class PreparedQueries(Endpoints):
         query_id = _id_of(request)
         fields = await self._body(request)
         query = prepared_query_of(fields, query_id)
-        await self._require_present(request, query_id)
-        _require_write(authorization_of(request), query)
         update = not creates(request, query_id)
         command = QuerySet(query=query, update=update, keep_name="Name" not in fields)
-        outcome = await self._context.writes.run(request, command)
+        outcome = await self._write(request, command)
         return Reply(b"", kind=TEXT, head=write_head(outcome))
 
     @operation(
@@ -112,26 +115,36 @@ class PreparedQueries(Endpoints):
     async def delete(self, request: web.Request) -> Reply:
         """Delete a query."""
         self._check_datacenter(request)
-        query_id = _id_of(request)
-        await self._require_present(request, query_id)
-        outcome = await self._context.writes.run(request, QueryDelete(id=query_id))
+        outcome = await self._write(request, QueryDelete(id=_id_of(request)))
         return Reply(b"", kind=TEXT, head=write_head(outcome))
 
-    async def _require_present(self, request: web.Request, query_id: str) -> None:
-        """Check the permission to change the present query with an id. A missing one needs none."""
-        access = await self._access(request)
-        query = self._context.reads.state.queries.rows.get(query_id)
-        if query is not None:
-            _require_write(access, query, told=(Resource.QUERY, query_id))
+    async def _write(self, request: web.Request, command: QuerySet | QueryDelete) -> Outcome:
+        """Propose a command, if the caller may write the present query and the new one."""
+        reads = self._context.reads
+        await require_by_state(
+            reads, request, lambda access: _require(access, reads.state, command)
+        )
+        access = authorization_of(request)
+        # Only the log knows the outcome of a writer's first attempt.
+        is_repeatable = REQUEST_ID_HEADER in request.headers and any(
+            access.rights.allows_any(owner, Level.WRITE) for owner in _OWNERS
+        )
+        if access is not UNCHECKED and not is_repeatable:
+            _refuse_missing(reads.state, command)
+        return await self._context.writes.run(request, command)
 
     async def _body(self, request: web.Request) -> Fields:
         """Read the body of a write.
 
-        Its datacenter and that of the query string must be this one.
+        Its datacenter and that of the query string must be this one, and the caller must be allowed
+        to write its name.
         """
         self._check_datacenter(request)
         fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
         check_datacenter(fields.text("Datacenter"), self._datacenter)
+        template = fields.fields("Template")
+        if fields.text("Name") or (template is not None and template.text("Type")):
+            refuse_early(authorization_of(request), Resource.QUERY, fields.text("Name"))
         return fields
 
     # -- reads -------------------------------------------------------------------------------
@@ -237,15 +250,55 @@ class PreparedQueries(Endpoints):
 
 
 def _has_name(query: PreparedQuery) -> bool:
-    """Return whether permissions apply to a query. The id of any other is enough to use it."""
+    """Return whether rules for queries apply. The id of any other query is enough to read it."""
     return bool(query.name or query.template.type)
 
 
+def _require(access: Authorization, state: State, command: QuerySet | QueryDelete) -> None:
+    """Check the permissions for the present query with the id of a command, and the new one."""
+    query_id = command.id if isinstance(command, QueryDelete) else command.query.id
+    present = state.queries.rows.get(query_id)
+    if present is not None:
+        _require_write(access, state, present, (Resource.QUERY, query_id))
+    if isinstance(command, QuerySet):
+        keeps_name = command.keep_name and present is not None and bool(present.name)
+        if _has_name(command.query) or not keeps_name:
+            _require_write(access, state, command.query)
+
+
 def _require_write(
-    access: Authorization, query: PreparedQuery, told: tuple[Resource, str] | None = None
+    access: Authorization,
+    state: State,
+    query: PreparedQuery,
+    told: tuple[Resource, str] | None = None,
 ) -> None:
+    """Check `query:write`; for a query without a name, the permission for its session.
+
+    A missing session needs none: see `_refuse_missing`.
+    """
     if _has_name(query):
         access.require(Resource.QUERY, query.name, Level.WRITE, told)
+    elif (session := state.sessions.get(query.session)) is not None:
+        told = told or (Resource.SESSION, session.id)
+        access.require(Resource.SESSION, session.node, Level.WRITE, told)
+
+
+def _refuse_missing(state: State, command: QuerySet | QueryDelete) -> None:
+    """Refuse a command that needed no permission, since its query or session is missing.
+
+    Raises:
+        RefusedByRules: The state machine would refuse it.
+    """
+    query_id = command.id if isinstance(command, QueryDelete) else command.query.id
+    present = state.queries.rows.get(query_id)
+    if present is not None:
+        return
+    if isinstance(command, QueryDelete) or command.update:
+        raise RefusedByRules(prepared_queries.missing_query(query_id))
+    if not _has_name(command.query) and command.query.session not in state.sessions:
+        refused = prepared_queries.write(State(), command, Changes())  # has no session either
+        assert isinstance(refused, Refused)
+        raise RefusedByRules(refused)
 
 
 def _is_listed(access: Authorization, query: PreparedQuery) -> bool:

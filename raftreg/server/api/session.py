@@ -15,7 +15,7 @@ from raftreg.core.shared_keys import KIND, MOVED
 from raftreg.core.state import State
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, NotFound, Rejected
-from raftreg.http.access import BY_HANDLER, authorization_of
+from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
 from raftreg.http.operation import DATACENTER, IdJson, operation
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.problems import check_datacenter
@@ -26,6 +26,7 @@ from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest
 from raftreg.server.expiry.renewals import Renewal
 from raftreg.server.json.session import SessionBody, SessionJson, session_json
+from raftreg.server.permissions import require_by_state, unwritten_head
 from raftreg.server.shared_keys import check_sessions
 from raftreg.server.spelling import as_stored
 from raftreg.server.writes import RefusedByRules, write_head
@@ -69,14 +70,15 @@ class Sessions(Endpoints):
         fields = Fields(await self._json_body(request, optional=True))
         self._check_datacenter(request)
         check_datacenter(fields.text("Datacenter"), self._datacenter)
+        node = fields.text("Node") or self._context.settings.node
+        authorization_of(request).require(Resource.SESSION, node, Level.WRITE)
         session = session_of(
             fields,
             session_id=self._context.new_id(),
-            node=self._context.settings.node,
+            node=node,
             ttl_min_s=self._context.settings.session_ttl_min_s,
         )
         command = await as_stored(self._context.reads, SessionCreate(session=session))
-        authorization_of(request).require(Resource.SESSION, command.session.node, Level.WRITE)
         try:
             outcome = await self._context.writes.run(request, command)
         except RefusedByRules as refused:
@@ -95,6 +97,10 @@ class Sessions(Endpoints):
         self._check_datacenter(request)
         session_id = _id_of(request)
         await self._require(request, session_id)
+        if self._is_missing(request, session_id):
+            if self._context.shared_keys.has_sessions:
+                return Reply(TRUE, head=unwritten_head(self._context.reads))
+            return await self._context.shared_keys.change_session(request)
         try:
             outcome = await self._context.writes.run(request, SessionDestroy(id=session_id))
         except RefusedByRules as refused:
@@ -114,14 +120,10 @@ class Sessions(Endpoints):
         self._check_datacenter(request)
         session_id = _id_of(request)
         await self._require(request, session_id)
-        answer = await self._context.renewals.renew(Renewal(sessions=(session_id,)))
-        if answer.sessions.get(session_id):
-            # This server may be behind the leader, which answered the renewal.
-            await self._context.replica.read_index(self._context.settings.http.read_timeout_s)
-            session = self._context.machine.state.sessions.get(session_id)
+        if not self._is_missing(request, session_id):
+            session = await self._renewed(session_id)
             if session is not None:
                 return Reply(dumps([session_json(session)]))
-        await self._context.reads.ready(DEFAULT_READ)
         if self._context.shared_keys.has_sessions:
             raise NotFound(f"Session id '{session_id[:64]}' not found")
         return await self._context.shared_keys.change_session(request)
@@ -170,11 +172,27 @@ class Sessions(Endpoints):
 
     async def _require(self, request: web.Request, session_id: str) -> None:
         """Check the permission to change a session. A missing one needs none."""
-        access = await self._access(request)
-        session = self._context.reads.state.sessions.get(session_id)
-        if session is not None:
-            told = (Resource.SESSION, session_id)
-            access.require(Resource.SESSION, session.node, Level.WRITE, told)
+
+        def require(access: Authorization) -> None:
+            session = self._context.reads.state.sessions.get(session_id)
+            if session is not None:
+                told = (Resource.SESSION, session_id)
+                access.require(Resource.SESSION, session.node, Level.WRITE, told)
+
+        await require_by_state(self._context.reads, request, require)
+
+    def _is_missing(self, request: web.Request, session_id: str) -> bool:
+        """Return whether `_require` has found no session. Only access control makes it look."""
+        is_checked = authorization_of(request) is not UNCHECKED
+        return is_checked and session_id not in self._context.reads.state.sessions
+
+    async def _renewed(self, session_id: str) -> Session | None:
+        """Renew a session at the leader, and return it; None if it does not exist."""
+        answer = await self._context.renewals.renew(Renewal(sessions=(session_id,)))
+        # This server may be behind the leader, which answered the renewal.
+        await self._context.reads.ready(DEFAULT_READ)
+        sessions = self._context.machine.state.sessions
+        return sessions.get(session_id) if answer.sessions.get(session_id) else None
 
     async def _listed(
         self,

@@ -10,7 +10,8 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from raftreg.core import txn
-from raftreg.core.access.rights import Resource
+from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
+from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Changes
 from raftreg.core.commands import (
     CatalogVerb,
@@ -23,6 +24,7 @@ from raftreg.core.commands import (
 )
 from raftreg.core.registration import MISSING_NODE
 from raftreg.core.results import Refused, Result, TxnItem, TxnResult, quoted
+from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.http.access import (
     BY_HANDLER,
@@ -42,19 +44,19 @@ from raftreg.model import (
     KV_VALUE_BYTES_MAX,
     TXN_OPERATIONS_MAX,
     Node,
-    ServiceInstance,
 )
 from raftreg.schema.catalog_json import Json, check_json, node_json, node_service_json
 from raftreg.schema.fields import Fields, key_ttl_ms_of
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints
+from raftreg.server.catalog_permissions import CatalogPermissions, named_by, shows_item
 from raftreg.server.json.catalog import check_row, node_row, service_row
 from raftreg.server.json.kv import kv_json
 from raftreg.server.json.transaction import TxnBody, TxnJson
-from raftreg.server.permissions import is_hidden, require_operation
+from raftreg.server.permissions import require_by_state
 from raftreg.server.reserved_keys import check_not_reserved
 from raftreg.server.shared_keys import MixedOwners
-from raftreg.server.spelling import as_stored
+from raftreg.server.spelling import as_stored, respelled
 from raftreg.server.writes import RefusedByRules, write_head
 
 Operation = KVOp | NodeOp | ServiceOp | CheckOp
@@ -73,6 +75,8 @@ _READ_VERBS = frozenset(
 #: Consul's extra fields in the response to a read-only transaction.
 _READ_META = {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": ""}
 _KEYLESS_VERBS = frozenset({KVVerb.GET_TREE, KVVerb.DELETE_TREE})
+#: A read that fails in every state. It stands in for a read of a missing or hidden row.
+_NO_ROW = NodeOp(verb=CatalogVerb.GET, node=Node(name="", address=""))
 
 
 class _Unfit(Exception):
@@ -80,6 +84,85 @@ class _Unfit(Exception):
 
     The client gets it in the list of errors, with status 409, like an operation that failed.
     """
+
+
+class _Denied(Exception):
+    """Operations lack permissions.
+
+    Attributes:
+        errors: Number and error text of each.
+    """
+
+    def __init__(self, errors: list[tuple[int, str]]) -> None:
+        super().__init__()
+        self.errors = tuple(errors)
+
+
+class _Shown:
+    """A transaction on a registry that lacks the rows which its caller may not see.
+
+    As in Consul, a read of such a row has no result. It fails if the caller may read what the
+    operation itself names.
+
+    Args:
+        command: The transaction, with the names of the request.
+    """
+
+    def __init__(self, command: Txn) -> None:
+        self._operations = command.operations
+        self._kept: dict[int, Operation] = {}
+
+    def require(self, access: Authorization, catalog: Catalog) -> None:
+        """Check all operations, and choose those that run.
+
+        Raises:
+            _Denied: Permissions are missing.
+        """
+        permissions, errors = CatalogPermissions(access, catalog), []
+        self._kept = {}
+        for number, part in enumerate(self._operations):
+            try:
+                permissions.require_operation(part)
+            except PermissionDenied as denied:
+                errors.append((number, denied.message))
+            if (kept := _as_shown(access, permissions, part)) is not None:
+                self._kept[number] = kept
+        if errors:
+            raise _Denied(errors)
+
+    def command(self) -> Txn:
+        """Return the operations that run."""
+        return Txn(operations=tuple(self._kept.values()))
+
+    def result(self, access: Authorization, result: TxnResult) -> TxnResult:
+        """Return the result of `command` as that of the whole transaction."""
+        numbers = list(self._kept)
+        return replace(
+            result,
+            results=tuple(item for item in result.results if shows_item(access, item)),
+            errors=tuple(self._error(numbers[at], what) for at, what in result.errors),
+        )
+
+    def _error(self, number: int, what: str) -> tuple[int, str]:
+        """Return the error of an operation. A stand-in gets that of an empty registry."""
+        if self._kept[number] is _NO_ROW and what.endswith("doesn't exist"):
+            alone = Txn(operations=(self._operations[number],))
+            missing = txn.run(State(), alone, Changes(reversible=True))
+            assert isinstance(missing, TxnResult)
+            what = missing.errors[0][1]
+        return number, what
+
+
+def _as_shown(
+    access: Authorization, permissions: CatalogPermissions, part: Operation
+) -> Operation | None:
+    """Return the operation that runs for one of the request; None if it is left out."""
+    if isinstance(part, KVOp):
+        is_hidden = part.verb is KVVerb.GET and not access.shows(Resource.KEY, part.key)
+        return None if is_hidden else part
+    if part.verb is not CatalogVerb.GET or permissions.finds(part):
+        return part
+    return _NO_ROW if access.shows(*named_by(part)) else None
 
 
 class Transactions(Endpoints):
@@ -107,43 +190,34 @@ class Transactions(Endpoints):
         options = options_of(request, self._datacenter)
         body = await self._json_body(request)
         count_max = txn.operations_max(self._context.machine.state)
-        operations = operations_of(body, self._datacenter, count_max)
+        access = WaitingCaller(request).check()
+        operations = operations_of(body, self._datacenter, count_max, access.rights)
         if isinstance(operations, TxnResult):
             return _answer(request, operations, b"", pretty=options.pretty)
-        command = await as_stored(self._context.reads, Txn(operations=operations), options)
-        if authorization_of(request) is not UNCHECKED:
+        command = Txn(operations=operations)
+        if access is not UNCHECKED:
             return await self._run_allowed(request, command, options)
+        command = await as_stored(self._context.reads, command, options)
         result, head, reads = await self._result(request, command, options)
         return _answer(request, result, head, pretty=options.pretty, reads=reads)
 
     async def _run_allowed(self, request: web.Request, command: Txn, options: ReadOptions) -> Reply:
-        """Run a transaction without the reads of rows that the caller may not see.
+        """Run a transaction without the rows that the caller may not see.
 
-        As in Consul, each other operation without permission is an error in the response.
+        As in Consul, each operation without permission is an error in the response.
         """
-        reads = self._context.reads
-        await reads.ready(options)
-        access = WaitingCaller(request).check()
-        catalog, services = reads.catalog(), _instances(command.operations)
-        errors: list[tuple[int, str]] = []
-        numbers: list[int] = []
-        for number, part in enumerate(command.operations):
-            try:
-                require_operation(access, catalog, part, services)
-            except PermissionDenied as denied:
-                errors.append((number, denied.message))
-            if not is_hidden(access, catalog, part):
-                numbers.append(number)
-        if errors:
-            result = TxnResult(ok=False, errors=tuple(errors))
+        reads, shown = self._context.reads, _Shown(command)
+        try:
+            await require_by_state(
+                reads, request, lambda access: shown.require(access, reads.catalog()), options
+            )
+        except _Denied as denied:
+            result = TxnResult(ok=False, errors=denied.errors)
             return _answer(request, result, b"", pretty=options.pretty, reads=_only_reads(command))
-        kept = Txn(operations=tuple(command.operations[number] for number in numbers))
+        kept = respelled(reads.catalog(), shown.command())
         result, head, only_reads = await self._result(request, kept, options)
-        result = replace(
-            result,
-            results=tuple(item for item in result.results if _is_shown(access, item)),
-            errors=tuple((numbers[number], what) for number, what in result.errors),
-        )
+        access = authorization_of(request)
+        result = shown.result(access, result)
         head += access.head()
         return _answer(request, result, head, pretty=options.pretty, reads=only_reads)
 
@@ -189,20 +263,6 @@ def _only_reads(command: Txn) -> bool:
     return all(operation.verb in _READ_VERBS for operation in command.operations)
 
 
-def _instances(operations: tuple[Operation, ...]) -> list[ServiceInstance]:
-    """Return the instances that a transaction writes. Its checks may belong to them."""
-    return [
-        operation.service
-        for operation in operations
-        if isinstance(operation, ServiceOp) and operation.verb in (CatalogVerb.SET, CatalogVerb.CAS)
-    ]
-
-
-def _is_shown(access: Authorization, item: TxnItem) -> bool:
-    """Return whether the caller sees a row. Only `get-tree` finds rows that it did not name."""
-    return item.kv is None or access.shows(Resource.KEY, item.kv.key)
-
-
 def _answer(
     request: web.Request, result: TxnResult, head: bytes, *, pretty: bool, reads: bool = False
 ) -> Reply:
@@ -230,7 +290,7 @@ def _item_json(item: TxnItem) -> Json:
 
 
 def operations_of(
-    body: object, datacenter: str, count_max: int = TXN_OPERATIONS_MAX
+    body: object, datacenter: str, count_max: int = TXN_OPERATIONS_MAX, rights: Rights = EVERYTHING
 ) -> tuple[Operation, ...] | TxnResult:
     """Parse the operations of a transaction. Returns a failed result if one can't take effect.
 
@@ -238,6 +298,7 @@ def operations_of(
         body: The JSON body.
         datacenter: This datacenter.
         count_max: Largest number of operations.
+        rights: Rights of the caller. Of an instance that they refuse, only the names are read.
 
     Raises:
         InvalidRequest: An operation is malformed; the text gives its number.
@@ -251,13 +312,13 @@ def operations_of(
     errors: list[tuple[int, str]] = []
     for number, item in enumerate(body):
         try:
-            operations.append(_operation(item, number, datacenter))
+            operations.append(_operation(item, number, datacenter, rights))
         except _Unfit as unfit:
             errors.append((number, str(unfit)))
     return TxnResult(ok=False, errors=tuple(errors)) if errors else tuple(operations)
 
 
-def _operation(item: object, number: int, datacenter: str) -> Operation:
+def _operation(item: object, number: int, datacenter: str, rights: Rights) -> Operation:
     """Parse one operation."""
     fields = Fields(item, f"operation {number}")
     kinds = [kind for kind in ("KV", "Node", "Service", "Check") if kind in fields]
@@ -273,7 +334,7 @@ def _operation(item: object, number: int, datacenter: str) -> Operation:
         case "Node":
             return _node_operation(inner, number, datacenter)
         case "Service":
-            return _service_operation(inner, number)
+            return _service_operation(inner, number, rights)
         case _:
             return _check_operation(inner, number)
 
@@ -348,7 +409,7 @@ def _node_operation(fields: Fields, number: int, datacenter: str) -> NodeOp:
     )
 
 
-def _service_operation(fields: Fields, number: int) -> ServiceOp:
+def _service_operation(fields: Fields, number: int, rights: Rights) -> ServiceOp:
     """Parse an operation on a service instance."""
     row = fields.fields("Service")
     if row is None:
@@ -362,6 +423,8 @@ def _service_operation(fields: Fields, number: int) -> ServiceOp:
         # These operations need only the id.
         service_id = row.text("ID", "Service")
         named = Fields({"ID": service_id, "Service": row.text("Service") or service_id})
+    elif not rights.allows(Resource.SERVICE, row.text("Service"), Level.WRITE):
+        named = Fields({"ID": row.text("ID"), "Service": row.text("Service")})
     if not named.text("Service"):
         raise _Unfit("Must provide service name with ID")
     index = row.integer("ModifyIndex", low=0)

@@ -112,10 +112,7 @@ class ChaosExperiments(Endpoints):
             return Found(index, experiment(state.config, number))
 
         found = await reading.find(reads.topics_config(EXPERIMENT), ask)
-        if found.value is None:
-            raise _unknown(number)
-        reading.access.require(Resource.SERVICE, found.value.service, Level.READ)
-        body = experiment_json(number, found.value)
+        body = experiment_json(number, _readable(reading.access, number, found.value))
         return reading.reply(found.index, _visible(reading.access, body))
 
     @operation(
@@ -132,10 +129,8 @@ class ChaosExperiments(Endpoints):
         await self._context.reads.ready(ReadOptions())
         number = request.match_info["id"]
         found = experiment(self._context.reads.state.config, number)
-        if found is None:
-            raise _unknown(number)
-        authorization_of(request).require(Resource.SERVICE, found.service, Level.READ)
-        return web.Response(text=svg(experiment_json(number, found)), content_type="image/svg+xml")
+        body = experiment_json(number, _readable(authorization_of(request), number, found))
+        return web.Response(text=svg(body), content_type="image/svg+xml")
 
     @operation(
         "Starts an experiment, or tells what it would do",
@@ -307,6 +302,17 @@ class ChaosExperiments(Endpoints):
             if outcome.result is True:
                 return new
         raise Conflict(f"experiment {number} changes all the time: try again")
+
+
+def _readable(access: Authorization, number: str, found: Experiment | None) -> Experiment:
+    """Return an experiment that the caller may read.
+
+    Raises:
+        NotFound: It is missing, or hidden: its number can be guessed.
+    """
+    if found is None or not access.allows(Resource.SERVICE, found.service, Level.READ):
+        raise _unknown(number)
+    return found
 
 
 def _visible(access: Authorization, body: _Body) -> _Body:

@@ -69,16 +69,6 @@ def operations(obj: object, state: State) -> tuple[Operation, ...]:
     return tuple(_with_index(at, each, state) for at, each in enumerate(body["Operations"]))
 
 
-def restored_entries(obj: object) -> list[tuple[str, str]]:
-    """Return kind and name of the entries that a `BatchBody` restores, which `operations` looks up.
-
-    Raises:
-        InvalidRequest: The body is malformed.
-    """
-    given = (each.get("Restore") for each in typed(BatchBody, obj)["Operations"])
-    return [(key["Kind"], key["Name"]) for key in given if key is not None]
-
-
 def version_at(
     state: State, kind: str, name: str, revision: int
 ) -> tuple[Version, ConfigEntry | None]:

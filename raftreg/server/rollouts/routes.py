@@ -21,7 +21,7 @@ from raftreg.core.config.entry_history import Stamp
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import Conflict, NotFound
-from raftreg.http.access import BY_HANDLER, Need
+from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import DATACENTER, AnyOf, Flag, Param, Unsigned, operation
 from raftreg.http.params import ReadOptions, parse_uint
 from raftreg.http.reply import Reply
@@ -45,10 +45,12 @@ from raftreg.mesh.rollout.rollout_json import (
     course_json,
     rollout_json,
 )
+from raftreg.model import ConfigEntry
 from raftreg.schema.fields import name_of
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context, Endpoints, ReadRequest
 from raftreg.server.call_records import CallRecords
+from raftreg.server.permissions import require_destinations
 from raftreg.server.reserved_keys import ROLLOUTS
 from raftreg.server.rollouts.instances import has_instances
 from raftreg.server.rollouts.json import (
@@ -253,6 +255,9 @@ class Rollouts(Endpoints):
             if old is None:
                 raise _unknown(service)
             restored = routing_at(state, service, revision)
+            for kind, body in restored.items():
+                entry = ConfigEntry(kind=kind, name=service, body=dict(body or {}))
+                require_destinations(authorization_of(request), entry)
             new = msgspec.structs.replace(
                 old.rollout,
                 state=RolloutState.UNDONE,

@@ -535,7 +535,7 @@ async def test_experiments_are_shown_to_readers_of_the_service_and_any_token_sto
     reader = await token(timed, rules, "reader")
     other = await token(timed, 'key "a" { policy = "read" }', "other")
     for path in (f"{PATH}/1", f"{PATH}/1/report.svg"):
-        for secret, expected in ((reader, 200), (other, 403)):
+        for secret, expected in ((reader, 200), (other, 404)):
             status, _, _ = await timed.ask("GET", path, headers={"X-Consul-Token": secret})
             assert status == expected, path
     for secret, count in ((reader, 1), (other, 0)):

@@ -1,0 +1,86 @@
+"""The token of a service changes no other service of its host, and learns no ids of others."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, NamedTuple
+
+import aiohttp
+import pytest
+
+from raftreg.model import Status
+from raftreg_agent.registration.state import LocalState
+from tests.agent.registry import registry
+from tests.server.access_rig import MANAGEMENT, by, token, turn_on
+
+WEB = 'service_prefix "web" { policy = "write" }'
+
+
+class Host(NamedTuple):
+    """A host with the service `db`.
+
+    Attributes:
+        put: Sends a request below `/v1/agent/` with a token; returns status and body.
+        web: Token of the services `web…`.
+    """
+
+    put: Callable[..., Awaitable[tuple[int, str]]]
+    state: LocalState
+    web: str
+
+
+@pytest.fixture
+async def host(session: aiohttp.ClientSession) -> AsyncIterator[Host]:
+    """Run a server, whose agent has the same routes as others."""
+    async with registry() as found:
+
+        async def put(path: str, secret: str, body: Any = None) -> tuple[int, str]:
+            url = f"http://{found.address}/v1/agent/{path}"
+            async with session.put(url, json=body, **by(secret)) as answer:
+                return answer.status, await answer.text()
+
+        await turn_on(found)
+        check = {"CheckID": "service:web-sidecar-proxy:1", "TTL": "1h", "Status": "passing"}
+        db = {"ID": "store-1", "Name": "db", "Check": check}
+        assert await put("service/register", MANAGEMENT, db) == (200, "")
+        yield Host(put, found.local.state, await token(found, WEB))
+
+
+@pytest.mark.parametrize(
+    ("more", "status"),
+    [
+        ({"Check": {"ServiceID": "store-1", "TTL": "1h"}}, 403),
+        ({"Check": {"ServiceID": "store-2", "TTL": "1h"}}, 500),
+        ({"Check": {"AliasService": "store-2"}}, 403),
+        ({"Check": {"CheckID": "_node_maintenance", "TTL": "1h"}}, 403),
+        ({"Check": {"CheckID": "_service_maintenance:store-1", "TTL": "1h"}}, 403),
+        ({"Check": {"CheckID": "serfHealth", "TTL": "1h"}}, 403),
+        ({"Port": 80, "Connect": {"SidecarService": {}}}, 403),
+    ],
+)
+async def test_the_checks_of_a_registration_need_their_own_permissions(
+    host: Host, more: dict[str, Any], status: int
+) -> None:
+    """They may name another instance, one that comes later, or the id of another check."""
+    before = dict(host.state.checks)
+    assert (await host.put("service/register", host.web, {"Name": "web"} | more))[0] == status
+    assert (host.state.checks, "web" in host.state.services) == (before, False)
+
+
+async def test_maintenance_replaces_a_check_with_its_id(host: Host) -> None:
+    """Earlier versions let a service register it, and the agent has stored it."""
+    check = {"CheckID": "_node_maintenance", "TTL": "1h", "Status": "passing"}
+    assert (await host.put("service/register", MANAGEMENT, {"Name": "web", "Check": check}))[
+        0
+    ] == 200
+    assert await host.put("maintenance?enable=true", MANAGEMENT) == (200, "")
+    status, _, in_maintenance = host.state.health_of("store-1")
+    assert (status, in_maintenance) == (Status.CRITICAL, True)
+
+
+@pytest.mark.parametrize("path", ["service/deregister/db", "check/deregister/service:web-sidecar"])
+async def test_only_readable_ids_are_suggested(host: Host, path: str) -> None:
+    """The error for an unknown id names similar ones."""
+    assert "Did you mean" in (await host.put(path, MANAGEMENT))[1]
+    status, text = await host.put(path, host.web)
+    assert (status, "Did you mean" in text) == (404, False)
