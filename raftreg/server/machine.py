@@ -59,6 +59,9 @@ class RegistryMachine:
         """Add a listener, called on the event loop after each log entry that changed something.
 
         If the topics contain `ALL`, anything may have changed, and the deltas are incomplete.
+        A listener that raises an error is called again with `ALL`, so that it rebuilds what it
+        derives from the state. If that fails too, the server stops: it could answer by outdated
+        rights.
         """
         self._listeners.append(listener)
 
@@ -107,7 +110,11 @@ class RegistryMachine:
         self._topics.clear()
         self._deltas.clear()
         for listener in self._listeners:
-            listener(topics, deltas, self.state.index)
+            try:
+                listener(topics, deltas, self.state.index)
+            except Exception:  # noqa: BLE001 - see `on_change`
+                _log.exception("listener_failed", index=self.state.index)
+                listener((ALL,), (), self.state.index)
 
     def snapshot(self) -> Iterator[bytes]:
         """Copy the tables now; encode them while the result is consumed."""

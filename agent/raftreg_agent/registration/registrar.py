@@ -154,6 +154,9 @@ class Registrar:
             except RaftregError as error:
                 await self._back_off(error)
                 continue
+            except Exception:
+                self._ledger.require_full()  # the rows of the batch are no longer marked as changed
+                raise
             if self._ledger.settled:
                 await self._wake.wait()
 
