@@ -182,6 +182,10 @@ class CatalogView:
                 self.address = ""
                 self._building = None
                 self._set_refusal(error.message if lacks_permission(error) else "")
+            except Exception:
+                # A frame may be half applied: the next run asks for the whole content.
+                self.address, self._building, self._is_complete = "", None, False
+                raise
             await asyncio.sleep(BACKOFF.delay_s(failures, self._rng))
 
     def _set_refusal(self, refusal: str) -> None:
@@ -241,12 +245,10 @@ class CatalogView:
 
     def _take_deltas(self, frame: Frame) -> None:
         catalog = (self._building or self).catalog
-        topics = [
-            topic for delta in decode_deltas(frame.deltas) for topic in catalog.apply_delta(delta)
-        ]
+        topics = catalog.apply_deltas(decode_deltas(frame.deltas))
         catalog.index = max(catalog.index, frame.index)
         if catalog is self.catalog:
-            self.hub.publish(dict.fromkeys(topics))
+            self.hub.publish(topics)
 
     def _take_config(self, frame: Frame) -> None:
         content = self._building or self

@@ -1,6 +1,6 @@
 """The catalog of nodes, service instances and checks, with the last change of each part.
 
-A server has one in its `State`. Agents have copies, which they update with deltas (`apply_delta`).
+A server has one in its `State`. Agents have copies, which they update with deltas (`apply_deltas`).
 `put_*` and `delete_*` apply the rules: writing an identical row changes nothing, and rows that
 belong to a deleted row are deleted too. They record each change in a `Changes`.
 
@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import partial
+from itertools import groupby
 from typing import TypeVar
 
 import msgspec
@@ -88,6 +89,7 @@ class Catalog(CatalogRows):
         For each name with capital letters, this adds the topic in lower case to `changes`.
         """
         self.index = max(self.index, index)
+        spelled: dict[Topic, bool] = {}  # whether any spelling of a name has rows
         for topic in list(changes.topics):
             if topic[0] not in _KINDS:
                 continue  # the tables of keys and sessions have indexes of their own
@@ -95,7 +97,9 @@ class Catalog(CatalogRows):
             has_rows = self._has_rows(topic)
             if not has_rows:
                 self._removed[topic[0]] = max(index, self._removed.get(topic[0], 0))
-            if has_rows or self._topics_with_rows(folded):
+                if folded not in spelled:
+                    spelled[folded] = bool(self._topics_with_rows(folded))
+            if has_rows or spelled[folded]:
                 self._changed[folded] = max(index, self._changed.get(folded, 0))
             else:
                 self._changed.pop(folded, None)
@@ -165,18 +169,18 @@ class Catalog(CatalogRows):
         stamped = _stamp(row, old, index)
         if stamped is not old:
             self._write_service(row.node, row.id, stamped, index, changes)
+        if old is not None and (old.name, old.tags) != (stamped.name, stamped.tags):
             for check in self.checks_of_instance(row.node, row.id):
-                self.put_check(check, index, changes)
+                copy = msgspec.structs.replace(
+                    check, service_name=stamped.name, service_tags=stamped.tags, modify_index=index
+                )
+                self._write_check(row.node, check.check_id, copy, index, changes)
         return stamped
 
     def put_check(self, row: Check, index: int, changes: Changes) -> Check:
         """Write a check with the service name and tags of its instance."""
-        instance = self.service(row.node, row.service_id) if row.service_id else None
-        name, tags = (instance.name, instance.tags) if instance is not None else ("", ())
-        if row.service_name != name or row.service_tags != tags:
-            row = msgspec.structs.replace(row, service_name=name, service_tags=tags)
         old = self.check(row.node, row.check_id)
-        stamped = _stamp(row, old, index)
+        stamped = _stamp(self._with_copies(row), old, index)
         if stamped is not old:
             self._write_check(row.node, row.check_id, stamped, index, changes)
         return stamped
@@ -210,9 +214,23 @@ class Catalog(CatalogRows):
 
     # -- deltas ------------------------------------------------------------------------------
 
+    def apply_deltas(self, deltas: Iterable[CatalogDelta]) -> tuple[Topic, ...]:
+        """Apply changed rows of another catalog, and return the topics that changed here."""
+        topics: dict[Topic, None] = {}
+        for index, together in groupby(deltas, lambda delta: max(delta.index, self.index_floor)):
+            changes = Changes()
+            for delta in together:
+                self._apply_row(delta, changes)
+            self.commit(changes, index)
+            topics |= changes.topics
+        return tuple(topics)
+
     def apply_delta(self, delta: CatalogDelta) -> tuple[Topic, ...]:
-        """Apply a changed row of another catalog, and return the topics that changed here."""
-        changes = Changes()
+        """Apply one changed row; see `apply_deltas`."""
+        return self.apply_deltas((delta,))
+
+    def _apply_row(self, delta: CatalogDelta, changes: Changes) -> None:
+        """Write or delete a row. A check gets the tags of its instance: deltas may omit them."""
         match delta.row:
             case None:
                 self._apply_deletion(delta, changes)
@@ -221,9 +239,8 @@ class Catalog(CatalogRows):
             case ServiceInstance():
                 self._write_service(delta.node, delta.id, delta.row, delta.index, changes)
             case Check():
-                self._write_check(delta.node, delta.id, delta.row, delta.index, changes)
-        self.commit(changes, delta.index)
-        return tuple(changes.topics)
+                row = self._with_copies(delta.row)
+                self._write_check(delta.node, delta.id, row, delta.index, changes)
 
     def _apply_deletion(self, delta: CatalogDelta, changes: Changes) -> None:
         """Delete a row with all rows that belong to it. A missing row is no error."""
@@ -258,7 +275,7 @@ class Catalog(CatalogRows):
         # Readers of another spelling's checks may get those of this node from now on.
         if row is None or (old is None and len(self._topics_with_rows(("node", name))) > 1):
             topics["node-checks", name] = None
-        for instance in self._services.get(name, {}).values():
+        for instance in self._sweep("node", name, changes):
             topics["service", instance.name] = None
             if served := mesh_service(instance):
                 topics["connect", served] = None
@@ -272,6 +289,7 @@ class Catalog(CatalogRows):
         """Write an instance, or delete it (None), with the same records as `_write_node`."""
         old = self.service(node, service_id)
         list_changed = self._set_service(node, service_id, row)
+        changes.swept.discard(("check", node))
         topics = changes.topics
         for version in (old, row):
             if version is not None:
@@ -301,30 +319,32 @@ class Catalog(CatalogRows):
         for version in (old, row):
             if version is not None:
                 topics["check-state", version.status.value] = None
-                for name in self._names_decided_by(version):
-                    topics["checks", name] = None
-                for name in self._served_under(version):
-                    topics["connect-checks", name] = None
+                self._publish_health(version, changes)
         if changes.undo is not None:
             changes.undo.append(partial(self._set_check, node, check_id, old))
         changes.deltas.append(_delta("check", node, check_id, row, index))
 
-    def _names_decided_by(self, check: Check) -> Iterable[str]:
-        """Return the names of the services whose instances' health a check decides."""
+    def _publish_health(self, check: Check, changes: Changes) -> None:
+        """Add the topics of the services and mesh endpoints whose health a check decides."""
+        rows: Iterable[ServiceInstance]
         if not check.service_id:
-            return [row.name for row in self._services.get(check.node, {}).values()]
-        return (check.service_name,) if check.service_name else ()
-
-    def _served_under(self, check: Check) -> Iterable[str]:
-        """Return the names of the services whose mesh endpoints' health a check decides."""
-        if not self._connected:
-            return ()
-        if check.service_id:
-            row = self.service(check.node, check.service_id)
-            rows = [] if row is None else [row]
+            rows = self._sweep("check", check.node, changes)
+            changes.topics.update((("checks", row.name), None) for row in rows)
         else:
-            rows = list(self._services.get(check.node, {}).values())
-        return [served for row in rows if (served := mesh_service(row))]
+            instance = self.service(check.node, check.service_id)
+            rows = () if instance is None else (instance,)
+            if check.service_name:
+                changes.topics["checks", check.service_name] = None
+        for row in rows if self._connected else ():
+            if served := mesh_service(row):
+                changes.topics["connect-checks", served] = None
+
+    def _sweep(self, kind: str, node: str, changes: Changes) -> Iterable[ServiceInstance]:
+        """Return the instances on a node; none if their topics are in `changes` already."""
+        if (kind, node) in changes.swept:
+            return ()
+        changes.swept.add((kind, node))
+        return self._services.get(node, {}).values()
 
 
 def _folded(topic: Topic) -> Topic:

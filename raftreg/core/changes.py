@@ -78,13 +78,16 @@ class Changes:
         topics: Topics to publish, in order, without duplicates.
         deltas: Written and deleted catalog rows, in order.
         undo: Steps that revert the changes, to run in reverse order; None if not reversible.
+        swept: Pairs ("node" or "check", node) for which `topics` has the topics of all instances on
+            the node. Further writes of the node, or of its own checks, need not add them again.
     """
 
-    __slots__ = ("deltas", "topics", "undo")
+    __slots__ = ("deltas", "swept", "topics", "undo")
 
     def __init__(self, *, reversible: bool = False) -> None:
         self.topics: dict[Topic, None] = {}
         self.deltas: list[CatalogDelta] = []
+        self.swept: set[tuple[str, str]] = set()
         self.undo: list[Callable[[], object]] | None = [] if reversible else None
 
     def roll_back(self) -> None:
@@ -100,3 +103,4 @@ class Changes:
         self.undo.clear()
         self.topics.clear()
         self.deltas.clear()
+        self.swept.clear()

@@ -7,8 +7,13 @@ from typing import Literal
 
 import msgspec
 
+from raftreg.core.sizes import without_tags
 from raftreg.decoding import MsgpackDecoder
 from raftreg.model import Check, ConfigEntry, Node, ServiceInstance
+
+#: Largest tags that the delta of a check repeats. Only agents of version 0.2 and before read them
+#: there; later ones take them from the instance.
+COPY_CHARS_MAX = 1024
 
 DeltaKind = Literal["node", "service", "check"]
 Row = Node | ServiceInstance | Check
@@ -67,7 +72,19 @@ _row_decoders: dict[str, MsgpackDecoder[Row | None]] = {
 
 def encode_deltas(deltas: Iterable[CatalogDelta]) -> bytes:
     """Encode catalog deltas as msgpack."""
-    return _encoder.encode([(d.kind, d.node, d.id, d.index, d.row) for d in deltas])
+    return _encoder.encode(list(map(encode_row, deltas)))
+
+
+def encode_row(delta: CatalogDelta) -> msgspec.Raw:
+    """Encode one catalog delta; a check without its tags if they are above `COPY_CHARS_MAX`."""
+    row = delta.row
+    if isinstance(row, Check) and _are_large(row.service_tags):
+        row = without_tags(row)
+    return msgspec.Raw(_encoder.encode((delta.kind, delta.node, delta.id, delta.index, row)))
+
+
+def _are_large(tags: tuple[str, ...]) -> bool:
+    return len(tags) > COPY_CHARS_MAX or len(tags) + sum(map(len, tags)) > COPY_CHARS_MAX
 
 
 def encode_config(delta: ConfigDelta) -> msgspec.Raw:

@@ -40,14 +40,9 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     if staging.sha256() != last.sha256.lower():
         return _refused("restore: the SHA-256 of the parts differs from the one given")
     try:
-        restored = restore(staging.parts)
+        restored = restore(staging.parts, state.level)
     except SnapshotError as error:
         return _refused(f"restore: {error}")
-    if restored.level > state.level:
-        return _refused(
-            f"restore: the snapshot needs feature level {restored.level}, and this cluster works "
-            f"at {state.level} until all of its servers run the newer version"
-        )
     owners = owners_after_restore(shared_keys(state), shared_keys(restored))
     state.replace_content(restored, keep_acl=last.keep_acl)
     if owners is not None:

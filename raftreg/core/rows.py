@@ -14,6 +14,8 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import TypeVar
 
+import msgspec
+
 from raftreg.core.changes import fold
 from raftreg.core.sharing import share_check, share_instance, share_node
 from raftreg.core.sizes import size_of
@@ -111,8 +113,10 @@ class CatalogRows:
         """Return the rows of a service in any letter case of its name, by node and id."""
         folded = fold(name)
         rows = table.get(folded, _NO_KEYS)
-        for spelling in self._spellings.get(folded, ()):
-            rows = rows | table.get(spelling, _NO_KEYS)
+        if folded in self._spellings:
+            rows = dict(rows)
+            for spelling in self._spellings[folded]:
+                rows |= table.get(spelling, _NO_KEYS)
         return [rows[key] for key in sorted(rows)]
 
     def connected(self, name: str) -> list[ServiceInstance]:
@@ -214,7 +218,15 @@ class CatalogRows:
                 raise ValueError(
                     f"check {check.check_id!r} of {check.node!r} has no node or service"
                 )
-            self._set_check(check.node, check.check_id, check)
+            self._set_check(check.node, check.check_id, self._with_copies(check))
+
+    def _with_copies(self, row: Check) -> Check:
+        """Return a check with the name and the tags of its instance; all checks share one tuple."""
+        instance = self.service(row.node, row.service_id) if row.service_id else None
+        name, tags = ("", ()) if instance is None else (instance.name, instance.tags)
+        if row.service_name == name and row.service_tags is tags:
+            return row
+        return msgspec.structs.replace(row, service_name=name, service_tags=tags)
 
     # -- primitive writes --------------------------------------------------------------------
 
@@ -363,8 +375,8 @@ class CatalogRows:
         with the same status.
         """
         for key in islice(reversed(self._instances.get(row.service_name, _NO_KEYS)), 2):
-            if key != (row.node, row.service_id) and (checks := self.checks_of_instance(*key)):
-                return checks[0]
+            if key != (row.node, row.service_id) and (checks := self._checks_of.get(key)):
+                return next(iter(checks.values())) if isinstance(checks, dict) else checks
         return next(reversed(self._by_status[row.status].values()), None)
 
 

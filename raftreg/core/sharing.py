@@ -18,10 +18,7 @@ _Row = Node | ServiceInstance | Check
 _NOTHING: dict[str, Any] = {}
 _NODE = ("name", "datacenter", "tagged_addresses", "meta")
 _INSTANCE = ("node", "id", "name", "tags", "meta", "tagged_addresses", "weights")
-_CHECK = (
-    "node", "check_id", "name", "notes", "output", "service_id", "service_name", "service_tags",
-    "type",
-)  # fmt: skip
+_CHECK = ("node", "check_id", "name", "notes", "output", "service_id", "service_name", "type")
 #: Arbitrary JSON. Only empty objects are shared, and definitions that only contain text: other
 #: equal values may still differ (1 and True, or the order of keys).
 _JSON_OF_INSTANCE = ("proxy", "connect")
@@ -49,8 +46,6 @@ def share_check(row: Check, instance: ServiceInstance | None, like: Check | None
         _share_text(row, "node", instance.node)
         _share_text(row, "service_id", instance.id)
         _share_text(row, "service_name", instance.name)
-        if row.service_tags == instance.tags:
-            msgspec.structs.force_setattr(row, "service_tags", instance.tags)
 
 
 def _share(row: _Row, like: _Row | None, fields: tuple[str, ...]) -> None:

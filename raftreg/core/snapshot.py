@@ -29,7 +29,8 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.connect_ca import Authority
 from raftreg.core.distances import CoordinateRow
 from raftreg.core.events import Event, EventRing
-from raftreg.core.levels import FIRST, NEWEST
+from raftreg.core.levels import FIRST, LIMITS, NEWEST
+from raftreg.core.sizes import encoded_bytes, without_tags
 from raftreg.core.staging import Staging
 from raftreg.core.state import State
 from raftreg.decoding import MsgpackDecoder
@@ -42,6 +43,9 @@ MAGIC = b"raftreg snapshot\n"
 CHUNK_BYTES = 64 * 1024
 #: A frame has at least one row. The largest rows have the size of a command or a restored part.
 FRAME_BYTES_MAX = 16 * 1024 * 1024
+#: Below `levels.LIMITS`, each check has the tags of its instance, as older servers need them. Above
+#: this size of all these copies they are omitted there too.
+COPIES_BYTES_MAX = 256 * 1024 * 1024
 _ROW_BYTES = 32
 _INDEX_MAX = 1 << 62
 _FRAME = struct.Struct(">BII")
@@ -81,6 +85,9 @@ class Table(enum.IntEnum):
     ACL_POLICIES = 24
     ACL_ROLES = 25
     ACL_TOKENS = 26
+    #: Has a row if the checks are stored without the tags of their instances. Versions that would
+    #: not add them again refuse the snapshot.
+    TAGS_OMITTED = 27
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):
@@ -150,6 +157,7 @@ _decoders: dict[Table, MsgpackDecoder[_Rows]] = {
     Table.ACL_POLICIES: MsgpackDecoder(list[AclPolicy]),
     Table.ACL_ROLES: MsgpackDecoder(list[AclRole]),
     Table.ACL_TOKENS: MsgpackDecoder(list[AclToken]),
+    Table.TAGS_OMITTED: MsgpackDecoder(list[bool]),
 }
 
 
@@ -202,20 +210,32 @@ def snapshot(state: State) -> Iterator[bytes]:
         (Table.ACL_TOKENS, state.acl.written_tokens()),
         (Table.STAGED, [] if staging is None else list(staging.parts)),
     ]
-    return _encode_tables(tables)
+    return _encode_tables(tables, state.level)
 
 
-def _encode_tables(tables: list[tuple[Table, list[Any]]]) -> Iterator[bytes]:
+def _encode_tables(tables: list[tuple[Table, list[Any]]], level: int) -> Iterator[bytes]:
     """Encode the magic line, all tables, and the trailer with their numbers of rows."""
     yield MAGIC
+    omits_tags = level >= LIMITS or _copies_bytes(dict(tables)[Table.CHECKS]) > COPIES_BYTES_MAX
+    if omits_tags:
+        tables.append((Table.TAGS_OMITTED, [True]))
     for table, rows in tables:
         if table is Table.KV:
             yield from _frames(table, map(_sized_kv_row, rows))
         elif table is Table.STAGED:
             yield from _frames(table, ((len(part), part) for part in rows))
+        elif table is Table.CHECKS and omits_tags:
+            yield from _frames(table, map(_sized_row, map(without_tags, rows)))
         else:
             yield from _frames(table, map(_sized_row, rows))
     yield _frame(Table.TRAILER, [{table.name: len(rows) for table, rows in tables}])
+
+
+def _copies_bytes(checks: list[Check]) -> int:
+    """Return the size of the tags of all checks. The checks of an instance share one tuple."""
+    tags = {id(row.service_tags): row.service_tags for row in checks}
+    sizes = {key: encoded_bytes(each) for key, each in tags.items()}
+    return sum(sizes[id(row.service_tags)] for row in checks)
 
 
 def _frames(table: Table, sized_rows: Iterable[tuple[int, object]]) -> Iterator[bytes]:
@@ -254,17 +274,29 @@ def _frame(table: Table, rows: list[Any]) -> bytes:
 # -- decoding --------------------------------------------------------------------------------------
 
 
-def restore(chunks: Iterable[bytes]) -> State:
+def restore(chunks: Iterable[bytes], cluster_level: int = NEWEST) -> State:
     """Decode a snapshot.
 
+    Args:
+        chunks: Its bytes.
+        cluster_level: Feature level of the servers that must all come to the same result.
+
     Raises:
-        SnapshotError: It is truncated, damaged or of an unknown format, or its rows are
-            inconsistent.
+        SnapshotError: It is truncated, damaged or of an unknown format, it needs a higher level, or
+            its rows are inconsistent.
     """
     tables: dict[Table, _Rows] = {table: [] for table in Table}
     for table, payload in _read_frames(chunks):
-        tables[table].extend(_decode(table, payload))
+        rows = _decode(table, payload)
+        # The catalog adds the tags again. Their copies could fill the memory before that.
+        tables[table].extend(map(without_tags, rows) if table is Table.CHECKS else rows)
     header, level = _check_header(tables), _level(tables[Table.LEVEL])
+    needed = max(level, LIMITS if tables[Table.TAGS_OMITTED] else FIRST)
+    if needed > cluster_level:
+        raise SnapshotError(
+            f"the snapshot needs feature level {needed}, and this cluster works at "
+            f"{cluster_level} until all of its servers run the newer version"
+        )
     try:
         return _build(header, level, tables)
     except (KeyError, ValueError) as error:
@@ -289,7 +321,7 @@ def summary(chunks: Iterable[bytes]) -> Summary:
     named = {
         table.name.lower(): TableSummary(*sizes[table])
         for table in Table
-        if table not in (Table.HEADER, Table.LEVEL, Table.TRAILER)
+        if table not in (Table.HEADER, Table.LEVEL, Table.TAGS_OMITTED, Table.TRAILER)
     }
     return Summary(max(tables[Table.LEVEL], default=FIRST) + 1, named)
 

@@ -6,7 +6,6 @@ Servers stream them (`raftreg.server.viewfeed`), and agents save their view in t
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import islice
 from typing import Any
 
 import msgspec
@@ -16,14 +15,18 @@ from raftreg.core.access.table import AclTable
 from raftreg.core.catalog import Catalog
 from raftreg.core.config.entries import OF_THE_MESH
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.delta import CatalogDelta, ConfigDelta, encode_config, encode_deltas
+from raftreg.core.delta import CatalogDelta, ConfigDelta, encode_config, encode_row
+from raftreg.errors import TooLarge
 from raftreg.model import Check, Node, ServiceInstance
 
 #: Query parameter of agents that decide by the tables of access control.
 DECIDES = "acl"
+#: Catalog rows in a frame of the whole content.
 ROWS_PER_FRAME = 256
-#: A frame of configuration entries or ACL rows ends with the row that reaches this size.
+#: A frame of entries, of ACL rows or of the whole content ends with the row that reaches this size.
 ENTRIES_BYTES = 256 * 1024
+#: Of the catalog rows of one log entry. Agents refuse frames of twice this size.
+DELTAS_BYTES_MAX = 8 * 1024 * 1024
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -40,9 +43,18 @@ def reset_frame(index: int, epoch: str) -> bytes:
 
 
 def deltas_frame(index: int, deltas: Iterable[CatalogDelta]) -> bytes:
-    """Encode catalog rows as one frame."""
-    raw = msgspec.Raw(encode_deltas(deltas))
-    return frame({"kind": "deltas", "index": index, "deltas": raw})
+    """Encode catalog rows as one frame.
+
+    Raises:
+        TooLarge: They have more than `DELTAS_BYTES_MAX`.
+    """
+    rows, left_bytes = [], DELTAS_BYTES_MAX
+    for row in map(encode_row, deltas):
+        rows.append(row)
+        left_bytes -= len(memoryview(row))
+        if left_bytes < 0:
+            raise TooLarge(f"the changed rows have more than {DELTAS_BYTES_MAX} bytes")
+    return frame({"kind": "deltas", "index": index, "deltas": rows})
 
 
 def config_frames(index: int, deltas: Iterable[ConfigDelta]) -> Iterator[bytes]:
@@ -88,19 +100,24 @@ def _encoded_content(
     index: int, rows: Iterator[CatalogDelta], entries: list[ConfigDelta], acl: list[AclDelta]
 ) -> Iterator[bytes]:
     yield from acl_frames(index, acl)
-    while batch := list(islice(rows, ROWS_PER_FRAME)):
-        yield deltas_frame(index, batch)
+    for batch in _batches(map(encode_row, rows), ROWS_PER_FRAME):
+        yield frame({"kind": "deltas", "index": index, "deltas": batch})
     yield from config_frames(index, entries)
 
 
 def _frames(kind: str, index: int, entries: Iterable[msgspec.Raw]) -> Iterator[bytes]:
+    return (frame({"kind": kind, "index": index, "entries": each}) for each in _batches(entries))
+
+
+def _batches(rows: Iterable[msgspec.Raw], count_max: int = 0) -> Iterator[list[msgspec.Raw]]:
+    """Divide rows by `ENTRIES_BYTES`, and by their number unless `count_max` is 0."""
     batch: list[msgspec.Raw] = []
     size_bytes = 0
-    for entry in entries:
-        batch.append(entry)
-        size_bytes += len(memoryview(entry))
-        if size_bytes >= ENTRIES_BYTES:
-            yield frame({"kind": kind, "index": index, "entries": batch})
+    for row in rows:
+        batch.append(row)
+        size_bytes += len(memoryview(row))
+        if size_bytes >= ENTRIES_BYTES or len(batch) == count_max:
+            yield batch
             batch, size_bytes = [], 0
     if batch:
-        yield frame({"kind": kind, "index": index, "entries": batch})
+        yield batch

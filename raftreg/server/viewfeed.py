@@ -5,7 +5,8 @@ GET /v1/internal/view?acl&index=N&epoch=E returns frames (big-endian u32 length,
 * `{"kind": "reset", "index": i, "epoch": e, "config": true, "acl": true}`, then the whole content
   as `deltas`, `config` and `acl` frames; or `{"kind": "resume", "index": i, "epoch": e}` if the
   client has the content up to N already;
-* `{"kind": "deltas", "index": i, "deltas": [...]}` for each log entry that changed the catalog;
+* `{"kind": "deltas", "index": i, "deltas": [...]}` for each log entry that changed the catalog.
+  If they would be too large, the whole content is sent again;
 * `{"kind": "config", "index": i, "entries": [...]}` for each log entry that changed configuration
   entries for proxies. Agents of older versions ignore these frames;
 * `{"kind": "acl", "index": i, "entries": [...]}`, the same for rows of access control
@@ -30,6 +31,7 @@ from raftreg.core.access.feed import AclDelta, present_row
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.config.entries import OF_THE_MESH
 from raftreg.core.delta import CatalogDelta, ConfigDelta
+from raftreg.errors import TooLarge
 from raftreg.http.reads.watch import WatchHub
 from raftreg.schema.view_frames import (
     acl_frames,
@@ -42,6 +44,7 @@ from raftreg.schema.view_frames import (
 from raftreg.server.machine import RegistryMachine
 
 RING_DELTAS_MAX = 10_000
+RING_BYTES_MAX = 32 * 1024 * 1024
 #: The shared snapshot is encoded again when more deltas than this would follow it.
 REPLAY_DELTAS_MAX = RING_DELTAS_MAX // 2
 
@@ -78,6 +81,7 @@ class ViewFeed:
         self._epoch = epoch
         self._ring: deque[_Change] = deque()
         self._ring_rows = 0
+        self._ring_bytes = 0
         #: The ring holds everything above this index.
         self._floor = machine.state.index
         self._cached: _Snapshot | None = None
@@ -145,20 +149,31 @@ class ViewFeed:
     ) -> None:
         """Add the changes of a log entry to the ring and wake the streams."""
         if ALL in topics:
-            self._ring.clear()
-            self._ring_rows = 0
-            self._floor = index
-            self._cached = None
-        else:
-            entries, acl = self._entries_of(topics), self._acl_rows_of(topics)
-            if not deltas and not entries and not acl:
-                return
+            self._start_again(index)
+            return
+        entries, acl = self._entries_of(topics), self._acl_rows_of(topics)
+        if not deltas and not entries and not acl:
+            return
+        try:
             frames = [deltas_frame(index, deltas)] if deltas else []
-            frames += [*config_frames(index, entries), *acl_frames(index, acl)]
-            rows = len(deltas) + len(entries) + len(acl)
-            self._ring.append(_Change(index, rows, b"".join(frames)))
-            self._ring_rows += rows
-            self._trim()
+        except TooLarge:
+            # Not several frames: an agent that has the first one would resume behind the others.
+            self._start_again(index)
+            return
+        frames += [*config_frames(index, entries), *acl_frames(index, acl)]
+        change = _Change(index, len(deltas) + len(entries) + len(acl), b"".join(frames))
+        self._ring.append(change)
+        self._ring_rows += change.rows
+        self._ring_bytes += len(change.frame)
+        self._trim()
+        self._hub.publish((_FEED,))
+
+    def _start_again(self, index: int) -> None:
+        """Forget all changes up to an index, so that the streams send the whole content."""
+        self._ring.clear()
+        self._ring_rows = self._ring_bytes = 0
+        self._floor = index
+        self._cached = None
         self._hub.publish((_FEED,))
 
     def _entries_of(self, topics: tuple[Topic, ...]) -> list[ConfigDelta]:
@@ -177,13 +192,16 @@ class ViewFeed:
         return [row for row in rows if row is not None]
 
     def _trim(self) -> None:
-        """Remove the oldest changes above the limit.
+        """Remove the oldest changes above the limits.
 
         A client behind them needs the whole content.
         """
-        while self._ring_rows > RING_DELTAS_MAX and len(self._ring) > 1:
+        while len(self._ring) > 1 and (
+            self._ring_rows > RING_DELTAS_MAX or self._ring_bytes > RING_BYTES_MAX
+        ):
             oldest = self._ring.popleft()
             self._ring_rows -= oldest.rows
+            self._ring_bytes -= len(oldest.frame)
             self._floor = oldest.index
 
     async def _snapshot(self) -> _Snapshot:

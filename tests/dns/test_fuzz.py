@@ -75,7 +75,7 @@ def test_any_name_and_type(parts: list[bytes], rdtype: dns.rdatatype.RdataType) 
     st.text(max_size=300),
     st.text(max_size=80),
     st.dictionaries(st.text(max_size=20), st.text(max_size=300), max_size=5),
-    st.integers(),
+    st.integers(-(2**63), 2**64 - 1),  # all that msgpack can carry
 )
 def test_any_rows(node: str, address: str, own: str, meta: dict[str, str], port: int) -> None:
     """Rows with any texts in them never raise, for any type of question."""

@@ -18,6 +18,7 @@ from raftreg.clock import Clock
 from raftreg.core import commands
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import CatalogVerb, CheckOp, ServiceOp, Txn
+from raftreg.core.delta import CatalogDelta
 from raftreg.core.lease import LeaseTable
 from raftreg.core.results import Outcome, TxnResult
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, RaftregError, UnknownOutcome
@@ -84,8 +85,8 @@ class ExternalTtls:
         self._enabled = enabled
         self._term: int | None = None
         self._leases = LeaseTable()
-        #: TTL checks by key, for each node without an agent.
-        self._checks: dict[str, dict[str, CheckDefinition]] = {}
+        #: TTL checks of nodes without an agent, by key.
+        self._checks: dict[str, CheckDefinition] = {}
         self._critical_since_s: dict[str, float] = {}
         self._pending = PendingExpiries()
         self.timer = ExpiryTimer(clock)
@@ -165,16 +166,20 @@ class ExternalTtls:
         self._term = term if role is Role.LEADER else None
         self._restart_terms()
 
-    def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
-        """Follow the nodes that a log entry changed, while this server leads."""
+    def _changed(
+        self, topics: tuple[Topic, ...], deltas: tuple[CatalogDelta, ...], *_: object
+    ) -> None:
+        """Follow the nodes and checks that a log entry changed, while this server leads."""
         if self._term is None or not self._enabled:
             return
         if ALL in topics:
             self._restart_terms()
             return
-        for kind, name in topics:
-            if kind in {"node", "node-checks"}:
-                self._follow_node(name)
+        for name in dict.fromkeys(delta.node for delta in deltas if delta.kind == "node"):
+            self._follow_node(name)
+        for delta in deltas:
+            if delta.kind == "check":
+                self._follow_row(delta.node, delta.id)
 
     def _restart_terms(self) -> None:
         """Start a full term for every check; forget all checks when this server does not lead."""
@@ -189,18 +194,17 @@ class ExternalTtls:
 
     def _follow_node(self, name: str) -> None:
         """Update the TTL checks of a node. A node with an agent has none here."""
-        catalog = self._machine.state.catalog
-        before, found = self._checks.pop(name, {}), {}
-        if is_external(catalog.nodes.get(name)):
-            for row in catalog.checks_of(name):
-                definition = self._ttl_definition(row)
-                if definition is not None:
-                    key = f"{name}\0{row.check_id}"
-                    found[key] = definition
-                    self._follow_check(key, row, definition)
-        if found:
-            self._checks[name] = found
-        for key in before.keys() - found.keys():
+        for row in self._machine.state.catalog.checks_of(name):
+            self._follow_row(name, row.check_id)
+
+    def _follow_row(self, node: str, check_id: str) -> None:
+        """Follow a check if it is a TTL check of a node without an agent, else forget it."""
+        key, row = f"{node}\0{check_id}", self._machine.state.catalog.check(node, check_id)
+        definition = None if row is None else self._ttl_definition(row)
+        if row is not None and definition is not None:
+            self._checks[key] = definition
+            self._follow_check(key, row, definition)
+        elif self._checks.pop(key, None) is not None:
             self._leases.forget(key)
             self._critical_since_s.pop(key, None)
 
@@ -242,7 +246,7 @@ class ExternalTtls:
 
     async def _expire(self, key: str, term: int) -> None:
         """Set a check to critical. If that definitely failed, its TTL starts again."""
-        row, definition = self._row(key), self._known_definition(key)
+        row, definition = self._row(key), self._checks.get(key)
         with self._pending.proposing(key):
             try:
                 while row is not None and row.status is not Status.CRITICAL and self._term == term:
@@ -268,7 +272,7 @@ class ExternalTtls:
         now_s = self._clock.monotonic()
         found = []
         for key, since_s in self._critical_since_s.items():
-            definition = self._known_definition(key)
+            definition = self._checks.get(key)
             after_s = definition.deregister_after_s if definition is not None else 0.0
             if 0 < after_s <= now_s - since_s and key not in self._pending:
                 found.append(key)
@@ -289,10 +293,6 @@ class ExternalTtls:
                     )
             except RaftregError as error:
                 _log.info("external_service_not_deregistered", reason=error.message)
-
-    def _known_definition(self, key: str) -> CheckDefinition | None:
-        """Return the definition of a check that this leader follows; None if it no longer does."""
-        return self._checks.get(key.partition("\0")[0], {}).get(key)
 
     async def _write(self, operations: tuple[CheckOp | ServiceOp, ...], term: int) -> bool:
         """Propose a transaction in this term; False when its condition did not hold."""
