@@ -91,6 +91,17 @@ class TooLarge(RaftregError):
     exit_code = 2
 
 
+class StoreFull(RaftregError):
+    """The store has reached its quota, or a server's disk is full. Nothing was proposed.
+
+    A retry fails again until data is deleted or an operator makes room.
+    """
+
+    code = "store_full"
+    http_status = 507
+    exit_code = 5
+
+
 class Rejected(RaftregError):
     """The state machine refused the command (`apply` returned `Refused`)."""
 

@@ -23,6 +23,7 @@ from raftreg.errors import (
     NotProposed,
     RaftregError,
     Rejected,
+    StoreFull,
     TooLarge,
     UnknownOutcome,
     Unreachable,
@@ -65,6 +66,7 @@ _BY_STATUS: Final[dict[int, type[RaftregError]]] = {
     429: NotProposed,
     500: Rejected,
     504: DeadlineExceeded,
+    507: StoreFull,
 }
 
 _NAMED: Final[tuple[type[RaftregError], ...]] = (

@@ -183,6 +183,7 @@ class ReplicaAPI(Protocol):
                 proposed.
             NotProposed: Too many proposals wait, or the server is stopping; nothing was proposed.
             TooLarge: The command is too large.
+            StoreFull: The command is not small, and the log can't be shortened, as on a full disk.
             UnknownOutcome: The command was proposed but not confirmed in time: it may still commit.
         """
         ...
@@ -226,6 +227,15 @@ class ReplicaAPI(Protocol):
 
     def status(self) -> ReplicaStatus:
         """Return the current state. Cheap."""
+        ...
+
+    async def measure_disk(self) -> int | None:
+        """Measure the disk, and keep the log within its space. To be called every few seconds.
+
+        Returns:
+            The largest state in bytes for whose snapshots there is room; None if it is unknown, or
+                if there is no disk.
+        """
         ...
 
     def cluster_time_ms(self) -> int:

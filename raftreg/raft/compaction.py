@@ -4,11 +4,18 @@ The state is copied (shallowly) in one step on the event loop. A worker thread t
 writes it in small parts, so that the event loop does not stall while a million keys are saved. The
 log is truncated only after the snapshot is durable, and keeps some entries for followers that are a
 little behind.
+
+A snapshot is due when the log has grown, or when the state has shrunk to half. After the latter,
+and while disk space is short, everything else that takes space goes, too: the older snapshot, and
+the segment that holds the few entries that are left.
 """
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
 from typing import Any, Protocol
 
 import msgspec
@@ -16,6 +23,7 @@ import msgspec
 from raftreg.raft.dedup import AppliedRequests, Row
 from raftreg.raft.errors import CorruptLog, CorruptSnapshot, ProtocolViolation
 from raftreg.raft.membership import Configuration, decode_configuration, encode_configuration
+from raftreg.raft.storage.disk import UNLIMITED, Space
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotMeta, SnapshotReceiver, SnapshotStore
 
@@ -24,6 +32,16 @@ FORMAT = 1
 _HEADER, _REQUESTS, _MACHINE = b"H", b"R", b"M"
 #: No row is added to a chunk whose rows have about this size.
 _ROWS_BYTES = 64 * 1024
+#: The state may take this part of the disk's room. Then two snapshots and the log fit beside each
+#: other, with a margin.
+STATE_SHARE = 1 / 4
+#: Least growth of the log between two snapshots, however full the disk is.
+_LOG_BYTES_MIN = 256 * 1024
+#: Largest log that is copied to free its segments.
+_REWRITE_BYTES_MAX = 8 * 1024 * 1024
+#: Size of an entry on disk without its command, rounded up.
+_RECORD_BYTES = 64
+_NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class Worker(Protocol):
@@ -57,6 +75,20 @@ class CompactionLimits(msgspec.Struct, frozen=True, kw_only=True):
     part_bytes: int = 512 * 1024
     window_bytes: int = 4 * 1024 * 1024
     retry_s: float = 30.0
+
+    def within(self, space: Space) -> CompactionLimits:
+        """Return these limits, lowered as far as a small or full disk needs it."""
+        log_bytes = max(min(space.room_bytes // 16, space.free_bytes // 4), _LOG_BYTES_MIN)
+        return msgspec.structs.replace(
+            self,
+            log_bytes_max=min(self.log_bytes_max, log_bytes),
+            trailing_bytes=min(self.trailing_bytes, log_bytes // 2),
+        )
+
+    @property
+    def retained_bytes_max(self) -> int:
+        """Size of the log above which large proposals wait for a snapshot."""
+        return self.trailing_bytes + 2 * self.log_bytes_max
 
 
 class Header(msgspec.Struct, frozen=True):
@@ -139,6 +171,7 @@ class Compaction:
         buffered_bytes: Returns the number of bytes that wait to be sent to a peer.
         capture: Returns (cluster time, rows of applied requests, chunks of the machine) at the
             applied index. The iterators must not read data that changes later.
+        state_bytes: Returns the size of the state.
 
     Attributes:
         skipped: Errors of damaged snapshots, if an older one or the whole log was used instead.
@@ -156,18 +189,25 @@ class Compaction:
         clock: Callable[[], float],
         buffered_bytes: Callable[[str], int],
         capture: Callable[[], tuple[int, Iterable[Row], Iterable[bytes]]],
+        state_bytes: Callable[[], int] = lambda: 0,
     ) -> None:
         self._journal = journal
         self._store = store
         self._worker = worker
-        self._limits = limits
+        self._given_limits = self._limits = limits
+        self._space = UNLIMITED
         self._clock = clock
         self._buffered_bytes = buffered_bytes
         self._capture = capture
+        self._state_bytes = state_bytes
         self.skipped: list[CorruptSnapshot] = []
         self._writing = False
         self._not_before = 0.0
         self._bytes_at_last = 0
+        #: Largest size of the state since the last attempt to write a snapshot began.
+        self._peak_bytes = 0
+        self._failed = False
+        self._lacks_space = False
         self._newest: SnapshotMeta | None = None
         self._sending: dict[str, _Sending] = {}
         self._receiver: SnapshotReceiver | None = None
@@ -240,13 +280,44 @@ class Compaction:
         self.last_index = meta.index
         self.configuration = decode_configuration(meta.configuration)
 
+    # --- disk space and size of the log
+
+    def fit(self, space: Space) -> None:
+        """Adapt the limits to a new measurement of the disk, and note the size of the state."""
+        self._peak_bytes = max(self._peak_bytes, self._state_bytes())
+        self._space = space
+        self._limits = self._given_limits.within(space)
+        self._journal.limit_segments(self._limits.log_bytes_max)
+
+    def is_behind(self, waiting_bytes: int) -> bool:
+        """Return whether a large proposal should wait, until the log was shortened.
+
+        Args:
+            waiting_bytes: Size of the proposals that will enter the log before it.
+        """
+        if self._space.is_short and self._journal.is_removing:
+            return True
+        is_long = self._journal.size_bytes + waiting_bytes > self._limits.retained_bytes_max
+        return (is_long or self._lacks_space) and (self._writing or waiting_bytes > 0)
+
+    @property
+    def is_stuck(self) -> bool:
+        """True if the log should not grow by much, since the last attempt to shorten it failed."""
+        is_long = self._journal.size_bytes > self._limits.retained_bytes_max
+        return self._lacks_space or (self._failed and is_long)
+
     # --- writing
 
     def start_if_due(
         self, applied_index: int, configuration_at: Callable[[int], Configuration]
     ) -> None:
-        """Start to write a snapshot if the log has grown enough since the last one."""
-        if self._writing or not self._due(applied_index):
+        """Start to write a snapshot if the log has grown or the state has shrunk enough."""
+        if self._writing or applied_index <= max(self.last_index, 2):
+            return
+        state_bytes = self._state_bytes()
+        self._peak_bytes = max(self._peak_bytes, state_bytes)
+        has_shrunk = state_bytes < self._peak_bytes and self._has_shrunk_enough(state_bytes)
+        if not has_shrunk and not self._due(applied_index):
             return
         journal = self._journal
         prev_term, term = journal.term_at(applied_index - 1), journal.term_at(applied_index)
@@ -260,12 +331,22 @@ class Compaction:
             configuration=encode_configuration(configuration_at(applied_index)),
             created_at=self._clock(),
         )
-        self._writing = True
+        self._writing, self._peak_bytes = True, state_bytes
+        is_large = state_bytes > self._space.room_bytes * STATE_SHARE / 2  # for three snapshots
+        frees = has_shrunk or is_large or self._lacks_space or self._space.is_short
         time_ms, rows, machine_chunks = self._capture()
         chunks = _snapshot_chunks(time_ms, rows, machine_chunks)
         self._worker.run(
-            lambda: self._write(meta, chunks), lambda error: self._written(meta, error)
+            partial(self._write, meta, chunks, self._newest, frees=frees),
+            partial(self._written, meta, frees=frees),
         )
+
+    def _has_shrunk_enough(self, state_bytes: int) -> bool:
+        """Return True if a snapshot would free much space, or may fit now after a failure."""
+        freed_bytes = self._peak_bytes - state_bytes
+        if self._lacks_space:
+            return 10 * freed_bytes >= self._peak_bytes
+        return freed_bytes >= max(state_bytes, self._limits.log_bytes_max // 4)
 
     def _due(self, applied_index: int) -> bool:
         """Return True if the log has grown enough, and no failure is too recent."""
@@ -274,10 +355,23 @@ class Compaction:
         if grown < 2 or self._clock() < self._not_before:
             return False
         grown_bytes = self._journal.size_bytes - self._bytes_at_last
-        return grown >= limits.entries_max or grown_bytes >= limits.log_bytes_max
+        return (
+            grown >= limits.entries_max or grown_bytes >= limits.log_bytes_max or self._lacks_space
+        )
 
-    def _write(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
-        """Write a snapshot; runs in the worker thread. After an error the file is discarded."""
+    def _write(
+        self, meta: SnapshotMeta, chunks: Iterator[bytes], last: SnapshotMeta | None, *, frees: bool
+    ) -> None:
+        """Write a snapshot; runs in the worker thread. After an error the file is discarded.
+
+        Args:
+            meta: Its metadata.
+            chunks: Its content.
+            last: The snapshot that is in use until then.
+            frees: Keep no snapshot that is not needed, before and afterwards.
+        """
+        if frees and last is not None:
+            self._store.remove_before(last)
         writer = self._store.begin(meta)
         try:
             for chunk in chunks:
@@ -287,10 +381,15 @@ class Compaction:
         except BaseException:
             writer.abort()
             raise
+        if frees:
+            self._store.remove_before(meta)
+            with suppress(OSError):
+                self._space = self._store.space()
 
-    def _written(self, meta: SnapshotMeta, error: BaseException | None) -> None:
+    def _written(self, meta: SnapshotMeta, error: BaseException | None, *, frees: bool) -> None:
         """Process the end of `_write` on the event loop: shorten the log, or retry later."""
-        self._writing = False
+        self._writing, self._failed = False, error is not None
+        self._lacks_space = isinstance(error, OSError) and error.errno in _NO_SPACE
         if error is not None:
             self.failures_total += 1
             self._not_before = self._clock() + self._limits.retry_s
@@ -299,12 +398,37 @@ class Compaction:
         if meta.index <= self.last_index:
             return  # a newer snapshot was installed meanwhile
         self._adopt(meta)
-        self._journal.compact_to(self._first_kept(meta.index))
+        self._not_before = 0.0
+        if frees:
+            self._free_log(meta.index)
+        else:
+            self._journal.compact_to(self._first_kept(meta.index, self._limits.trailing_bytes))
         self._bytes_at_last = self._journal.size_bytes
 
-    def _first_kept(self, snapshot_index: int) -> int:
-        """Return the first entry to keep after a snapshot. Its last two entries always stay."""
-        first, left_bytes = snapshot_index - 1, self._limits.trailing_bytes
+    def _free_log(self, snapshot_index: int) -> None:
+        """Shorten the log, and free its segments if a copy of the rest is cheap and fits.
+
+        If it does not fit, the next snapshot follows as soon as further entries were applied.
+        """
+        self.fit(self._space)
+        # A follower that lacks more than the size of the state is better served by the snapshot.
+        kept_bytes = min(self._limits.trailing_bytes, self._state_bytes(), _REWRITE_BYTES_MAX // 2)
+        journal = self._journal
+        journal.compact_to(self._first_kept(snapshot_index, kept_bytes))
+        if journal.size_bytes <= _REWRITE_BYTES_MAX:
+            copy_bytes = journal.size_bytes + len(journal) * _RECORD_BYTES
+            self._lacks_space = 2 * copy_bytes > self._space.free_bytes
+            if not self._lacks_space:
+                journal.rewrite()
+
+    def _first_kept(self, snapshot_index: int, left_bytes: int) -> int:
+        """Return the first entry to keep after a snapshot. Its last two entries always stay.
+
+        Args:
+            snapshot_index: Last entry of the snapshot.
+            left_bytes: Limit for the size of the entries before these two.
+        """
+        first = snapshot_index - 1
         trailing = self._journal.entries(first - self._limits.trailing_entries, first - 1)
         for command, index, _ in reversed(trailing):
             left_bytes -= len(command)
@@ -378,6 +502,7 @@ class Compaction:
             # The log has these entries. It must stay, since later ones may have been acknowledged.
             return False
         self._adopt(meta)
+        self._bytes_at_last = 0
         return True
 
     def _drop_receiver(self) -> None:

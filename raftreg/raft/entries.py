@@ -22,6 +22,8 @@ KINDS = frozenset({BATCH, NO_OP, CONFIGURATION})
 
 #: Largest command of a proposal. A batch with one such proposal is far below the frame limit.
 COMMAND_BYTES_MAX = 1_572_864
+#: Larger commands wait, or are refused, while the log is too long.
+SMALL_COMMAND_BYTES_MAX = 4_096
 #: No proposal is added to a batch that has this many bytes. The last one may exceed the limit.
 BATCH_BYTES_MAX = 1_048_576
 BATCH_PROPOSALS_MAX = 1_024

@@ -95,6 +95,10 @@ class InMemoryReplica:
         """See `ReplicaAPI.on_role_change`."""
         self._role_changed.append(changed)
 
+    async def measure_disk(self) -> int | None:
+        """Return None: there is no disk."""
+        return None
+
     def cluster_time_ms(self) -> int:
         """Return the time of this server's clock."""
         return int(self._clock.monotonic() * 1000)

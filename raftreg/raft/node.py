@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from raftreg.errors import NoLeader, TooLarge
+from raftreg.errors import NoLeader, StoreFull, TooLarge
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
 from raftreg.raft.compaction import Compaction, CompactionLimits, Worker
 from raftreg.raft.configuration_tracker import Changed, ConfigurationTracker
@@ -49,6 +49,7 @@ from raftreg.raft.metrics import NodeMetrics
 from raftreg.raft.network.wire import Message
 from raftreg.raft.proposals import Key, Pending, ProposalDone, ProposalQueue
 from raftreg.raft.read_index import ReadDone
+from raftreg.raft.storage.disk import Space
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore
 
@@ -169,6 +170,7 @@ class RaftNode:
             clock=clock,
             buffered_bytes=network.buffered_bytes,
             capture=self._capture,
+            state_bytes=lambda: machine.size_bytes,
         )
         applied = self._restore_newest()
         self._engine = Engine(
@@ -236,6 +238,25 @@ class RaftNode:
         self._applied_requests = loaded.read_requests(self._machine.decode_result)
         self._machine.restore(loaded.machine_chunks())
         return loaded.meta.index
+
+    def fit(self, space: Space) -> None:
+        """Keep log and snapshots within the disk space, as it was just measured."""
+        self._compaction.fit(space)
+
+    def takes_large_proposals(self) -> bool:
+        """Return False while large proposals should wait for a snapshot to shorten the log.
+
+        Raises:
+            StoreFull: The log can't be shortened.
+        """
+        if self._compaction.is_behind(self._proposals.waiting_bytes):
+            return False
+        if self._compaction.is_stuck:
+            raise StoreFull(
+                f"server {self.server.name} can't write a snapshot to shorten its log, and takes "
+                "only small writes: delete keys, or make room on its disk"
+            )
+        return True
 
     def _capture(self) -> tuple[int, Any, Any]:
         """Make shallow copies for a snapshot at the applied index."""

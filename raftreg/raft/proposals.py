@@ -124,6 +124,11 @@ class ProposalQueue:
         return key
 
     @property
+    def waiting_bytes(self) -> int:
+        """Size of the commands that are not part of a batch yet."""
+        return self._waiting_bytes
+
+    @property
     def ready(self) -> bool:
         """True if a batch can be formed now."""
         return bool(self._waiting) and len(self._in_flight) < self._in_flight_max

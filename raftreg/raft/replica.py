@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -16,7 +17,9 @@ from raftreg.clock import Clock, new_id, pause
 from raftreg.errors import InvalidRequest, NoLeader, NotProposed, RaftregError, UnknownOutcome
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
 from raftreg.raft.cluster import Cluster, PinFile
+from raftreg.raft.compaction import STATE_SHARE
 from raftreg.raft.dedup import Forgotten
+from raftreg.raft.entries import SMALL_COMMAND_BYTES_MAX
 from raftreg.raft.errors import ProtocolViolation
 from raftreg.raft.leader_requests import Handler, LeaderRequests, PeerRequests
 from raftreg.raft.membership_changes import CHANNEL as MEMBERSHIP_CHANNEL
@@ -27,7 +30,7 @@ from raftreg.raft.node import RaftNode
 from raftreg.raft.node_runner import NodeRunner
 from raftreg.raft.proposals import Key, ProposalDone
 from raftreg.raft.settings import RAFT_PORT, ReplicaSettings
-from raftreg.raft.storage.disk import RealDisk
+from raftreg.raft.storage.disk import RealDisk, measure
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore
 
@@ -40,6 +43,8 @@ _APP_CHANNEL = "app"
 _LEADER_WAIT_S = 4.0
 #: Pause of the snapshot thread after each chunk, so that the event loop can run.
 _SNAPSHOT_PAUSE_S = 0.0005
+#: Period in which a large proposal looks whether the log has room.
+_LOG_POLL_S = 0.01
 
 
 class _SnapshotThread:
@@ -103,6 +108,7 @@ class Replica:
         self._rng = rng
         self._security = settings.security()
         self._open = False
+        self._large_turn = asyncio.Lock()
         self._sync_began_s: float | None = None
         self._role_callbacks: list[Callable[[Role, int], None]] = []
         self._leader_request_handler: Handler | None = None
@@ -174,6 +180,8 @@ class Replica:
             timing=self.settings.timing,
             limits=self.settings.limits,
         )
+        with suppress(OSError):
+            self.node.fit(measure(self._disk))
         for error in self.node.skipped_snapshots:
             log.warning("snapshot_passed_over", file=error.file, reason=error.message)
         self.node.on_role_change(self._role_changed)
@@ -318,9 +326,9 @@ class Replica:
         in_term: int | None = None,
     ) -> Any:
         """See `ReplicaAPI.propose`."""
-        if not self.runner.running:
-            raise NotProposed("the server is stopping; nothing was proposed")
-        self._cluster.check_not_removed()
+        if len(command) > SMALL_COMMAND_BYTES_MAX and in_term is None:
+            timeout_s -= await self._wait_for_log(0.9 * timeout_s)
+        self._check_takes_proposals()
         began_s = self._clock.monotonic()
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
@@ -350,6 +358,35 @@ class Replica:
         if isinstance(result, Forgotten):
             raise UnknownOutcome(result.reason)
         return result
+
+    def _check_takes_proposals(self) -> None:
+        """Raise a `RaftregError` if this server is stopping, or was removed from the cluster."""
+        if not self.runner.running:
+            raise NotProposed("the server is stopping; nothing was proposed")
+        self._cluster.check_not_removed()
+
+    async def _wait_for_log(self, timeout_s: float) -> float:
+        """Wait, in order of arrival, until the log has room for a large command.
+
+        The log is in memory, and writes can be faster than the snapshots that shorten it.
+
+        Returns:
+            The time of the wait in seconds.
+
+        Raises:
+            NotProposed: This took too long.
+            StoreFull: The log can't be shortened.
+        """
+        began_s = self._clock.monotonic()
+        try:
+            async with asyncio.timeout(timeout_s), self._large_turn:
+                while self.runner.running and not self.node.takes_large_proposals():  # noqa: ASYNC110 - only the first in line polls
+                    await asyncio.sleep(_LOG_POLL_S)
+        except TimeoutError:
+            raise NotProposed(
+                "large writes wait for a snapshot; nothing was proposed: try again later"
+            ) from None
+        return min(self._clock.monotonic() - began_s, timeout_s)
 
     def _start_timeouts(
         self, key: Key, done: ProposalDone, timeout_s: float
@@ -429,6 +466,15 @@ class Replica:
         """See `ReplicaAPI.status`."""
         status = self.node.status()
         return msgspec.structs.replace(status, removed=True) if self._cluster.removed else status
+
+    async def measure_disk(self) -> int | None:
+        """See `ReplicaAPI.measure_disk`."""
+        try:
+            space = await asyncio.to_thread(measure, self._disk)
+        except OSError:
+            return None
+        self.node.fit(space)
+        return int(space.room_bytes * STATE_SHARE)
 
     def cluster_time_ms(self) -> int:
         """See `ReplicaAPI.cluster_time_ms`."""

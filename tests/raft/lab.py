@@ -72,8 +72,12 @@ class CountingMachine:
 
 class _Worker:
     def run(self, job: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
-        job()
-        done(None)
+        try:
+            job()
+        except OSError as error:
+            done(error)
+        else:
+            done(None)
 
     def pause(self) -> None:
         """Do nothing: there is no other thread."""

@@ -299,7 +299,7 @@ def test_a_snapshot_that_cannot_be_written_is_tried_again_later() -> None:
     room = Room()
     room.fill(12)
     room.compaction.start_if_due(10, lambda _: Configuration())
-    room.disk.fail_next_sync(28)
+    room.disk.fail_next_sync()
     room.jobs.finish()
     assert (room.compaction.failures_total, room.journal.first_index) == (1, 1)
     assert room.store.names() == []

@@ -34,6 +34,13 @@ def compact(journal: DurableJournal) -> None:
     fill(journal, LAST + 1, LAST + 60, term=3)
 
 
+def rewrite(journal: DurableJournal) -> None:
+    """The same, with a copy of the retained entries."""
+    journal.compact_to(100)
+    journal.rewrite()
+    fill(journal, LAST + 1, LAST + 60, term=3)
+
+
 def install(journal: DurableJournal) -> None:
     """Install a snapshot beyond the end of the log."""
     journal.reset_to(500, 3, 501, 3)
@@ -68,7 +75,8 @@ def rolled(entries: list[Entry]) -> bool:
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize(
-    ("change", "whole"), [(compact, compacted), (install, installed), (roll, rolled)]
+    ("change", "whole"),
+    [(compact, compacted), (rewrite, compacted), (install, installed), (roll, rolled)],
 )
 def test_power_cut_at_any_step_leaves_the_old_or_the_new(
     change: Callable[[DurableJournal], None], whole: Callable[[list[Entry]], bool], seed: int

@@ -110,6 +110,14 @@ class JournalMachine(RuleBasedStateMachine):
         journal.compact_to(min(self.committed, journal.last_index) - behind)
         self.changed()
 
+    @rule()
+    def rewrite(self) -> None:
+        """The entries are copied into a new segment, and stay as durable as they are."""
+        journal = self.rig.journal
+        before = self.state, journal.durable_index
+        journal.rewrite()
+        assert (self.state, journal.durable_index) == before
+
     @rule(ahead=st.integers(2, 40))
     def install_snapshot(self, ahead: int) -> None:
         """The log is replaced by two stubs beyond its end."""

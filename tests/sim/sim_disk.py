@@ -110,6 +110,7 @@ class SimDisk:
     Attributes:
         operations: Number of steps (write, sync, rename, removal …) performed so far.
         syncs: Number of successful syncs.
+        capacity_bytes: A sync fails with ENOSPC while the files are larger than this.
     """
 
     def __init__(
@@ -136,6 +137,7 @@ class SimDisk:
         self._crash_at: int | None = None
         self.operations = 0
         self.syncs = 0
+        self.capacity_bytes = 1 << 50
 
     # Faults.
 
@@ -207,6 +209,10 @@ class SimDisk:
     def size(self, name: str) -> int:
         """See `Disk.size`."""
         return len(self._file(name).data)
+
+    def free_bytes(self) -> int:
+        """See `Disk.free_bytes`. Bytes take space once they are synced."""
+        return self.capacity_bytes - sum(file.synced_bytes for file in self._files.values())
 
     def read(self, name: str, offset: int = 0, size_max: int = -1) -> bytes:
         """See `Disk.read`."""
@@ -330,6 +336,9 @@ class SimDisk:
 
     def _sync_file(self, file: _File, upto: int) -> None:
         self._step()
+        if upto - file.synced_bytes > self.free_bytes():
+            del file.data[file.synced_bytes + self.free_bytes() :]
+            raise OSError(errno.ENOSPC, "no space left on the simulated disk")
         try:
             self._raise_fault()
         except OSError:

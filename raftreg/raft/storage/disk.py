@@ -25,8 +25,9 @@ import secrets
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import Final, Protocol, Self, TypeAlias, TypeVar
+from typing import Final, NamedTuple, Protocol, Self, TypeAlias, TypeVar
 
 from raftreg.durable import FILE_MODE, make_directory_durably, sync_data, sync_file
 from raftreg.raft.errors import DirectoryInUse, DiskFailure
@@ -91,6 +92,10 @@ class Disk(Protocol):
 
     def size(self, name: str) -> int:
         """Return the size of a file in bytes."""
+        ...
+
+    def free_bytes(self) -> int:
+        """Return the number of bytes that the file system can still take."""
         ...
 
     def read(self, name: str, offset: int = 0, size_max: int = -1) -> bytes:
@@ -159,6 +164,36 @@ class Disk(Protocol):
     def nonce(self, size_bytes: int) -> bytes:
         """Return random bytes that distinguish a file's records from those of other files."""
         ...
+
+
+class Space(NamedTuple):
+    """Disk space of a data directory.
+
+    Attributes:
+        free_bytes: Free space of the file system.
+        room_bytes: The same plus the size of the directory's files. It changes only with the files
+            of other programs.
+    """
+
+    free_bytes: int
+    room_bytes: int
+
+    @property
+    def is_short(self) -> bool:
+        """True if the files take more than half of the room."""
+        return 2 * self.free_bytes < self.room_bytes
+
+
+UNLIMITED: Final = Space(1 << 60, 1 << 60)
+
+
+def measure(disk: Disk) -> Space:
+    """Return the space of a directory; approximate while its files change. Raises `OSError`."""
+    free_bytes, used_bytes = disk.free_bytes(), 0
+    for name in disk.list():
+        with suppress(FileNotFoundError, ValueError):  # removed meanwhile, or not of this program
+            used_bytes += disk.size(name)
+    return Space(free_bytes, free_bytes + used_bytes)
 
 
 class DescriptorReserve:
@@ -378,6 +413,11 @@ class RealDisk:
     def size(self, name: str) -> int:
         """See `Disk.size`."""
         return self._path(name).stat().st_size
+
+    def free_bytes(self) -> int:
+        """See `Disk.free_bytes`. Unlimited for a file system that reports no size."""
+        found = os.statvfs(self._directory)
+        return found.f_bavail * found.f_frsize if found.f_blocks else UNLIMITED.free_bytes
 
     def read(self, name: str, offset: int = 0, size_max: int = -1) -> bytes:
         """See `Disk.read`."""

@@ -243,6 +243,26 @@ class DurableJournal(Journal):
         self._log.drop_below(index)
         self._wal.drop_before(self._log.first_lsn)
 
+    def rewrite(self) -> None:
+        """Copy the retained entries into a new segment, so that all older ones can be removed.
+
+        This frees the space of a segment in which few entries are still needed. The entries keep
+        their LSNs: they are as durable as before.
+        """
+        self._wal.begin_anew(
+            (RecordKind.ENTRY, _ENTRY.pack(index, term) + command)
+            for command, index, term in self._log.entries
+        )
+
+    def limit_segments(self, size_bytes: int) -> None:
+        """Keep further segments below a size, if that is less than the usual one."""
+        self._wal.room_bytes = size_bytes
+
+    @property
+    def is_removing(self) -> bool:
+        """True while segments wait for their removal."""
+        return self._wal.is_removing
+
     def reset_to(self, prev_index: int, prev_term: int, index: int, term: int) -> None:
         """Replace the log by two stubs: the last two entries that an installed snapshot covers.
 

@@ -16,6 +16,7 @@ or receiver may be used by one thread at a time; different ones may run in paral
 from __future__ import annotations
 
 import contextlib
+import errno
 import re
 import struct
 from collections.abc import Iterator
@@ -25,7 +26,7 @@ from crc32c import crc32c
 
 from raftreg.decoding import MsgpackDecoder
 from raftreg.raft.errors import CorruptSnapshot
-from raftreg.raft.storage.disk import Disk, Handle, temporary_name
+from raftreg.raft.storage.disk import Disk, Handle, Space, measure, temporary_name
 
 MAGIC = b"RRSNAP\r\n"
 FORMAT_VERSION = 1
@@ -34,6 +35,8 @@ CHUNK_BYTES_MAX = 16 << 20
 METADATA_BYTES_MAX = 1 << 20
 #: A snapshot is synced in parts, so that no single sync delays those of the log for long.
 SYNC_EVERY_BYTES = 4 << 20
+#: A snapshot leaves this much space for the log; a smaller one, as much as it takes itself.
+LEFT_FREE_BYTES = 8 << 20
 READ_BYTES = 1 << 20
 #: Largest snapshot that is accepted from a peer.
 RECEIVE_BYTES_MAX = 64 << 30
@@ -158,19 +161,34 @@ class SnapshotStore:
             raise CorruptSnapshot(name[:200], 0, "not the name of a snapshot")
         return SnapshotReceiver(self, self._disk, name, size_bytes_max)
 
+    def space(self) -> Space:
+        """Measure the disk space of the data directory. Raises `OSError`."""
+        return measure(self._disk)
+
     def prune(self) -> None:
         """Remove all snapshots except the newest two."""
-        for name in self.names()[KEPT_MAX:]:
+        self._remove(self.names()[KEPT_MAX:])
+
+    def remove_before(self, meta: SnapshotMeta) -> None:
+        """Remove all snapshots that are older than an intact one."""
+        self._remove([name for name in self.names() if name < meta.name])
+
+    def _remove(self, names: list[str]) -> None:
+        for name in names:
             # A writer and a receiver may prune at the same time, in two threads.
             with contextlib.suppress(FileNotFoundError):
                 self._disk.remove(name)
 
 
 class _FileWriter:
-    """Writes a file under a temporary name and syncs it in parts."""
+    """Writes a file under a temporary name and syncs it in parts.
+
+    It fails before the disk is full, since the log could not be written then.
+    """
 
     def __init__(self, disk: Disk, temporary: str, final: str) -> None:
         self._disk = disk
+        self._size_bytes = 0
         self._temporary = temporary
         self._final = final
         self._unsynced_bytes = 0
@@ -182,12 +200,15 @@ class _FileWriter:
         """Append bytes; sync after every `SYNC_EVERY_BYTES`."""
         handle = self._open_handle()
         handle.write(data)
+        self._size_bytes += len(data)
         self._unsynced_bytes += len(data)
         if self._unsynced_bytes >= SYNC_EVERY_BYTES:
             self.sync()
 
     def sync(self) -> None:
-        """Sync all bytes written so far."""
+        """Sync all bytes written so far. Raises `OSError`, also if little space would be left."""
+        if self._disk.free_bytes() < self._unsynced_bytes + min(self._size_bytes, LEFT_FREE_BYTES):
+            raise OSError(errno.ENOSPC, f"too little disk space for {self._final}")
         self._disk.sync_now(self._open_handle())
         self._unsynced_bytes = 0
 

@@ -98,6 +98,7 @@ class Wal:
         on_durable: Called on the event loop with `durable_lsn` after each sync.
         on_failure: Called on the event loop, once, with the error that ended the log.
         recovery: Result of `open`.
+        room_bytes: A segment ends at this size if it is below `segment_bytes`, for a small disk.
     """
 
     def __init__(self, disk: Disk, preamble: Preamble, segment_bytes: int) -> None:
@@ -123,6 +124,7 @@ class Wal:
         self.on_durable: Callable[[int], None] = _ignore_lsn
         self.on_failure: Callable[[OSError], None] = _ignore_failure
         self.recovery = Recovery()
+        self.room_bytes = segment_bytes
 
     @classmethod
     def open(
@@ -195,9 +197,32 @@ class Wal:
         size = sum(map(len, parts))
         if size > segment.PAYLOAD_BYTES_MAX:
             raise ValueError(f"a record of {size} bytes; at most {segment.PAYLOAD_BYTES_MAX}")
-        if self._planned_bytes + size > self._segment_bytes:
+        planned_bytes = self._planned_bytes + size
+        if planned_bytes > self._segment_bytes or planned_bytes > self.room_bytes:
             self._plan_segment()
         return self._enqueue(_Place.HERE, kind, parts, size)
+
+    def begin_anew(self, records: Iterable[tuple[int, bytes]]) -> None:
+        """Start a segment, and remove all older ones once it is durable.
+
+        Args:
+            records: (kind, payload) of everything that is still needed from the older segments,
+                besides the preamble. They reach the disk with the segment, all or none.
+
+        Raises:
+            DiskFailure: See `append`.
+        """
+        self._check_usable()
+        first_lsn = self._lsn + 1
+        self._plan_segment()
+        for kind, payload in records:
+            self._enqueue(_Place.PREAMBLE, kind, (payload,), len(payload))
+        self.drop_before(first_lsn)
+
+    @property
+    def is_removing(self) -> bool:
+        """True until the segments that `drop_before` has named are gone."""
+        return self._drop is not None or self._removing
 
     def flush(self) -> None:
         """Sync the appended records. If a sync is in progress, they follow after it."""
@@ -207,10 +232,10 @@ class Wal:
     def drop_before(self, lsn: int) -> None:
         """Remove the segments whose records are all older than `lsn`.
 
-        This happens in the background, once everything appended so far is durable. A later call
-        replaces an earlier one. After a crash the remaining segments are still consecutive.
+        This happens in the background, once everything appended so far is durable. After a crash
+        the remaining segments are still consecutive.
         """
-        self._drop = (lsn, self._lsn)
+        self._drop = (lsn if self._drop is None else max(lsn, self._drop[0]), self._lsn)
         self._remove_dropped()
 
     def close(self) -> None:
