@@ -9,6 +9,7 @@ each, because a server may be about to close an idle one.
 from __future__ import annotations
 
 import asyncio
+import io
 import os
 import socket
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
@@ -337,12 +338,12 @@ async def _read(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
     length = response.content_length or 0
     if length > bytes_max:
         raise TooLarge(f"the response has {length} bytes, the limit is {bytes_max}")
-    body = bytearray()
+    body = io.BytesIO()  # returns its bytes without a copy
     async for chunk in response.content.iter_chunked(_READ_BYTES):
-        body += chunk
-        if len(body) > bytes_max:
+        body.write(chunk)
+        if body.tell() > bytes_max:
             raise TooLarge(f"the response is over the limit of {bytes_max} bytes")
-    return bytes(body)
+    return body.getvalue()
 
 
 def failure_of(error: Exception, base: str, tls: ClientTls | None = None) -> RaftregError:
