@@ -16,8 +16,9 @@ from bench import machine
 from bench.consul import Consul, find
 from bench.earlier import Earlier, checked_out
 from bench.failure import BenchFailure
+from bench.holds.store import SIZES
 from bench.measurement import RunSettings
-from bench.report import Report, Row, markdown, put_into, show
+from bench.report import Report, Row, details_markdown, markdown, put_into, show
 from bench.scenarios import SCENARIOS
 from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.errors import RaftregError
@@ -33,6 +34,20 @@ FILE_COLUMNS = 200  #: width of the table if the output is not a terminal
     help="Run only this scenario; repeatable.",
 )
 @click.option("--quick", is_flag=True, help="Few and short measurements, as a smoke test.")
+@click.option(
+    "--route",
+    "routes",
+    metavar="TEXT",
+    multiple=True,
+    help="In the scenario holds, send only the inputs with this text in their name; repeatable.",
+)
+@click.option(
+    "--size",
+    "sizes",
+    type=click.Choice(list(SIZES)),
+    multiple=True,
+    help="In the scenario holds, measure only at this size.",
+)
 @click.option(
     "--json",
     "json_file",
@@ -75,6 +90,8 @@ FILE_COLUMNS = 200  #: width of the table if the output is not a terminal
 def main(  # noqa: PLR0913, PLR0917 - click passes one argument per option
     only: tuple[str, ...],
     quick: bool,
+    routes: tuple[str, ...],
+    sizes: tuple[str, ...],
     json_file: Path | None,
     directory: Path | None,
     consul_binary: Path | None,
@@ -100,6 +117,8 @@ def main(  # noqa: PLR0913, PLR0917 - click passes one argument per option
         say=run.say,
         consul=consul,
         earlier=earlier,
+        routes=routes,
+        sizes=sizes,
     )
     raise_descriptor_limit()  # for the processes that are started, too
     try:
@@ -188,7 +207,7 @@ def _print(report: Report, document: Path | None, *, as_markdown: bool) -> None:
             raise click.BadParameter(f"{document}: {error}", param_hint="--into") from error
         document.write_text(text, encoding="utf-8")
     if as_markdown:
-        print(markdown(report), end="")
+        print(details_markdown(report) + markdown(report), end="")
         return
     console = Console()
     show(report, console if console.is_terminal else Console(width=FILE_COLUMNS))

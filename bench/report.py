@@ -70,6 +70,14 @@ class Times(msgspec.Struct, frozen=True, tag="times"):
         return f"{self.factor:g} x Consul"
 
 
+class Details(msgspec.Struct, frozen=True):
+    """A table of single results, which is printed before the result table."""
+
+    title: str
+    columns: tuple[str, ...]
+    rows: list[tuple[str, ...]]
+
+
 class Row(msgspec.Struct, frozen=True, kw_only=True):
     """A row of the result table: one measurement.
 
@@ -87,6 +95,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
         consul_note: Additional information about Consul's results.
         load_average: Load average over one minute at the beginning.
         others: Share of the machine's processor time that other programs used, 0 to 1.
+        details: Single results behind the samples; None if the row has none.
     """
 
     name: str
@@ -102,6 +111,11 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     consul_note: str = ""
     load_average: float | None = None
     others: float | None = None
+    details: Details | None = None
+
+    def with_details(self, details: Details) -> Row:
+        """Return a copy with a table of single results."""
+        return msgspec.structs.replace(self, details=details)
 
     def under(self, load_average: float, others: float | None) -> Row:
         """Return a copy with the load of the machine."""
@@ -286,7 +300,12 @@ def heading(report: Report) -> str:
 
 
 def show(report: Report, console: Console) -> None:
-    """Print the table on a terminal."""
+    """Print the details and the table on a terminal."""
+    for details in filter(None, (row.details for row in report.rows)):
+        table = Table(*details.columns, title=details.title)
+        for texts in details.rows:
+            table.add_row(*map(escape, texts))
+        console.print(table)
     console.print(heading(report), markup=False)
     table = Table(title="three servers on loopback, fsync on, load from another process")
     columns, rows = _table(report)
@@ -313,6 +332,16 @@ def markdown(report: Report) -> str:
         lines.append("| " + " | ".join(cells) + " |")
     text = heading(report).replace("\n", "  \n")
     return f"{text}\n\n" + "\n".join(lines) + "\n"
+
+
+def details_markdown(report: Report) -> str:
+    """Return the details of all rows as Markdown; "" if no row has any."""
+    lines: list[str] = []
+    for details in filter(None, (row.details for row in report.rows)):
+        rows = [details.columns, ("---",) * len(details.columns), *details.rows]
+        cells = (" | ".join(cell.replace("|", "\\|") for cell in row) for row in rows)
+        lines += [details.title, "", *(f"| {each} |" for each in cells), ""]
+    return "".join(f"{line}\n" for line in lines)
 
 
 def put_into(document: str, table: str) -> str:

@@ -63,11 +63,15 @@ class RaftregWithAccess(Raftreg):
     def write_files(self, layout: Plan) -> None:
         """Write the settings of access control, too."""
         super().write_files(layout)
-        secret = uuid5(NAMESPACE_OID, str(layout.directory))
+        tokens = "".join(f'{name} = "{secret}"\n' for name, secret in self.tokens(layout).items())
         (layout.directory / "acl.toml").write_text(
-            "[acl]\nenabled = true\nenforce = true\n[acl.tokens]\n"
-            f'initial_management = "{secret}"\nagent = "{secret}"\ndefault = "{secret}"\n'
+            f"[acl]\nenabled = true\nenforce = true\n[acl.tokens]\n{tokens}"
         )
+
+    def tokens(self, layout: Plan) -> dict[str, str]:
+        """Return the settings of `[acl.tokens]`."""
+        secret = str(uuid5(NAMESPACE_OID, str(layout.directory)))
+        return dict.fromkeys(("initial_management", "agent", "default"), secret)
 
     def server_command(self, layout: Plan, host: Host) -> list[str]:
         """Return the command line `raftreg server …`."""

@@ -1,0 +1,24 @@
+"""The most expensive inputs of all routes. A test fails for a route that has none."""
+
+from __future__ import annotations
+
+from bench.holds.inputs import access, agent, catalog, keys, limits, mesh, operator
+from bench.holds.request import Request
+from bench.holds.store import Size
+
+
+def inputs(size: Size) -> list[Request]:
+    """Return the inputs in the order of sending. The last ones remove the stored data."""
+    tables = (keys, catalog, limits, mesh, access, agent, operator)
+    return [*(each for table in tables for each in table.inputs(size)), *_removals(size)]
+
+
+def _removals(size: Size) -> list[Request]:
+    deregister = "PUT /v1/catalog/deregister"
+    return [
+        Request(deregister, {"Node": "locker"}, f"{size.sessions} sessions with a lock"),
+        Request("DELETE /v1/kv/app/?recurse"),
+        Request("DELETE /v1/acl/role/{role-0}", about="of all tokens"),
+        Request("DELETE /v1/acl/policy/{policy-0}"),
+        Request(deregister, {"Node": "agent-1"}, "the agent's node"),
+    ]

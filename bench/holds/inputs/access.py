@@ -1,0 +1,104 @@
+"""Inputs of access control."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from bench.holds.inputs.variants import also_refused, listing
+from bench.holds.request import Request, Token, filling, uuid_of
+from bench.holds.store import Size
+from raftreg.core.access.rules import RULES_BYTES_MAX
+from raftreg.http.reply import AGENT_HEADER
+from raftreg.server.acl.json import LINKS_MAX
+from raftreg.server.acl.routes import QUESTIONS_MAX
+
+#: Routes of features of Consul that raftreg lacks. Their responses are constant.
+_ABSENT = (
+    *("POST login", "POST logout", "POST rules/translate", "GET rules/translate/x"),
+    *("PUT auth-method", "PUT binding-rule", "PUT create", "PUT update", "GET list"),
+    *(
+        f"{verb} {kind}/x"
+        for verb in ("GET", "PUT", "DELETE")
+        for kind in ("auth-method", "binding-rule")
+    ),
+    *("PUT destroy/x", "GET info/x", "PUT clone/x"),
+)
+_CONSTANT = (
+    *("mode", "replication", "auth-methods", "binding-rules", "templated-policies"),
+    "templated-policy/name/builtin/service",
+)
+#: Policies of the largest size that one token gets.
+_LARGE_POLICIES = 16
+
+
+def inputs(size: Size) -> Iterator[Request]:
+    """Yield the inputs."""
+    for kind in ("tokens", "tokens?role={role-0}", "policies", "roles"):
+        yield from listing(f"GET /v1/acl/{kind}")
+    yield from _policies()
+    yield from _tokens(size)
+    yield from _denials()
+    for target in _CONSTANT:
+        yield Request(f"GET /v1/acl/{target}")
+    for line in _ABSENT:
+        yield Request(line.replace(" ", " /v1/acl/"), expect=(200, 400, 403, 404, 410, 501))
+    yield Request("POST /v1/acl/templated-policy/preview/builtin/service", {"Name": "web"})
+    yield Request("PUT /v1/acl/mode", {"Mode": "enforce"})
+    yield Request("PUT /v1/acl/bootstrap", token=Token.NONE, expect=(403,))
+
+
+def _large_policy(name: str) -> dict[str, str]:
+    rules = filling(lambda n: f"key_prefix '{name}{n}' {{policy='read'}}", RULES_BYTES_MAX)
+    return {"Name": name, "Rules": "\n".join(rules).replace("'", '"')}
+
+
+def _policies() -> Iterator[Request]:
+    create = Request("PUT /v1/acl/policy", _large_policy("large"))
+    yield from also_refused(create)
+    yield Request("PUT /v1/acl/policy/{policy-0}", _large_policy("policy-0"), "of all tokens")
+    yield Request("GET /v1/acl/policy/{policy-0}")
+    yield Request("GET /v1/acl/policy/name/policy-0")
+    names = [f"p{n}" for n in range(_LARGE_POLICIES)]
+    secret = uuid_of("large")
+    token = {"SecretID": secret, "Policies": [{"Name": name} for name in names]}
+    yield Request(
+        "GET /v1/kv/none",
+        about=f"first request of a token with {len(names)} large policies",
+        expect=(403,),
+        headers={"X-Consul-Token": secret},
+        before=[
+            *(Request("PUT /v1/acl/policy", _large_policy(name)) for name in names),
+            Request("PUT /v1/acl/token", token),
+        ],
+    )
+
+
+def _tokens(size: Size) -> Iterator[Request]:
+    links = {
+        "Policies": [{"Name": f"policy-{n}"} for n in range(min(LINKS_MAX, size.tokens // 10))],
+        "ServiceIdentities": [{"ServiceName": f"svc-{n}"} for n in range(LINKS_MAX)],
+    }
+    token = f"/v1/acl/token/{uuid_of('token-0')}"
+    yield from also_refused(Request("PUT /v1/acl/token", links))
+    yield Request(f"PUT {token}", links)
+    yield Request(f"PUT {token}/clone", {})
+    yield Request(f"GET {token}")
+    yield Request("GET /v1/acl/token/self", token=Token.WIDE)
+    yield Request(f"DELETE {token}")
+    yield Request("PUT /v1/acl/role", links | {"Name": "large"})
+    yield Request("PUT /v1/acl/role/{role-0}", links | {"Name": "role-0"}, "of all tokens")
+    yield Request("GET /v1/acl/role/{role-0}")
+    yield Request("GET /v1/acl/role/name/role-0")
+    questions = [{"Resource": "key", "Segment": "k" * 4000, "Access": "read"}] * QUESTIONS_MAX
+    yield Request("POST /v1/acl/authorize", questions, token=Token.WIDE)
+    for agent in (False, True):
+        yield Request("POST /v1/internal/acl/authorize", questions, token=Token.NONE, agent=agent)
+
+
+def _denials() -> Iterator[Request]:
+    denial = {"accessor": "a", "description": "", "source": "header", "resource": "key"}
+    counts = {"level": 1, "times": 1, "last_ms": 1 << 42}
+    rows = filling(lambda n: {**denial, **counts, "name": f"{n}"})
+    report = Request("PUT /v1/internal/denials", rows, headers={AGENT_HEADER: "edge"})
+    yield from also_refused(report.but(token=Token.NARROW))
+    yield Request("GET /v1/acl/denials")

@@ -1,0 +1,110 @@
+"""Inputs of the routes for the own host, which an agent answers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from bench.holds.inputs.limits import most_tags
+from bench.holds.inputs.mesh import full_report
+from bench.holds.inputs.variants import TOO_MUCH, also_refused, listing
+from bench.holds.request import BODY_BYTES_MAX, Kept, Request, Token, filling
+from bench.holds.store import Size
+from raftreg.core.limits import OWN_CHECKS_MAX
+from raftreg.mesh.proxy_config import UPSTREAMS_MAX
+from raftreg_agent.api.envoy import NAMES_MAX
+from raftreg_agent.xds.resources.messages import LEAF, outbound
+
+_READS = (
+    *("self", "host", "version", "members", "metrics", "metrics?format=prometheus"),
+    *("service/local-0", "health/service/id/local-0", "chaos/orders?instance=local-0"),
+    *("connect/ca/roots", "connect/ca/leaf/web", "mesh/proxies", "mesh/metrics", "mesh/host"),
+)
+
+
+def inputs(size: Size) -> Iterator[Request]:
+    """Yield the inputs."""
+    for each in (*_reads(), *_writes(), *_proxies(size)):
+        at_agent = {
+            name: [one.but(agent=True) for one in getattr(each, name)]
+            for name in ("before", "after")
+        }
+        yield each.but(agent=True, **at_agent)
+
+
+def _reads() -> Iterator[Request]:
+    yield from listing("GET /v1/agent/services", "Service")
+    yield from listing("GET /v1/agent/checks", "Name")
+    yield from listing("GET /v1/agent/health/service/name/local")
+    yield from listing("GET /v1/agent/mesh/sidecars")
+    yield from listing("GET /v1/agent/members")
+    for target in _READS:
+        yield Request(f"GET /v1/agent/{target}")
+    yield Request("GET /v1/agent/metrics/stream", until=b"\n")
+    yield Request("GET /v1/agent/monitor?loglevel=debug", until=b"")
+    yield Request(f"GET /v1/agent/service/{'local-' * 5000}", expect=(400, 404))
+    yield Request("GET /v1/agent/none", expect=(404,))
+    yield Request("GET /v1/internal/none", expect=(404,))
+
+
+def _writes() -> Iterator[Request]:
+    register = "PUT /v1/agent/service/register"
+    remove = Request("PUT /v1/agent/service/deregister/large", expect=(200, 404))
+    web = {"Name": "web", "ID": "large"}
+    for about, fields in (
+        ("checks", {"Checks": filling(lambda _: {"TTL": "1h"})}),
+        ("tags", {"Tags": filling(str)}),
+    ):
+        full = Request(register, web | fields, f"a body full of {about}", (*TOO_MUCH, 500))
+        yield from also_refused(full.but(token=Token.NARROW, after=[remove]))
+    checks = [{"TTL": "1h"}] * OWN_CHECKS_MAX
+    largest = Request(register, web | {"Tags": most_tags("a"), "Checks": checks})
+    yield largest.but(about="most tags and checks", after=[remove])
+    yield Request("GET /v1/agent/checks", about="most tags").but(before=[largest], after=[remove])
+    yield remove.but(before=[largest])
+    check = {"Name": "large", "TTL": "1h", "Notes": "x" * 4096}
+    yield Request("PUT /v1/agent/check/register", check)
+    output = {"Status": "warning", "Output": "x" * (BODY_BYTES_MAX - 100)}
+    yield from also_refused(Request("PUT /v1/agent/check/update/service:local-0", output))
+    yield Request("PUT /v1/agent/check/pass/service:local-0")
+    yield Request(f"PUT /v1/agent/check/pass/{'local-' * 150}", expect=(404, 500), token=Token.NONE)
+    yield Request("PUT /v1/agent/check/deregister/large")
+    for enable in ("true", "false"):
+        yield Request(f"PUT /v1/agent/service/maintenance/local-0?enable={enable}")
+        yield Request(f"PUT /v1/agent/maintenance?enable={enable}")
+    yield Request("PUT /v1/agent/reload")
+    yield Request("PUT /v1/agent/token/dns", {"Token": Token.WIDE.secret})
+    yield Request("PUT /v1/agent/force-leave/server-1")
+    # With a token, these would end the agent, and connect to another address.
+    for target in ("leave", "join/127.0.0.1"):
+        yield Request(f"PUT /v1/agent/{target}", token=Token.NONE, expect=(403,))
+
+
+def _proxies(size: Size) -> Iterator[Request]:
+    names = ["big", *(f"svc-{n}" for n in range(min(size.services, UPSTREAMS_MAX - 1)))]
+    for about, wanted in (("the large service", names[:1]), (f"{len(names)} upstreams", names)):
+        body = {"Service": "web", "Upstreams": [{"Name": name} for name in wanted]}
+        yield from also_refused(Request("POST /v1/agent/mesh/config", body, about))
+    yield from _envoy(names)
+    report = Request("POST /v1/agent/mesh/report", full_report("web"), token=Token.NARROW)
+    yield from also_refused(report.but(expect=(200, 413)))
+    question = {"Target": "web", "ClientCertURI": "spiffe://x.consul/ns/default/dc/dc1/svc/big"}
+    yield Request("POST /v1/agent/connect/authorize", question)
+
+
+def _envoy(upstreams: list[str]) -> Iterator[Request]:
+    ports = [f"{name}:{10_000 + n}" for n, name in enumerate(upstreams)]
+    node = {"id": "web-sidecar-proxy", "cluster": "web", "metadata": {"upstreams": ports}}
+
+    def discover(kind: str, names: Callable[[Kept], list[str]] = lambda _: []) -> Request:
+        return Request(
+            f"POST /v3/discovery:{kind}",
+            lambda kept: {"node": node, "resource_names": names(kept)[:NAMES_MAX]},
+            f"{len(ports)} upstreams",
+            keep=(kind, "resources"),
+        )
+
+    yield discover("clusters")
+    yield discover("endpoints", lambda kept: [each["name"] for each in kept["clusters"]])
+    yield discover("listeners")
+    yield discover("routes", lambda _: [outbound(name) for name in upstreams])
+    yield discover("secrets", lambda _: [LEAF])

@@ -1,0 +1,176 @@
+"""Inputs of the catalog, health, the web page, prepared queries, DNS and the routes for agents."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from bench.holds.inputs.variants import (
+    TOO_MUCH,
+    also_refused,
+    costly_pattern,
+    filtered,
+    listing,
+    streamed,
+)
+from bench.holds.request import Request, Token, filling, uuid_of
+from bench.holds.store import Size
+from raftreg.core import txn
+from raftreg.http.reads.service_pages import PAGE_SIZE_MAX
+from raftreg.http.reply import AGENT_HEADER
+
+#: Reads that servers and agents answer, with a field for a filter.
+_LISTS = {
+    "catalog/nodes": "Node",
+    "catalog/nodes?near=_agent": "",
+    "catalog/services": "ServiceName",
+    "catalog/service/big": "Node",
+    "catalog/connect/big": "Node",
+    "catalog/node/agent-1": "Service",
+    "catalog/node-services/agent-1": "Service",
+    "health/service/big?passing&near=_agent": "Checks.Status",
+    "health/connect/big": "Checks.Status",
+    "health/checks/big": "Node",
+    "health/node/agent-1": "Node",
+    "health/state/any": "Node",
+    f"health/services?page-size={PAGE_SIZE_MAX}&instances": "Checks.Status",
+}
+_STREAMS = ("health/service/big", "catalog/service/big", "catalog/services", "health/services")
+_PAGES = {
+    "nodes": "Node",
+    "node/agent-1": "",
+    "services": "Service.Service",
+    "catalog-overview": "",
+    "service-topology/big?kind=": "",
+    "service-topology/web?kind=": "",
+}
+_QUESTIONS = (
+    *("A big.service", "SRV big.service", "ANY v1.big.service", "SRV big.connect"),
+    *("SRV query-0.query", "SRV local.service"),
+)
+_EDGE = {"Node": "edge", "Address": "10.1.0.1", "SkipNodeUpdate": True}
+
+
+def inputs(size: Size) -> Iterator[Request]:
+    """Yield the inputs."""
+    del size
+    for agent in (False, True):
+        yield from _reads(agent=agent)
+    for page, field in _PAGES.items():
+        yield from listing(f"GET /v1/internal/ui/{page}", field)
+    yield Request("GET /v1/internal/ui/nodes", agent=True)
+    yield Request("GET /v1/internal/ui/exported-services")
+    yield Request("GET /v1/internal/ui/metrics-proxy/x", expect=(404,))
+    yield from _registrations()
+    yield from _of_agents()
+    yield from _queries()
+
+
+def _reads(*, agent: bool) -> Iterator[Request]:
+    for target, field in _LISTS.items():
+        yield from listing(f"GET /v1/{target}", field, agent=agent)
+    for target in _STREAMS:
+        yield streamed(f"GET /v1/{target}", agent=agent)
+    nodes = Request("GET /v1/catalog/nodes", token=Token.NONE, agent=agent)
+    for count in (1, 50, 480):
+        clause = f"Node matches `{costly_pattern('%d')}`"
+        yield filtered(nodes, clause, count, "patterns", expect=(200, *TOO_MUCH))
+    tags = "&".join(["tag=v1"] * 250)
+    yield Request(f"GET /v1/health/service/big?{tags}", token=Token.WIDE, agent=agent)
+    yield Request("GET /v1/catalog/datacenters", agent=agent)
+    for question in _QUESTIONS:
+        yield Request(f"DNS {question}.consul", expect=(0,), agent=agent)
+    yield Request("DNS PTR 200.200.200.10.in-addr.arpa", expect=(2, 3, 5), agent=agent)
+
+
+def _register(about: str, **fields: Any) -> Request:
+    return Request("PUT /v1/catalog/register", _EDGE | fields, about, token=Token.NARROW)
+
+
+def _registrations() -> Iterator[Request]:
+    def web(**fields: Any) -> dict[str, Any]:
+        return {"Service": "web", "ID": "large", **fields}
+
+    def checks(count: int) -> list[dict[str, str]]:
+        return [{"Name": f"c{n}", "ServiceID": "large"} for n in range(count)]
+
+    remove = Request("PUT /v1/catalog/deregister", {"Node": "edge", "ServiceID": "large"})
+    yield Request(
+        "PUT /v1/catalog/register",
+        {"Node": "big-0", "Address": "10.1.0.2", "Service": {"Service": "big", "Port": 81}},
+        "an instance of the large service",
+    )
+    for about, tags, count in (
+        ("a tag of 900 kB", ["x" * 900_000], 3000),
+        ("8,000 tags", [f"tag-{n}" for n in range(8000)], 800),
+    ):
+        tagged = _register(about, Service=web(Tags=tags)).but(expect=TOO_MUCH)
+        yield _register(f"{count} checks after {about}", Checks=checks(count)).but(
+            expect=TOO_MUCH, before=[_register("", Service=web()), tagged], after=[remove]
+        )
+    many = _register("a body full of checks", Checks=filling(lambda n: {"Name": f"c{n}"}))
+    node = {"Node": "spare", "Address": "10.1.0.3"}
+    drop = Request("PUT /v1/catalog/deregister", node)
+    yield from also_refused(
+        many.but(body=many.body | node, token=Token.MANAGEMENT, expect=TOO_MUCH, after=[drop])
+    )
+    for about, fields in (
+        ("tags", {"Tags": filling(str)}),
+        ("addresses", {"TaggedAddresses": dict(filling(lambda n: (str(n), {"Port": 1})))}),
+        ("proxy settings", {"Kind": "connect-proxy", "Port": 1, "Proxy": _large_proxy()}),
+    ):
+        full = _register(f"a body full of {about}", Service=web(**fields))
+        yield from also_refused(full.but(expect=TOO_MUCH, after=[remove]))
+    removals = [
+        {"Node": {"Verb": "delete", "Node": {"Node": f"node-{n}"}}}
+        for n in range(txn.OPERATIONS_MAX - 1)
+    ]
+    failing = {"KV": {"Verb": "check-index", "Key": "none", "Index": 1}}
+    yield Request("PUT /v1/txn", [*removals, failing], "removal of nodes, rolled back", (409,))
+    yield Request("PUT /v1/health/external/pass/edge/web", about="turned off", expect=(400,))
+
+
+def _large_proxy() -> dict[str, Any]:
+    return {"DestinationServiceName": "web", "Config": {"list": filling(lambda _: {})}}
+
+
+def _of_agents() -> Iterator[Request]:
+    edge = {AGENT_HEADER: "edge"}
+    yield Request("GET /v1/internal/view?acl", token=Token.NARROW, headers=edge, until=b"\xa4beat")
+    yield Request("GET /v1/internal/view-index", about="without a node's name")
+    node = {"name": "spare", "address": "10.1.0.3"}
+    drop = Request("PUT /v1/catalog/deregister", {"Node": "spare"})
+    services = filling(lambda n: {"node": "spare", "id": f"{n}", "name": f"s{n}"})
+    checks = filling(lambda n: {"node": "spare", "check_id": f"{n}"})
+    tokens = dict(filling(lambda n: (f"service {n}", uuid_of(f"unknown-{n}"))))
+    for about, fields in (
+        ("instances", {"services": services}),
+        ("checks", {"checks": checks}),
+        ("unknown tokens", {"tokens": tokens}),
+    ):
+        body = {"node": node, "full": True, **fields}
+        sync = Request("PUT /v1/internal/node-sync", body, f"a body full of {about}")
+        yield from also_refused(sync.but(expect=(200, *TOO_MUCH), after=[drop]))
+    point = {"Vec": [0.0] * 8, "Error": 1.0, "Adjustment": 0.0, "Height": 1e-5}
+    yield Request("PUT /v1/coordinate/update", {"Node": "edge", "Coord": point})
+    yield Request("GET /v1/coordinate/datacenters")
+    yield Request("GET /v1/coordinate/nodes?pretty", token=Token.WIDE)
+    yield Request("GET /v1/coordinate/node/edge", expect=(200, 404))
+    yield Request("GET /v1/internal/ping?node=edge")
+
+
+def _queries() -> Iterator[Request]:
+    yield from listing("GET /v1/query", "Name")
+    yield from listing("GET /v1/query/query-0/execute?near=_agent")
+    for verb in ("execute", "explain"):
+        line = f"GET /v1/query/{'q' * 60_000}/{verb}"
+        yield Request(line, about=verb, token=Token.NONE, expect=(403, 404, *TOO_MUCH))
+    yield Request("GET /v1/query/{query}")
+    service = {"Service": "big", "Tags": [f"!{n}" for n in range(256)]}
+    template = {"Type": "name_prefix_match", "Regexp": costly_pattern("?")}
+    body = {"Name": "template", "Service": service, "Template": template}
+    create = Request("POST /v1/query", body, expect=(200, *TOO_MUCH))
+    yield from also_refused(create)
+    yield Request("PUT /v1/query/{query}", {"Name": "query-0", "Service": service})
+    yield Request("GET /v1/query/query-0/execute", about="256 tags", token=Token.WIDE)
+    yield Request("DELETE /v1/query/{query}")
