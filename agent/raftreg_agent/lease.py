@@ -157,7 +157,8 @@ class LeaseKeeper:
         unchanged = (revision, syncs) == (self._ledger.revision, self._registrar.syncs_total)
         # A difference counts only if nothing was in flight during the request.
         differs = result != "ok" and quiet and unchanged and self._registrar.quiet
-        if differs and await self.admission.ask(node):
+        expected = result == "sync" and not self._ledger.is_exact
+        if differs and not expected and await self.admission.ask(node):
             log.info("registry_differs", result=result)
             self._registrar.require_full()
         return result

@@ -62,19 +62,19 @@ _WRITES: Final = (CatalogVerb.SET, CatalogVerb.CAS)
 class StoredRows(Protocol):
     """The rows that a write replaces: those of the catalog, or the registrations of an agent."""
 
-    def service(self, node: str, service_id: str) -> ServiceInstance | None:
+    def service(self, node: str, service_id: str, /) -> ServiceInstance | None:
         """Return an instance; None if there is none."""
         ...
 
-    def check(self, node: str, check_id: str) -> Check | None:
+    def check(self, node: str, check_id: str, /) -> Check | None:
         """Return a check; None if there is none."""
         ...
 
-    def check_count(self, node: str, service_id: str) -> int:
+    def check_count(self, node: str, service_id: str, /) -> int:
         """Return the number of checks of an instance; for the id "", of the node itself."""
         ...
 
-    def row_counts(self, node: str) -> tuple[int, int]:
+    def row_counts(self, node: str, /) -> tuple[int, int]:
         """Return the number of instances on a node, and that of all checks on it."""
         ...
 

@@ -370,6 +370,11 @@ def weights_of(fields: Fields, *, by_catalog: bool = False) -> Weights:
     # Clients in Go always send both, with 0 for a weight that is not set.
     if not weights.passing and (by_catalog or not given.get("Warning")):
         return Weights()
+    return checked_weights(weights)
+
+
+def checked_weights(weights: Weights) -> Weights:
+    """Check weights. Raise InvalidRequest if one is out of range."""
     if weights.passing < 1:
         raise InvalidRequest("Invalid Weights: Passing must be greater than 0")
     if weights.warning < 0:

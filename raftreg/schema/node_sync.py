@@ -11,7 +11,9 @@ from collections.abc import Mapping
 import msgspec
 
 from raftreg.core.commands import NodeSync
-from raftreg.model import Check, ServiceInstance
+from raftreg.model import SERVICE_MAINTENANCE_PREFIX, Check, ServiceInstance
+from raftreg.schema.fields import name_of
+from raftreg.schema.service_definition import check_instance
 
 
 class NodeSyncRequest(NodeSync, frozen=True, kw_only=True, omit_defaults=True, tag="node-sync"):
@@ -26,10 +28,24 @@ class NodeSyncRequest(NodeSync, frozen=True, kw_only=True, omit_defaults=True, t
 
     def __repr__(self) -> str:
         """Return no token: a traceback with local variables may be logged."""
-        return f"NodeSyncRequest({self.command()!r})"
+        return f"NodeSyncRequest({self._without_tokens()!r})"
 
     def command(self) -> NodeSync:
-        """Return the command without the tokens."""
+        """Return the command without the tokens.
+
+        Raises:
+            InvalidRequest: A row has a form that `/v1/catalog/register` refuses.
+        """
+        name_of(self.node.name, "node name")
+        name_of(self.node.address, "address")
+        for service in self.services:
+            check_instance(service)
+        for check in self.checks:
+            name_of(check.check_id.removeprefix(SERVICE_MAINTENANCE_PREFIX), "check ID")
+            name_of(check.name, "check name")
+        return self._without_tokens()
+
+    def _without_tokens(self) -> NodeSync:
         return NodeSync(**{name: getattr(self, name) for name in NodeSync.__struct_fields__})
 
 

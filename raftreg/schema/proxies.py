@@ -138,6 +138,20 @@ def sidecar_registration(fields: Fields) -> dict[str, Any] | None:
     return connect.mapping("SidecarService")
 
 
+def check_mesh_types(row: ServiceInstance) -> None:
+    """Check the types in the mesh settings of an instance that `mesh_parts` has not read.
+
+    Raises:
+        InvalidRequest: A field has the wrong type.
+    """
+    for name, value, kind in (("Proxy", row.proxy, Proxy), ("Connect", row.connect, Connect)):
+        if value:
+            try:
+                msgspec.convert(value, kind)
+            except msgspec.ValidationError as error:
+                raise InvalidRequest(f"Invalid {name}: {error}") from error
+
+
 def check_mesh_parts(row: ServiceInstance, *, sidecar: bool = False) -> None:
     """Check the mesh settings of an instance.
 

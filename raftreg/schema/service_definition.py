@@ -27,9 +27,11 @@ from raftreg.schema.fields import (
     Port,
     Tag,
     Weight,
+    checked_weights,
     meta_of,
     name_of,
     names,
+    port_of,
     service_address_of,
     service_port_of,
     tagged_addresses_of,
@@ -40,6 +42,7 @@ from raftreg.schema.proxies import (
     SIDECAR_SUFFIX,
     as_sidecar,
     check_mesh_parts,
+    check_mesh_types,
     mesh_parts,
     sidecar_id,
     sidecar_registration,
@@ -159,6 +162,24 @@ def instance_of(
         proxy=proxy,
         connect=connect,
     )
+
+
+def check_instance(row: ServiceInstance) -> None:
+    """Check an instance that arrives as a row, by the rules of a registration in the catalog.
+
+    Raises:
+        InvalidRequest: A field is invalid.
+    """
+    name_of(row.id, "service ID")
+    name_of(row.name, "service name")
+    port_of(row.port)
+    meta_of(row.meta, "Service")
+    checked_weights(row.weights)
+    for tagged in row.tagged_addresses.values():
+        service_address_of(tagged.address)
+        port_of(tagged.port)
+    check_mesh_types(row)
+    check_mesh_parts(row)
 
 
 def _sidecar(obj: object, owner: ServiceInstance, *, strict: bool) -> ServiceDefinition:

@@ -15,6 +15,7 @@ import msgspec
 
 from raftreg.core.commands import NodeSync
 from raftreg.core.digest import node_digest
+from raftreg.core.sizes import encoded_bytes, without_tags
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.node_sync import RefusedRow, check_key, service_key
 
@@ -91,8 +92,6 @@ class SyncLedger:
         self.revision = 1
         self.synced = 0
         self.refused: dict[str, str] = {}
-        #: Keys of those that lacked a permission, which they may get later.
-        self._denied: set[str] = set()
         self._output_interval_s = output_interval_s
         self._services: dict[str, ServiceInstance] = {}
         self._checks: dict[str, Check] = {}
@@ -110,6 +109,17 @@ class SyncLedger:
     def settled(self) -> bool:
         """True if nothing has to be sent."""
         return not (self.full or self._dirty_services or self._dirty_checks)
+
+    @property
+    def is_exact(self) -> bool:
+        """False if the registry holds an unknown version of a refused row, so digests differ."""
+        rows = (key.partition(" ") for key in self.refused)
+        return not any(
+            self._services.get(row_id) is _UNKNOWN_SERVICE
+            if kind == "service"
+            else self._checks.get(row_id) is _UNKNOWN_CHECK
+            for kind, _, row_id in rows
+        )
 
     def touch_service(self, service_id: str) -> int:
         """Mark an instance as changed. Return the revision that contains the change."""
@@ -232,7 +242,6 @@ class SyncLedger:
             self.refused.pop(service_key(service_id), None)
         for check_id in batch.checks:
             self.refused.pop(check_key(check_id), None)
-        self._denied &= self.refused.keys()
         for row in refused:
             self._keep_refused(row)
         self._node = command.node
@@ -243,7 +252,6 @@ class SyncLedger:
     def _keep_refused(self, row: RefusedRow) -> None:
         """Record the reason of a refusal, and what the registry holds instead of the row."""
         self.refused[row.key] = row.reason
-        self._denied.add(row.key)
         kind, _, row_id = row.key.partition(" ")
         if kind == "service":
             self._services.pop(row_id, None)
@@ -255,8 +263,9 @@ class SyncLedger:
                 self._checks[row_id] = row.check
 
     def retry_denied(self) -> None:
-        """Mark rows that lacked a permission to be sent again."""
-        for key in self._denied:
+        """Mark refused rows to be sent again: there may be a permission, or room, by now."""
+        self.full |= not self.is_exact
+        for key in self.refused:
             kind, _, row_id = key.partition(" ")
             (self._dirty_services if kind == "service" else self._dirty_checks)[row_id] = None
 
@@ -276,7 +285,7 @@ class SyncLedger:
     def refuse(self, batch: Batch, why: str) -> None:
         """Record that the registry refuses these rows.
 
-        They are not sent again until they change.
+        They are sent again when they change, or after `retry_denied`.
         """
         for service_id in batch.services:
             self.refused[service_key(service_id)] = why
@@ -363,7 +372,7 @@ class _Capacity:
 
     def use(self, row: ServiceInstance | Check) -> None:
         self._rows -= 1
-        self._bytes -= len(msgspec.msgpack.encode(row))
+        self._bytes -= encoded_bytes(without_tags(row) if isinstance(row, Check) else row)
 
 
 def _take(dirty: dict[str, None], capacity: _Capacity) -> Iterable[str]:

@@ -18,6 +18,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.retry import Backoff
 from raftreg.clock import Clock
+from raftreg.core.sizes import without_tags
 from raftreg.errors import Forbidden, RaftregError
 from raftreg.model import SERF_HEALTH, Check, ServiceInstance
 from raftreg.schema.node_sync import NodeSyncReply, NodeSyncRequest, RefusedRow
@@ -215,6 +216,7 @@ class Registrar:
         """Encode a batch with the tokens of its rows."""
         command = batch.command
         fields = {name: getattr(command, name) for name in command.__struct_fields__}
+        fields["checks"] = tuple(map(without_tags, command.checks))
         tokens = self._tokens(command.services, command.checks)
         return msgspec.msgpack.encode(NodeSyncRequest(**fields, tokens=tokens))
 
@@ -229,7 +231,7 @@ class Registrar:
 
         After a refused full sync, all rows are sent in batches. After a refused batch, the next
         ones have half as many rows. A single refused row is recorded in `SyncLedger.refused`, and
-        not sent again until it changes.
+        logged once.
         """
         if batch.command.full:
             self._ledger.failed(batch, definite=True)
@@ -239,13 +241,12 @@ class Registrar:
             self._ledger.failed(batch, definite=True)
             self._rows_max = max(1, batch.rows // 2)
         else:
-            log.error(
-                "row_refused",
-                service=batch.services,
-                check=batch.checks,
-                error=error.message,
-            )
+            known = len(self._ledger.refused)
             self._ledger.refuse(batch, error.message)
+            if len(self._ledger.refused) > known:
+                log.error(
+                    "row_refused", service=batch.services, check=batch.checks, error=error.message
+                )
 
     async def _fetch_tags(self) -> None:
         """Adopt tags that others have written to the catalog: a full sync would overwrite them."""

@@ -15,7 +15,7 @@ import structlog
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
 from raftreg.dns.labels import NameWarnings
-from raftreg.errors import ConfigurationError, InvalidRequest, Rejected
+from raftreg.errors import ConfigurationError, InvalidRequest, Rejected, TooLarge
 from raftreg.model import ServiceInstance
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.proxies import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN
@@ -24,6 +24,7 @@ from raftreg_agent import definitions
 from raftreg_agent.alias_checks import AliasChecks
 from raftreg_agent.checks.grpc import require_grpc
 from raftreg_agent.checks.scheduler import CheckScheduler
+from raftreg_agent.registration.local_limits import refuse_large_check, refuse_large_service
 from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.state import LocalState, Source
 from raftreg_agent.registration.store import StoredRegistrations
@@ -82,8 +83,15 @@ class Registrations:
             replace_checks: Remove checks of the instance that the definition does not name.
 
         Raises:
-            Rejected: The host has the largest number of services or checks already.
+            TooLarge: It exceeds a limit, or would with its sidecar.
         """
+        refuse_large_service(self._state, definition, replace_checks=replace_checks)
+        self._put_service(definition, source, replace_checks=replace_checks)
+
+    def _put_service(
+        self, definition: ServiceDefinition, source: Source, *, replace_checks: bool
+    ) -> None:
+        """Register an instance at any size: the registry may hold it from before a limit."""
         now_s = self._clock.monotonic()
         self._names.look_at(definition.service.name)
         gone = self._state.put_service(definition, source, now_s, replace_checks=replace_checks)
@@ -119,8 +127,14 @@ class Registrations:
         """Register a check, or change it. As in `put_service`, the caller stores it.
 
         Raises:
-            Rejected: Its service is not registered on this host, or there are too many checks.
+            Rejected: Its service is not registered on this host.
+            TooLarge: It exceeds a limit.
         """
+        refuse_large_check(self._state, check)
+        self._put_check(check, source)
+
+    def _put_check(self, check: CheckDefinition, source: Source) -> None:
+        """Register a check at any size, as `_put_service` does."""
         self._state.put_check(check, source, self._clock.monotonic())
         self._schedule(check)
         self._changed()
@@ -196,6 +210,7 @@ class Registrations:
             ConfigurationError: A file can't be used. Nothing was changed.
         """
         fresh = await self._load_files()
+        self._refuse_large(fresh)
         before, self._from_files = self._from_files, fresh
         for service_id in before.services.keys() - fresh.services.keys():
             self.remove_service(service_id)
@@ -203,6 +218,20 @@ class Registrations:
             self.remove_check(check_id)
         self._adopt_files(fresh)
         log.info("definitions_reloaded", services=len(fresh.services), checks=len(fresh.checks))
+
+    def _refuse_large(self, loaded: definitions.Definitions) -> None:
+        """Raise `ConfigurationError` if a definition exceeds a limit."""
+        what = ""
+        try:
+            for service_id, service in loaded.services.items():
+                what = f"service {service_id!r}"
+                refuse_large_service(self._state, service, replace_checks=True)
+            for check_id, check in loaded.checks.items():
+                what = f"check {check_id!r}"
+                refuse_large_check(self._state, check)
+        except TooLarge as error:
+            text = f"{self._settings.config_dir}: {what}: {error.message}"
+            raise ConfigurationError(text) from error
 
     async def _load_files(self) -> definitions.Definitions:
         """Read the definition files.
@@ -226,13 +255,13 @@ class Registrations:
         for service in loaded.services.values():
             service_id = service.service.id
             present = self._state.services.get(service_id)
-            self.put_service(service, Source.CONFIG, replace_checks=True)
+            self._put_service(service, Source.CONFIG, replace_checks=True)
             if present is not None and present.source is Source.API:
                 self._persistence.hand_over(service_id)
             self._adopt_sidecar(service)
         for check in loaded.checks.values():
             try:
-                self.put_check(check, Source.CONFIG)
+                self._put_check(check, Source.CONFIG)
             except Rejected as error:
                 log.warning("check_definition_ignored", check=check.check_id, error=error.message)
 
@@ -244,7 +273,7 @@ class Registrations:
             log.warning("sidecar_ignored", service=definition.service.id, error=error.message)
             return
         if sidecar is not None:
-            self.put_service(sidecar, Source.CONFIG, replace_checks=True)
+            self._put_service(sidecar, Source.CONFIG, replace_checks=True)
         elif gone := self._state.sidecar(definition.service.id):
             self.remove_service(gone)
 
@@ -262,7 +291,7 @@ class Registrations:
             else:
                 checks = tuple(check for check in service.checks if self._runs_here(check))
                 kept = ServiceDefinition(service.service, checks, service.sidecar_of)
-                self.put_service(kept, Source.API, replace_checks=False)
+                self._put_service(kept, Source.API, replace_checks=False)
         defined = {check.check_id for check in files.all_checks()}
         for check in stored.checks:
             if check.check_id in defined:
@@ -271,11 +300,11 @@ class Registrations:
             if not self._runs_here(check):
                 continue
             if check.service_id in files.services:
-                self.put_service(
+                self._put_service(
                     files.services[check.service_id], Source.CONFIG, replace_checks=False
                 )
             try:
-                self.put_check(check, Source.API)
+                self._put_check(check, Source.API)
             except Rejected as error:
                 log.warning("stored_check_ignored", check=check.check_id, error=error.message)
                 self._persistence.drop_check(check.check_id)

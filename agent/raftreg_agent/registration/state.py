@@ -27,8 +27,6 @@ from raftreg.schema.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckMachine, CheckResult, Damping, thresholds_of
 from raftreg_agent.registration.ledger import SyncLedger
 
-SERVICES_MAX = 100_000
-CHECKS_MAX = 200_000
 NOTE_BYTES_MAX = 4096
 
 
@@ -183,6 +181,10 @@ class LocalState:
             if row is not None:
                 yield row
 
+    def check_count(self, service_id: str) -> int:
+        """Return the number of an instance's checks; "" for those of the host."""
+        return len(self._of_service.get(service_id, ()))
+
     def node_checks(self) -> Iterator[Check]:
         """Yield the rows of the checks of the host itself."""
         return self.checks_of("")
@@ -207,12 +209,8 @@ class LocalState:
 
         Returns:
             Ids of checks that were removed.
-
-        Raises:
-            Rejected: The host has the largest number of services or checks already.
         """
         registered = row = msgspec.structs.replace(definition.service, node=self.node.name)
-        self._refuse_overflow(row.id, definition.checks)
         before = self.services.get(row.id)
         if before and row.enable_tag_override and row.tags == before.registered.tags:
             row = msgspec.structs.replace(row, tags=before.row.tags)
@@ -255,12 +253,10 @@ class LocalState:
         """Register a check of the host or of one of its instances.
 
         Raises:
-            Rejected: The instance is unknown, or there are too many checks.
+            Rejected: The instance is unknown.
         """
         if check.service_id and check.service_id not in self.services:
             raise Rejected(f'ServiceID "{check.service_id}" does not exist')
-        if check.check_id not in self.checks and len(self.checks) >= CHECKS_MAX:
-            raise Rejected(f"this host has {CHECKS_MAX} checks; it may not have more")
         self._put(check, source, now_s)
 
     def remove_check(self, check_id: str) -> bool:
@@ -402,13 +398,6 @@ class LocalState:
             siblings.pop(check.definition.check_id, None)
             if not siblings:
                 del self._of_service[check.definition.service_id]
-
-    def _refuse_overflow(self, service_id: str, checks: tuple[CheckDefinition, ...]) -> None:
-        if service_id not in self.services and len(self.services) >= SERVICES_MAX:
-            raise Rejected(f"this host has {SERVICES_MAX} services; it may not have more")
-        new = sum(check.check_id not in self.checks for check in checks)
-        if len(self.checks) + new > CHECKS_MAX:
-            raise Rejected(f"this host may not have more than {CHECKS_MAX} checks")
 
     def _build_row(self, check: LocalCheck) -> Check:
         definition = check.definition
