@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -13,6 +14,7 @@ import structlog
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
+from raftreg.background import keep_running, run_logged
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings, join_host_port
@@ -234,7 +236,7 @@ class AgentApp:
         """
         if self._saved is not None:
             self._saved.load()
-            self._loops.append(tasks.create_task(self._saved.run()))
+            self._keep_running(tasks, "saved view", self._saved.run)
         replaces = self._consul is not None and self._consul.runs
         if self._consul is not None and replaces:
             await self._consul.adopt()
@@ -244,9 +246,12 @@ class AgentApp:
             self._loops.append(tasks.create_task(self._replace(self._consul, tasks)))
         else:
             await self._listen()
-        self._loops.append(tasks.create_task(self._dns_identity.keep_fresh(self._dns_view)))
-        self._loops.append(tasks.create_task(report_denials(self.access, self._sync_client)))
-        self._loops.append(tasks.create_task(self.view.run()))
+        for name, run in (
+            ("DNS token", partial(self._dns_identity.keep_fresh, self._dns_view)),
+            ("denials", partial(report_denials, self.access, self._sync_client)),
+            ("view", self.view.run),
+        ):
+            self._keep_running(tasks, name, run)
         self._loops.append(tasks.create_task(self._end_when_refused()))
         if self.settings.dns_port >= 0:
             self._loops.append(tasks.create_task(self._serve_dns()))
@@ -258,6 +263,12 @@ class AgentApp:
                 consequence="nothing is registered or resolved yet",
                 remedy="start with --join SERVER, or PUT /v1/agent/join/SERVER",
             )
+
+    def _keep_running(
+        self, tasks: asyncio.TaskGroup, name: str, run: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Start a loop that ends with the agent, and whose errors do not end the agent."""
+        self._loops.append(tasks.create_task(keep_running(name, run), name=name))
 
     async def _replace(self, consul: ConsulAgent, tasks: asyncio.TaskGroup) -> None:
         """Open the HTTP listener as soon as Consul's agent on this host has closed its own."""
@@ -276,7 +287,7 @@ class AgentApp:
             self._source,
             self.proxy,
             self._meter,
-            tasks.create_task,
+            lambda work: tasks.create_task(run_logged("fast path", work)),
             self.access,
         )
         self._http = http_listener(

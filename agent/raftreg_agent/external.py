@@ -25,6 +25,7 @@ from typing import Any, Protocol
 import msgspec
 import structlog
 
+from raftreg.background import keep_running, run_logged
 from raftreg.clock import Clock
 from raftreg.config import ExternalCheckSettings
 from raftreg.core.catalog import Catalog
@@ -176,7 +177,8 @@ class ExternalChecks:
             tasks: Owns the tasks of probes and writes.
         """
         self._tasks = tasks
-        scheduling = tasks.create_task(self._scheduler.run(tasks), name="external checks")
+        self._all_changed = True  # a run that has failed has given up its checks
+        scheduling = tasks.create_task(keep_running("probes", lambda: self._scheduler.run(tasks)))
         try:
             while True:
                 self.step()
@@ -384,7 +386,7 @@ class ExternalChecks:
 
         async def written() -> None:
             try:
-                await work
+                await run_logged("result of an external check", work)
             finally:
                 check.writing = False
 

@@ -9,6 +9,7 @@ from random import Random, SystemRandom
 
 import structlog
 
+from raftreg.background import keep_running
 from raftreg.clock import Clock, SystemClock
 from raftreg.config import AgentSettings
 from raftreg.durable import for_this_process
@@ -79,7 +80,8 @@ async def _run(
     leave = False
     try:
         await app.start(tasks)
-        tasks_here.append(tasks.create_task(reload_on(hangup, app.local)))
+        reloading = keep_running("reload", lambda: reload_on(hangup, app.local))
+        tasks_here.append(tasks.create_task(reloading))
         tasks_here.append(tasks.create_task(_end_with(app.local, ending)))
         sd_notify(READY)
         if ready is not None:

@@ -24,6 +24,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
+from raftreg.background import keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
@@ -103,7 +104,7 @@ class ConsulAgent:
     @asynccontextmanager
     async def following(self, tasks: asyncio.TaskGroup) -> AsyncIterator[None]:
         """Follow changes of registrations and TTL checks while a block waits for the ports."""
-        task = tasks.create_task(self._follow())
+        task = tasks.create_task(keep_running("Consul's agent", self._follow))
         try:
             yield
         finally:

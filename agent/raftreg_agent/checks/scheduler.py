@@ -9,6 +9,7 @@ from random import Random
 
 import structlog
 
+from raftreg.background import logged_errors
 from raftreg.clock import Clock
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.schema.checks import CheckDefinition, CheckKind
@@ -126,7 +127,8 @@ class CheckScheduler:
             if check is not None:
                 self._waiting[check.kind in PROGRAMS].append(check_id)
             else:
-                self._expired(check_id)
+                with logged_errors("end of a TTL"):  # the other checks are off the schedule, too
+                    self._expired(check_id)
         programs, others = self._waiting[True], self._waiting[False]
         while programs and len(self._programs) < PROGRAMS_MAX:
             self._start(programs.popleft())
@@ -162,7 +164,8 @@ class CheckScheduler:
         del self._running[check.check_id]
         self._programs.discard(check.check_id)
         self.probes_total += 1
-        self._observed(check.check_id, result)
+        with logged_errors("result of a check"):
+            self._observed(check.check_id, result)
         if check.check_id in self._definitions:
             now_s = self._clock.monotonic()
             self._set(check.check_id, max(now_s, started_s + check.interval_s))
