@@ -77,8 +77,8 @@ class Watch(Stepwise):
     """
 
     name = "watch"
-    #: The stream is for agents. One that does not name its node needs this right for its address.
-    rules = 'node_prefix "" { policy = "write" }'
+    #: The stream is for agents. One that does not name its node needs the right to its address.
+    rules = 'node_prefix "" { policy = "write" } service_prefix "" { policy = "read" }'
     timeout_s = 15.0
 
     def __init__(

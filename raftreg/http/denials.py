@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -16,7 +16,9 @@ GROUPS_MAX: Final = 1000
 KEPT_S: Final = 24 * 3600.0
 #: Limit for a report in JSON.
 REPORT_BYTES_MAX: Final = 4 * 1024 * 1024
-_NAME_CHARS_MAX: Final = 512
+#: Longer texts are cut.
+TEXT_CHARS_MAX: Final = 512
+_WORD_CHARS_MAX: Final = 64
 
 
 class Missing(NamedTuple):
@@ -51,7 +53,7 @@ class Denial(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     level: Level
     below: bool = False
-    times: int
+    times: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
     last_ms: int
 
 
@@ -75,8 +77,8 @@ class Denials:
 
     def count(self, principal: Principal, source: str, missing: Missing) -> None:
         """Count a denial."""
-        if len(missing.name) > _NAME_CHARS_MAX:
-            missing = missing._replace(name=missing.name[:_NAME_CHARS_MAX], below=True)
+        if len(missing.name) > TEXT_CHARS_MAX:
+            missing = missing._replace(name=missing.name[:TEXT_CHARS_MAX], below=True)
         group = _Group((principal.accessor, principal.description), source, missing)
         times, _ = self._groups.pop(group, (0, 0))
         self._groups[group] = (times + 1, self._now_ms())
@@ -110,9 +112,18 @@ def encode_report(denials: Iterable[Denial]) -> bytes:
 
 
 def read_report(data: bytes) -> list[Denial]:
-    """Decode a report.
+    """Decode a report, and cut it to `GROUPS_MAX` denials with short texts.
 
     Raises:
         msgspec.DecodeError: It is invalid.
     """
-    return msgspec.json.decode(data, type=list[Denial])[:GROUPS_MAX]
+    return [
+        msgspec.structs.replace(
+            each,
+            accessor=each.accessor[:_WORD_CHARS_MAX],
+            description=each.description[:TEXT_CHARS_MAX],
+            source=each.source[:_WORD_CHARS_MAX],
+            name=each.name[:TEXT_CHARS_MAX],
+        )
+        for each in msgspec.json.decode(data, type=list[Denial])[:GROUPS_MAX]
+    ]

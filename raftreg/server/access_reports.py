@@ -20,7 +20,7 @@ import structlog
 from raftreg.clock import Clock
 from raftreg.core.changes import Topic
 from raftreg.errors import Conflict, RaftregError
-from raftreg.http.denials import GROUPS_MAX, KEPT_S, Denial, Denials
+from raftreg.http.denials import GROUPS_MAX, KEPT_S, TEXT_CHARS_MAX, Denial, Denials
 from raftreg.raft.api import ReplicaAPI
 from raftreg.server.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.machine import RegistryMachine
@@ -189,6 +189,7 @@ class AccessReports:
     # -- on the leader ---------------------------------------------------------------------------
 
     async def _take(self, report: Report) -> bool:
+        report = msgspec.structs.replace(report, node=report.node[:TEXT_CHARS_MAX])
         key = report.server or f"agent {report.node}"  # the agent of a server has the same node
         if key in self._reports:
             self._forget(key)

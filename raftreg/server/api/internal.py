@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -103,12 +104,12 @@ class Internal(Endpoints):
             sync = (_msgpack_syncs if _is_msgpack(request) else _json_syncs).decode(body)
         except msgspec.DecodeError as error:
             raise InvalidRequest(f"Request decode failed: {error}") from error
-        command = sync.command()
         agent = authorization_of(request)
+        self._require_node(agent, sync.node)
+        command = sync.command()
         if agent.principal is None:
             await self._context.writes.run(request, command)
             return Reply(TRUE)
-        self._require_node(agent, command.node)
         authorizer = request.app[AUTHORIZER]
         denial = await _service_denial(authorizer, agent, sync.tokens or {})
         catalog = self._context.machine.state.catalog
@@ -134,8 +135,12 @@ class Internal(Endpoints):
 
     @undocumented(needs=BY_HANDLER)
     async def view(self, request: web.Request) -> web.StreamResponse:
-        """Stream the content of a view (see `raftreg.server.viewfeed`)."""
-        self._require_agent(request)
+        """Stream the content of a view (see `raftreg.server.viewfeed`).
+
+        The content is not filtered, so the right to write one node is not enough for it.
+        """
+        node = self._require_agent(request)
+        authorization_of(request).require_below(Resource.SERVICE, "", Level.READ)
         caller = WaitingCaller(request)
         request[UNTIMED] = True
         params = query_of(request)
@@ -145,7 +150,7 @@ class Internal(Endpoints):
         response.content_type = "application/octet-stream"
         await response.prepare(request)
         request[BEGUN] = response
-        old = self._context.access_reports.followed_by_old_agent(self._agent_of(request))
+        old = self._context.access_reports.followed_by_old_agent(node)
         with (
             contextlib.nullcontext() if DECIDES in params else old,
             contextlib.suppress(ConnectionError),  # the agent has disconnected
@@ -161,25 +166,22 @@ class Internal(Endpoints):
         await self._context.replica.read_index(self._context.settings.http.read_timeout_s)
         return Reply(dumps({"index": self._context.feed.newest}))
 
-    def _require_agent(self, request: web.Request) -> None:
-        """Check that the caller may write its node.
-
-        Raises:
-            PermissionDenied: It may not.
-        """
-        authorization_of(request).require(Resource.NODE, self._agent_of(request), Level.WRITE)
-
-    def _agent_of(self, request: web.Request) -> str:
-        """Return the node of an agent.
+    def _require_agent(self, request: web.Request) -> str:
+        """Check that the caller may write its node, and return the name of the node.
 
         Agents of earlier versions do not name it. Then it is the node with their address, or else
         the address.
+
+        Raises:
+            PermissionDenied: It may not. The text has no name that the caller did not send.
         """
-        if name := agent_of(request):
-            return name
-        address = address_of(request)
-        nodes = self._context.machine.state.catalog.nodes.values()
-        return next((node.name for node in nodes if node.address == address), address)
+        access, named, address = authorization_of(request), agent_of(request), address_of(request)
+        node = named or address
+        if not named and access.rights.allows_any(Resource.NODE, Level.WRITE):
+            nodes = self._context.machine.state.catalog.nodes.values()
+            node = next((each.name for each in nodes if each.address == address), address)
+        access.require(Resource.NODE, node, Level.WRITE, (Resource.NODE, named or address))
+        return node
 
     async def _be_new_enough(self, index: int, epoch: str) -> None:
         """Make sure that no view is replaced by an older state, as a restarted server has.
@@ -203,7 +205,7 @@ class _Stream:
     Args:
         context: The parts of the server.
         response: Takes the frames.
-        check: Called with each beat. It raises an error when the rights of the agent have changed.
+        check: Called before each write. It raises an error when the agent's rights have changed.
     """
 
     def __init__(
@@ -231,7 +233,6 @@ class _Stream:
             now = self._context.clock.monotonic()
             if now >= self._beat_at_s:
                 self._beat_at_s = now + BEAT_S
-                self._check()
                 frames.append(self._beat(index))
             if frames:
                 await self._write(frames)
@@ -258,6 +259,7 @@ class _Stream:
         """
         async with asyncio.timeout(SEND_TIMEOUT_S):
             for start in range(0, len(frames), 64):
+                self._check()
                 await self._response.write(b"".join(frames[start : start + 64]))
 
 
@@ -273,20 +275,21 @@ async def _service_denial(
         agent: Rights of the agent.
         tokens: See `NodeSyncRequest.tokens`.
     """
+    # One confirmation of the state serves all tokens that are new at this server.
+    sent = (Token(secret, "registration") for secret in dict.fromkeys(tokens.values()))
+    if unknown := next((token for token in sent if authorizer.stored(token) is None), None):
+        with contextlib.suppress(AclNotFound):
+            await authorizer.authorize(unknown)
 
-    async def owner_of(secret: str) -> Authorization:
+    @cache
+    def owner_of(secret: str) -> Authorization:
         try:
-            return await authorizer.authorize(Token(secret, "registration"))
+            return authorizer.authorization(Token(secret, "registration"))
         except AclNotFound:  # it was deleted
             return agent
 
-    secrets = list(set(tokens.values()))
-    # Together, so that all unknown tokens wait for the same confirmation of the state.
-    found = await asyncio.gather(*map(owner_of, secrets))
-    owners = dict(zip(secrets, found, strict=True))
-
     def denial(key: str, service: str) -> str:
-        owner = owners.get(tokens.get(key, ""), agent)
+        owner = owner_of(tokens[key]) if key in tokens else agent
         assert owner.principal is not None
         assert agent.principal is not None
         if agent.principal.rights.allows(Resource.SERVICE, service, Level.WRITE):
