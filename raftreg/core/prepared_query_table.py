@@ -5,6 +5,7 @@ Names are compared without letter case, as in DNS (RFC 4343).
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 
 from raftreg.core.sizes import size_of
@@ -30,6 +31,8 @@ class PreparedQueryTable:
         self.size_bytes = 0
         self._named: dict[str, str] = {}
         self._templates: dict[str, str] = {}
+        #: Number of templates by the length of their name.
+        self._template_lengths: Counter[int] = Counter()
         self._of_session: dict[str, set[str]] = {}
 
     def load(self, rows: Iterable[PreparedQuery], *, changed: int, deleted: int) -> None:
@@ -56,6 +59,7 @@ class PreparedQueryTable:
             self._named[folded] = row.id
         if row.template.type:
             self._templates[folded] = row.id
+            self._template_lengths[len(folded)] += 1
         if row.session:
             self._of_session.setdefault(row.session, set()).add(row.id)
 
@@ -71,6 +75,7 @@ class PreparedQueryTable:
             del self._named[folded]
         if row.template.type:
             del self._templates[folded]
+            self._template_lengths -= Counter([len(folded)])
         if row.session:
             ids = self._of_session[row.session]
             ids.discard(row.id)
@@ -97,6 +102,6 @@ class PreparedQueryTable:
         """
         folded = name.lower()
         query_id = self._named.get(folded)
-        for length in range(len(folded), -1, -1):
+        for length in sorted(self._template_lengths, reverse=True) if query_id is None else ():
             query_id = query_id or self._templates.get(folded[:length])
         return None if query_id is None else self.rows[query_id]

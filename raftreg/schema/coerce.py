@@ -41,7 +41,7 @@ from typing import (
 import msgspec
 
 from raftreg.core.config.entries.common import DURATION, EXACT
-from raftreg.core.patterns import compile_pattern
+from raftreg.core.patterns import check_pattern
 from raftreg.core.results import quoted
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest
@@ -285,7 +285,7 @@ def _normalized(name: str, value: Any, where: str) -> Any:
     """Check and normalize values by rules that types can't express."""
     if name in _PATTERNS and isinstance(value, str):
         try:
-            compile_pattern(value)
+            check_pattern(value)
         except InvalidRequest as error:
             raise InvalidRequest(f"{where}: {error.message}") from error
     if name == "Methods" and isinstance(value, list):

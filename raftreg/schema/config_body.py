@@ -24,6 +24,7 @@ from raftreg.core.config.entries import (
     SERVICE_RESOLVER,
 )
 from raftreg.core.config.entry_rules import ONLY_NAMES
+from raftreg.core.patterns import ENTRY_INSTRUCTIONS_MAX, pattern_budget
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.model import ConfigEntry
@@ -57,8 +58,9 @@ def config_entry(obj: object, *, kind: str = "") -> ConfigEntry:
     if not name:
         raise InvalidRequest(f"Request decoding failed: {found}: Name is required")
     try:
-        body = typed(KINDS[found], {**obj, **({} if "kind" in named else {"Kind": found})})
-        _normalize(found, body)
+        with pattern_budget(ENTRY_INSTRUCTIONS_MAX):
+            body = typed(KINDS[found], {**obj, **({} if "kind" in named else {"Kind": found})})
+            _normalize(found, body)
     except InvalidRequest as error:
         raise InvalidRequest(f"{found} {quoted(name)}: {error.message}") from error
     if body.pop("Kind") != found:

@@ -7,29 +7,42 @@ Grammar, operators and errors follow Consul's documentation
     Service.Meta.env == "prod" and not ("canary" in Service.Tags or Node.Meta["zone"] is empty)
 
 `and` binds tighter than `or`, and `not` tighter than `and`. Regular expressions are those of RE2
-(https://github.com/google/re2), whose time is linear in the text, so that a filter can't stall a
-server.
+(https://github.com/google/re2). The patterns of a filter share a budget, and so do all its
+comparisons with one row (`raftreg.core.patterns`). Long lists are filtered in slices (`selected`).
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
-from raftreg.core.patterns import compile_pattern
+from raftreg.core.patterns import (
+    STEPS_MAX,
+    check_pattern,
+    compile_pattern,
+    pattern_budget,
+    steps_per_char,
+)
 from raftreg.errors import InvalidRequest
 from raftreg.schema.filter_fields import Bool, Field, Integer, Struct, Text
 
+_S = TypeVar("_S")
+_R = TypeVar("_R", bound=Mapping[str, Any])
 Row = Mapping[str, Any]
 Predicate = Callable[[Row], bool]
 
 EXPRESSION_CHARS_MAX: Final = 16 * 1024
 DEPTH_MAX: Final = 64
 MATCHES_MAX: Final = 512
+#: Work of one comparison, and of one call of RE2, in the unit of `STEPS_MAX`.
+_COMPARISON_STEPS: Final = 128
+_SEARCH_STEPS: Final = 1_024
+#: Longer expressions are not cached.
+_KEPT_CHARS_MAX: Final = 512
 
 _PREFIX = "Failed to create boolean expression evaluator: "
 
@@ -51,6 +64,8 @@ _OPERATORS: Final = tuple(
         (r"\s+matches\s+", "Matches"),
     )
 )
+_WORDS: Final = {word: re.compile(rf"\s*\b{word}(?=[\s(])\s*") for word in ("and", "or")}
+_NOT = re.compile(r"not(?:\s+|(?=\())")
 _IN = re.compile(r"\s+(not\s+)?in\s+")
 _ESCAPE = re.compile(r"\\(?:([abfnrtv\\\"'])|x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|(.))", re.DOTALL)
 _ESCAPED = dict(zip("abfnrtv\\\"'", "\a\b\f\n\r\t\v\\\"'", strict=True))
@@ -121,7 +136,7 @@ class _Parser:
 
     def _word_between(self, word: str) -> bool:
         """Consume `word` if it has space or a parenthesis on both sides."""
-        found = re.compile(rf"\s*\b{word}(?=[\s(])\s*").match(self._text, self._at)
+        found = _WORDS[word].match(self._text, self._at)
         if found is None or not (found[0][:1].isspace() or self._text[self._at - 1] == ")"):
             return False
         self._at = found.end()
@@ -130,7 +145,7 @@ class _Parser:
     def _not(self) -> _Expression:
         """Parse a comparison or a group, with any number of "not" before it."""
         negated = False
-        while found := re.compile(r"not(?:\s+|(?=\())").match(self._text, self._at):
+        while found := _NOT.match(self._text, self._at):
             negated, self._at = not negated, found.end()
         inner = self._grouped() if self._text[self._at : self._at + 1] == "(" else self._match()
         return _Not(inner) if negated else inner
@@ -249,9 +264,8 @@ class _Parser:
         return InvalidRequest(f"{_PREFIX}{line}:{column} ({self._at}): {what}")
 
 
-@lru_cache(maxsize=256)
 def compile_filter(text: str, fields: Struct) -> Predicate:
-    """Compile an expression. The empty one selects all rows.
+    """Compile an expression of a request. The empty one selects all rows.
 
     Args:
         text: The expression.
@@ -259,88 +273,168 @@ def compile_filter(text: str, fields: Struct) -> Predicate:
 
     Raises:
         InvalidRequest: The expression is malformed, or selects an unknown field, or an operator
-            does not fit its field.
+            does not fit its field, or its patterns are too large. The predicate raises it for a row
+            that needs too much work.
     """
     if not text:
-        return lambda row: True
+        return _always
+    with pattern_budget():
+        return _Filter(_parse(text), fields, check_pattern).holds
+
+
+def stored_filter(text: str, fields: Struct) -> Predicate:
+    """Compile an expression that `compile_filter` of this or an earlier version has accepted.
+
+    Its patterns have no budget, and a row that needs too much work is not selected.
+    """
+    holds = _Filter(_parse(text), fields, compile_pattern).holds if text else _always
+
+    def selects(row: Row) -> bool:
+        try:
+            return holds(row)
+        except InvalidRequest:
+            return False
+
+    return selects
+
+
+def selected(
+    sources: Iterable[_S], render: Callable[[_S], _R], holds: Predicate
+) -> Iterator[_R | None]:
+    """Render rows on demand, with None in place of each one that a filter does not select."""
+    rows = map(render, sources)
+    return rows if holds is _always else (row if holds(row) else None for row in rows)
+
+
+def _always(row: Row) -> bool:
+    del row
+    return True
+
+
+def _parse(text: str) -> _Expression:
     if len(text) > EXPRESSION_CHARS_MAX:
         raise InvalidRequest(
             f"{_PREFIX}{len(text)} characters, at most {EXPRESSION_CHARS_MAX} are allowed"
         )
-    return _compile(_Parser(text).parse(), fields)
+    return _parse_kept(text) if len(text) <= _KEPT_CHARS_MAX else _Parser(text).parse()
 
 
-def _compile(expression: _Expression, fields: Struct) -> Predicate:
-    """Return the predicate for a parsed expression; see `compile_filter` for the errors."""
-    match expression:
-        case _Match():
-            return _compile_match(expression, fields)
-        case _Not(inner):
-            positive = _compile(inner, fields)
-            return lambda row: not positive(row)
-        case _Both("and", parts):
-            every = [_compile(part, fields) for part in parts]
-            return lambda row: all(holds(row) for holds in every)
-        case _Both(_, parts):
-            some = [_compile(part, fields) for part in parts]
-            return lambda row: any(holds(row) for holds in some)
+@lru_cache(maxsize=256)
+def _parse_kept(text: str) -> _Expression:
+    return _Parser(text).parse()
 
 
-def _compile_match(match: _Match, fields: Struct) -> Predicate:
-    """Return the predicate for a comparison, after checking its field and operator."""
-    field: Field = fields
-    for depth, name in enumerate(match.path, 1):
-        inner = field.inner(name)
-        if inner is None:
-            shown = ".".join(match.path[:depth])
-            raise InvalidRequest(f'{_PREFIX}Selector "{shown}" is not valid')
-        field = inner
-    shown = ".".join(match.path)
-    if match.operator not in field.operators:
-        raise InvalidRequest(
-            f'{_PREFIX}Invalid match operator "{match.operator}" for selector "{shown}"'
-        )
-    test = _test(match, field, shown)
-    missing = match.operator in _HOLDS_WITHOUT
-    return lambda row: _matches_at(row, match.path, test, missing)
+class _Filter:
+    """A compiled expression, which counts the work for each row.
 
-
-def _matches_at(
-    value: Any, path: tuple[str, ...], test: Callable[[Any], bool], missing: bool
-) -> bool:
-    """Follow the path and test the value there. In a list of records, one match is enough.
-
-    `missing` is the result for a row that lacks a part of the path.
+    Args:
+        expression: The parsed expression.
+        fields: Fields of the rows.
+        check: Called with each pattern before it is compiled.
     """
-    for depth, name in enumerate(path):
-        if isinstance(value, list):
-            return any(_matches_at(item, path[depth:], test, missing) for item in value)
-        if not isinstance(value, Mapping) or name not in value:
-            return missing
-        value = value[name]
-    return test(value)
 
+    def __init__(
+        self, expression: _Expression, fields: Struct, check: Callable[[str], object]
+    ) -> None:
+        self._fields = fields
+        self._check = check
+        self._steps = 0
+        self._predicate = self._compile(expression)
 
-def _test(match: _Match, field: Field, shown: str) -> Callable[[Any], bool]:
-    """Return the test of a value for an operator."""
-    negative = match.operator.startswith(("Not ", "Is Not "))
-    positive = _positive(match, field, shown)
-    return (lambda value: not positive(value)) if negative else positive
+    def holds(self, row: Row) -> bool:
+        """Return whether the expression selects a row."""
+        self._steps = 0
+        return self._predicate(row)
 
+    def _spend(self, steps: int) -> None:
+        self._steps += steps
+        if self._steps > STEPS_MAX:
+            raise InvalidRequest(
+                "the filter needs too much work for one row: use fewer comparisons or shorter "
+                "regular expressions"
+            )
 
-def _positive(match: _Match, field: Field, shown: str) -> Callable[[Any], bool]:
-    """Return the test for an operator without its "not"."""
-    raw = match.value
-    if raw is None:
-        return lambda value: not value
-    if match.operator.endswith("Matches"):
-        pattern = _pattern(raw)
-        return lambda value: pattern.search(value or "") is not None
-    if match.operator.endswith("In"):
-        return lambda value: raw in (value or "")
-    wanted = _coerce(raw, field, shown)
-    empty = "" if isinstance(field, Text) else None
-    return lambda value: (empty if value is None else value) == wanted
+    def _compile(self, expression: _Expression) -> Predicate:
+        match expression:
+            case _Match():
+                return self._compile_match(expression)
+            case _Not(inner):
+                positive = self._compile(inner)
+                return lambda row: not positive(row)
+            case _Both("and", parts):
+                every = [self._compile(part) for part in parts]
+                return lambda row: all(holds(row) for holds in every)
+            case _Both(_, parts):
+                some = [self._compile(part) for part in parts]
+                return lambda row: any(holds(row) for holds in some)
+
+    def _compile_match(self, match: _Match) -> Predicate:
+        """Return the predicate for a comparison, after checking its field and operator."""
+        field: Field = self._fields
+        for depth, name in enumerate(match.path, 1):
+            inner = field.inner(name)
+            if inner is None:
+                shown = ".".join(match.path[:depth])
+                raise InvalidRequest(f'{_PREFIX}Selector "{shown}" is not valid')
+            field = inner
+        shown = ".".join(match.path)
+        if match.operator not in field.operators:
+            raise InvalidRequest(
+                f'{_PREFIX}Invalid match operator "{match.operator}" for selector "{shown}"'
+            )
+        positive = self._positive(match, field, shown)
+        is_negative = match.operator.startswith(("Not ", "Is Not "))
+        test = (lambda value: not positive(value)) if is_negative else positive
+        missing = match.operator in _HOLDS_WITHOUT
+        return lambda row: self._matches_at(row, match.path, test, missing)
+
+    def _matches_at(
+        self, value: Any, path: tuple[str, ...], test: Callable[[Any], bool], missing: bool
+    ) -> bool:
+        """Follow the path and test the value there. In a list of records, one match is enough.
+
+        `missing` is the result for a row that lacks a part of the path.
+        """
+        self._spend(_COMPARISON_STEPS)
+        for depth, name in enumerate(path):
+            if isinstance(value, list):
+                return any(self._matches_at(item, path[depth:], test, missing) for item in value)
+            if not isinstance(value, dict) or name not in value:
+                return missing
+            value = value[name]
+        return test(value)
+
+    def _positive(self, match: _Match, field: Field, shown: str) -> Callable[[Any], bool]:
+        """Return the test for an operator without its "not"."""
+        raw = match.value
+        if raw is None:
+            return lambda value: not value
+        if match.operator.endswith("Matches"):
+            return self._search(raw)
+        if match.operator.endswith("In"):
+
+            def contains(value: Any) -> bool:
+                self._spend(len(value or ""))
+                return raw in (value or "")
+
+            return contains
+        wanted = _coerce(raw, field, shown)
+        empty = "" if isinstance(field, Text) else None
+        return lambda value: (empty if value is None else value) == wanted
+
+    def _search(self, raw: str) -> Callable[[Any], bool]:
+        """Return the test for a regular expression. Its errors begin like all errors of filters."""
+        try:
+            self._check(raw)
+            pattern, steps = compile_pattern(raw), steps_per_char(raw)
+        except InvalidRequest as error:
+            raise InvalidRequest(f"{_PREFIX}{error.message}") from error
+
+        def matches(value: Any) -> bool:
+            self._spend(_SEARCH_STEPS + steps * len(value or ""))
+            return pattern.search(value or "") is not None
+
+        return matches
 
 
 def _coerce(raw: str, field: Field, shown: str) -> str | int | bool:
@@ -360,11 +454,3 @@ def _coerce(raw: str, field: Field, shown: str) -> str | int | bool:
     raise InvalidRequest(
         f'{_PREFIX}Failed to coerce value "{raw[:100]}" for selector "{shown}": invalid syntax'
     )
-
-
-def _pattern(raw: str) -> Any:
-    """Compile a regular expression. Its errors begin like all errors of filters."""
-    try:
-        return compile_pattern(raw)
-    except InvalidRequest as error:
-        raise InvalidRequest(f"{_PREFIX}{error.message}") from error

@@ -26,7 +26,7 @@ from raftreg.core.rows import mesh_service
 from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.model import SERVER_SERVICE, Check, Node, ServiceInstance, Status, Weights
 from raftreg.schema.catalog_json import health_entry_json
-from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter import stored_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 from raftreg.schema.proxies import CONNECT_PROXY, steps_aside
 
@@ -80,7 +80,7 @@ class Endpoints:
     def __init__(self, wanted: Instances) -> None:
         self._wanted = wanted
         expression = wanted.filter
-        self._admits = compile_filter(expression, HEALTH_ENTRY) if expression else None
+        self._admits = stored_filter(expression, HEALTH_ENTRY) if expression else None
         self._known: dict[tuple[str, str], tuple[_Rows, Endpoint | None]] = {}
 
     def read(self, catalog: Catalog) -> tuple[Endpoint, ...]:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from uuid import UUID
 
 from raftreg.core.events import Event
-from raftreg.core.patterns import compile_pattern
+from raftreg.core.patterns import check_pattern, compile_pattern
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
 
@@ -31,7 +31,7 @@ def check_filters(event: Event) -> None:
         ("tag", event.tag_filter),
     ):
         try:
-            compile_pattern(raw)
+            check_pattern(raw)
         except InvalidRequest as error:
             raise InvalidRequest(f"Invalid {what} filter: {error.message}") from error
 

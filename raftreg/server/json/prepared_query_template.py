@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.core.patterns import compile_pattern
+from raftreg.core.patterns import STEPS_MAX, check_pattern, compile_pattern, steps_per_char
 from raftreg.errors import InvalidRequest
 from raftreg.model import PreparedQuery, QueryFailover, QueryService, QueryTarget
 
@@ -59,7 +59,7 @@ def check_template(query: PreparedQuery) -> None:
         raise InvalidRequest(f"Bad Template.Type '{template.type[:64]}'")
     if template.regexp:
         try:
-            compile_pattern(template.regexp)
+            check_pattern(template.regexp)
         except InvalidRequest as error:
             raise InvalidRequest(f"Bad Regexp: {error.message}") from error
     _mapped(query.service, _checked)
@@ -98,10 +98,15 @@ def _suffix(name: str, prefix: str) -> str:
 
 
 def _matches(regexp: str, name: str) -> Sequence[str]:
-    """Return the match of the expression and its groups; () if it does not match."""
+    """Return the match of the expression and its groups; () if it does not match.
+
+    A name that would need too much work does not match.
+    """
     if not regexp:
         return ()
     try:
+        if steps_per_char(regexp) * len(name) > STEPS_MAX:
+            return ()
         found = compile_pattern(regexp).search(name)
     except InvalidRequest:  # accepted by another version of RE2
         return ()

@@ -13,7 +13,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.mesh.rollout.entries import StoredRollout
 from raftreg.model import Status
 from raftreg.schema.catalog_json import health_entry_json
-from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter import stored_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 
 
@@ -91,7 +91,7 @@ def _entries(state: State, service: str) -> Sequence[ServiceEntry]:
 def _matcher(expression: str) -> Callable[[ServiceEntry], bool]:
     """Return the function for the filter of a subset; no instance matches an invalid filter."""
     try:
-        matches = compile_filter(expression, HEALTH_ENTRY)
+        matches = stored_filter(expression, HEALTH_ENTRY)
     except InvalidRequest:  # possible after the restore of a foreign snapshot
         return lambda _: False
     return lambda each: matches(health_entry_json(each.node, each.service, each.checks))
