@@ -17,8 +17,9 @@ from raftreg.http.params import Consistency, ReadOptions, read_options
 from raftreg.http.reads.delta_queries import can_follow, catalog_follower
 from raftreg.http.reads.delta_streams import DeltaStreams, Followed, wants_events
 from raftreg.http.reads.discovery import ReadHead, discovery_routes
+from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_pages import service_pages_routes
-from raftreg.http.reads.watch import RenderedCache, WatchHub
+from raftreg.http.reads.watch import WatchHub
 from raftreg.http.request_options import query_of
 from raftreg_agent.view import CatalogView
 

@@ -38,12 +38,12 @@ from raftreg.http.problems import TooManyWatches
 from raftreg.http.reads.delta_streams import BEAT_S, relay, wants_events
 from raftreg.http.reply import (
     AGENT_HEADER,
-    GZIP_BYTES_MIN,
     GZIP_HEAD,
     Reply,
     gzip_bytes,
     header,
     header_value,
+    is_worth_packing,
     wants_gzip,
 )
 from raftreg.http.request_options import query_of
@@ -396,7 +396,7 @@ def _reply(
     if status not in _STATUSES:
         return web.Response(status=status, body=body, content_type=kind.partition(";")[0])
     kind_bytes, head = forwarded_head(headers)
-    if len(body) >= GZIP_BYTES_MIN and wants_gzip(request):
+    if is_worth_packing(body) and wants_gzip(request):
         body, head = gzip_bytes(body), head + GZIP_HEAD
     # Keep the server's date (RFC 9110, section 6.6.1): clients compare its clock with this host's.
     return Reply(body, status, kind_bytes, head, date=header_value(headers.get("Date", "")))

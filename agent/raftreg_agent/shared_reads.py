@@ -34,7 +34,7 @@ from raftreg.http.params import ReadOptions, query_from
 from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.reads.discovery import CatalogSource
 from raftreg.http.reads.watch import ALL
-from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, gzip_bytes
+from raftreg.http.reply import GZIP_HEAD, gzip_bytes, is_worth_packing
 from raftreg_agent.proxy import forwarded_head
 
 READS_MAX: Final = 4096
@@ -387,6 +387,6 @@ def whole_answer(response: Response, *, gzip: bool) -> PreparedResponse:
     headers.popall(INDEX_HEADER, None)
     kind, head = forwarded_head(headers)
     body = response.body
-    if gzip and len(body) >= GZIP_BYTES_MIN:
+    if gzip and is_worth_packing(body):
         body, head = gzip_bytes(body), head + GZIP_HEAD
     return PreparedResponse(body, response.status, kind, head)

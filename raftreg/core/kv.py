@@ -30,6 +30,8 @@ from raftreg.model import KV_TTL_MS_MAX, KV_TTL_MS_MIN, KVEntry
 
 #: True: done. False: the condition of the operation does not hold.
 WriteResult = bool | Refused
+#: A write drops all tombstones if their keys are longer than this together.
+TOMBSTONES_BYTES_MAX = 16 * 1024 * 1024
 
 
 def write(state: State, op: KVOp, changes: Changes) -> WriteResult:
@@ -105,6 +107,8 @@ def _store(
         if op.ttl_ms:
             state.kv.renew(op.key, state.time_ms + op.ttl_ms, changes.undo)
         return True
+    if state.kv.tombstones_bytes > TOMBSTONES_BYTES_MAX and state.level >= levels.LIMITS:
+        state.kv.forget_tombstones(index, changes.undo)
     entry = KVEntry(
         key=op.key,
         value=op.value,

@@ -13,14 +13,17 @@ if no rollback is needed.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable
 from functools import partial
 
 from sortedcontainers import SortedList
 
+from raftreg.core.key_ranges import KeyRange, prefix_range
+from raftreg.core.sorted_entries import Selection, SortedEntries
 from raftreg.model import KVEntry
 
+#: Approximate memory of an entry besides its key and value.
+ENTRY_BYTES = 256
 TOMBSTONES_MAX = 65_536
 #: Above this number of keys, deleting a prefix raises the floor instead of adding tombstones.
 TREE_TOMBSTONES_MAX = 1_024
@@ -28,16 +31,6 @@ TREE_TOMBSTONES_MAX = 1_024
 EXPIRED_TOGETHER_MAX = 256
 
 Undo = list[Callable[[], object]]
-
-
-def upper_bound(prefix: str) -> str | None:
-    """Return the smallest string above all strings with a prefix; None if there is no such string.
-
-    Strings are compared by code point. The result may contain a lone surrogate: only compare with
-    it.
-    """
-    head = prefix.rstrip(chr(sys.maxunicode))
-    return head[:-1] + chr(ord(head[-1]) + 1) if head else None
 
 
 class KVStore:
@@ -51,6 +44,9 @@ class KVStore:
         floor: Highest index of a dropped tombstone.
         held: Keys that each session has locked.
         deadlines: Cluster time in milliseconds at which each key with a TTL expires.
+        size_bytes: Approximate memory of all entries.
+        tombstones_bytes: Length of the keys of all tombstones.
+        on_hold: Called with a session and the change in the number of its locks; not by `load`.
     """
 
     def __init__(self) -> None:
@@ -59,7 +55,10 @@ class KVStore:
         self.floor = 0
         self.held: dict[str, set[str]] = {}
         self.deadlines: dict[str, int] = {}
-        self._keys: SortedList = SortedList()
+        self.size_bytes = 0
+        self.tombstones_bytes = 0
+        self.on_hold: Callable[[str, int], None] = lambda session, by: None
+        self._sorted = SortedEntries()
         self._tombstone_keys: SortedList = SortedList()
         #: (deadline, key), the earliest deadline first.
         self._by_deadline: SortedList = SortedList()
@@ -73,10 +72,10 @@ class KVStore:
     ) -> None:
         """Replace the whole content."""
         self.rows = {entry.key: entry for entry in entries}
-        self.tombstones = tombstones
         self.floor = floor
-        self._keys = SortedList(self.rows)
-        self._tombstone_keys = SortedList(tombstones)
+        self._sorted = SortedEntries(self.rows.values())
+        self.size_bytes = _size_bytes(self.under(""))
+        self._adopt_tombstones(tombstones, SortedList(tombstones))
         self.held = {}
         for entry in self.rows.values():
             if entry.session is not None:
@@ -87,24 +86,21 @@ class KVStore:
     def __len__(self) -> int:
         return len(self.rows)
 
-    def under(self, prefix: str) -> list[KVEntry]:
-        """Return the entries whose keys start with a prefix, in order."""
-        rows = self.rows
-        bound = upper_bound(prefix)
-        return [rows[key] for key in self._keys.irange(prefix, bound, inclusive=(True, False))]
+    def under(self, prefix: str) -> Selection:
+        """Return the entries whose keys start with a prefix."""
+        return self._sorted.select((prefix_range(prefix),))
 
-    def tombstones_under(self, prefix: str) -> Iterable[int]:
-        """Return the indexes of the tombstones of keys that start with a prefix."""
-        return map(self.tombstones.__getitem__, self.deleted_under(prefix))
+    def select(self, ranges: Iterable[KeyRange]) -> Selection:
+        """Return the entries in some ranges."""
+        return self._sorted.select(ranges)
 
-    def deleted_under(self, prefix: str) -> Iterable[str]:
-        """Return the keys with a tombstone that start with a prefix, in order."""
-        if not self.tombstones:
-            return ()
-        keys: Iterable[str] = self._tombstone_keys.irange(
-            prefix, upper_bound(prefix), inclusive=(True, False)
-        )
-        return keys
+    def last_deletion(self, ranges: Iterable[KeyRange]) -> int:
+        """Return the highest index of the tombstones in some ranges, and at least `floor`."""
+        index = self.floor
+        for start, end in ranges if self.tombstones else ():
+            keys = self._tombstone_keys.irange(start, end or None, inclusive=(True, False))
+            index = max(index, max(map(self.tombstones.__getitem__, keys), default=0))
+        return index
 
     def next_deadline_ms(self) -> int | None:
         """Return the earliest deadline in cluster time; None if no key has a TTL."""
@@ -162,13 +158,14 @@ class KVStore:
                 self.delete(entry, index, undo)
             return len(entries)
         self._raise_floor(index, undo)
-        first = self._keys.bisect_left(prefix)
-        del self._keys[first : first + len(entries)]
-        for entry in entries:
-            self._record(entry.key, undo)
-            del self.rows[entry.key]
-            self._hold(entry.key, entry.session, None)
-            self._set_deadline(entry.key, None)
+        self._forget_locks_and_deadlines(prefix, entries, undo)
+        if undo is not None:
+            undo.append(partial(self._revert_tree, entries, self._sorted.copy()))
+        self._sorted.remove_range(prefix_range(prefix))
+        self.size_bytes -= _size_bytes(entries)
+        rows = self.rows
+        for key in entries.names():
+            del rows[key]
         return len(entries)
 
     def renew(self, key: str, ends_ms: int, undo: Undo | None) -> None:
@@ -202,18 +199,36 @@ class KVStore:
             undo.append(partial(self._revert, key, self.rows.get(key), self.tombstones.get(key)))
 
     def _place(self, key: str, old: KVEntry | None, new: KVEntry | None) -> None:
-        """Write or delete a row, and update the sorted keys and the locks."""
+        """Write or delete a row, and update the order, the size and the locks."""
         if new is None:
             del self.rows[key]
-            self._keys.remove(key)
+            self._sorted.remove(key)
         else:
             self.rows[key] = new
-            if old is None:
-                self._keys.add(key)
+            self._sorted.put(new)
+            self.size_bytes += ENTRY_BYTES + len(key) + len(new.value)
+        if old is not None:
+            self.size_bytes -= ENTRY_BYTES + len(key) + len(old.value)
         before = old.session if old is not None else None
         after = new.session if new is not None else None
         if before != after:
             self._hold(key, before, after)
+
+    def _forget_locks_and_deadlines(self, prefix: str, tree: Selection, undo: Undo | None) -> None:
+        """Drop the locks and deadlines of a large tree of keys."""
+        for entry in [entry for entry in tree if entry.session] if self.held else ():
+            self._hold(entry.key, entry.session, None)
+            if undo is not None:
+                undo.append(partial(self._hold, entry.key, None, entry.session))
+        if not self.deadlines or self.deadlines.keys().isdisjoint(tree.names()):
+            return
+        if undo is not None:
+            undo.append(partial(self._adopt_deadlines, self.deadlines, self._by_deadline))
+        kept = [pair for pair in self._by_deadline if not pair[1].startswith(prefix)]
+        self._adopt_deadlines({key: at_ms for at_ms, key in kept}, SortedList(kept))
+
+    def _adopt_deadlines(self, deadlines: dict[str, int], by_deadline: SortedList) -> None:
+        self.deadlines, self._by_deadline = deadlines, by_deadline
 
     def _hold(self, key: str, before: str | None, after: str | None) -> None:
         """Record which session holds the lock of a key, before and after; None for no session."""
@@ -222,8 +237,10 @@ class KVStore:
             keys.discard(key)
             if not keys:
                 del self.held[before]
+            self.on_hold(before, -1)
         if after is not None:
             self.held.setdefault(after, set()).add(key)
+            self.on_hold(after, 1)
 
     def _set_deadline(self, key: str, at_ms: int | None) -> None:
         """Set the deadline of a key; None removes it."""
@@ -243,14 +260,17 @@ class KVStore:
             if index is None:
                 del self.tombstones[key]
                 self._tombstone_keys.remove(key)
+                self.tombstones_bytes -= len(key)
                 return
         elif index is not None:
             self._tombstone_keys.add(key)
+            self.tombstones_bytes += len(key)
         if index is not None:
             self.tombstones[key] = index
 
     def _adopt_tombstones(self, tombstones: dict[str, int], keys: SortedList) -> None:
         self.tombstones, self._tombstone_keys = tombstones, keys
+        self.tombstones_bytes = sum(map(len, tombstones))
 
     def _raise_floor(self, index: int, undo: Undo | None) -> None:
         if undo is not None:
@@ -261,3 +281,13 @@ class KVStore:
         """Undo a write: restore the former entry and tombstone of a key; None if there was none."""
         self._place(key, self.rows.get(key), entry)
         self._set_tombstone(key, tombstone)
+
+    def _revert_tree(self, tree: Selection, in_order: SortedEntries) -> None:
+        """Undo the deletion of a large tree. `in_order` has all entries from before it."""
+        self.rows.update(zip(tree.names(), tree, strict=True))
+        self._sorted = in_order
+        self.size_bytes += _size_bytes(tree)
+
+
+def _size_bytes(entries: Selection) -> int:
+    return ENTRY_BYTES * len(entries) + entries.text_bytes

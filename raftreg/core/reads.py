@@ -29,6 +29,8 @@ from raftreg.core.config.entry_history import Version
 from raftreg.core.config.entry_table import CHAIN_KINDS
 from raftreg.core.connect_ca import Authority
 from raftreg.core.events import Event
+from raftreg.core.key_ranges import KeyRange, prefix_range
+from raftreg.core.sorted_entries import Selection
 from raftreg.core.state import State
 from raftreg.model import Check, ConfigEntry, KVEntry, Node, ServiceInstance, Session, Status
 
@@ -99,36 +101,26 @@ def topics_kv(key: str) -> tuple[Topic, ...]:
     return (("kv", key),)
 
 
-def kv_list(state: State, prefix: str) -> Found[list[KVEntry]]:
-    """Return the entries with a prefix, by key."""
-    entries = state.kv.under(prefix)
-    index = max(
-        max((entry.modify_index for entry in entries), default=0),
-        max(state.kv.tombstones_under(prefix), default=0),
-        state.kv.floor,
-        state.index_floor,
-        1,
-    )
+def kv_list(
+    state: State, prefix: str, ranges: Sequence[KeyRange] | None = None
+) -> Found[Selection]:
+    """Return the entries with a prefix, by key.
+
+    Args:
+        state: The state.
+        prefix: The prefix.
+        ranges: The parts of the prefix's range that count, also for the index; None for all of it.
+    """
+    if ranges is None:
+        ranges = (prefix_range(prefix),)
+    entries = state.kv.select(ranges)
+    index = max(entries.newest(), state.kv.last_deletion(ranges), state.index_floor, 1)
     return Found(index, entries)
 
 
 def topics_kv_prefix(prefix: str) -> tuple[Topic, ...]:
-    """Return the topics of `kv_list` and `kv_keys`."""
+    """Return the topics of `kv_list`."""
     return (("kv-prefix", prefix),)
-
-
-def kv_keys(state: State, prefix: str, separator: str = "") -> Found[list[str]]:
-    """Return the keys with a prefix, cut after the first separator that follows the prefix."""
-    entries = kv_list(state, prefix)
-    keys = [entry.key for entry in entries.value]
-    if separator:
-        keys = list(dict.fromkeys(_cut(key, len(prefix), separator) for key in keys))
-    return Found(entries.index, keys)
-
-
-def _cut(key: str, start: int, separator: str) -> str:
-    at = key.find(separator, start)
-    return key if at < 0 else key[: at + len(separator)]
 
 
 # -- nodes -----------------------------------------------------------------------------------------

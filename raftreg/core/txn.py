@@ -5,7 +5,8 @@ As in Consul, a failed transaction reports every failed operation, not only the 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from itertools import chain
 from typing import assert_never
 
 import msgspec
@@ -14,6 +15,7 @@ from raftreg.core import kv, levels, registration, sessions
 from raftreg.core.changes import Changes
 from raftreg.core.commands import CatalogVerb, CheckOp, KVOp, KVVerb, NodeOp, ServiceOp, Txn
 from raftreg.core.results import Refused, TxnItem, TxnResult, quoted
+from raftreg.core.sorted_entries import Selection
 from raftreg.core.state import State
 from raftreg.model import TXN_OPERATIONS_MAX, Check, KVEntry, Node, ServiceInstance
 
@@ -23,8 +25,9 @@ _ROW_BYTES = 128
 OPERATIONS_MAX = 128
 
 Operation = KVOp | NodeOp | ServiceOp | CheckOp
+_Rows = tuple[TxnItem, ...] | Selection
 #: Rows for the response, or an error text.
-Answer = tuple[TxnItem, ...] | str
+Answer = _Rows | str
 
 
 def operations_max(state: State) -> int:
@@ -42,23 +45,23 @@ def run(state: State, command: Txn, changes: Changes) -> TxnResult | Refused:
     refused = _refusal(state, command)
     if refused is not None:
         return refused
-    items: list[TxnItem] = []
+    answers: list[_Rows] = []
     errors: list[tuple[int, str]] = []
     left_bytes = ANSWER_BYTES_MAX
     for number, operation in enumerate(command.operations):
         answer = _run(state, operation, changes)
         if not isinstance(answer, str):
-            left_bytes -= sum(map(_size_bytes, answer))
+            left_bytes -= _size_bytes(answer, state.level) if left_bytes >= 0 else 0
             if left_bytes < 0:
                 answer = f"the rows read hold more than {ANSWER_BYTES_MAX} bytes"
         if isinstance(answer, str):
             errors.append((number, answer))
         elif not errors:
-            items.extend(answer)
+            answers.append(answer)
     if errors:
         changes.roll_back()
         return TxnResult(ok=False, errors=tuple(errors))
-    return TxnResult(ok=True, results=tuple(items))
+    return TxnResult(ok=True, results=tuple(chain.from_iterable(map(_items, answers))))
 
 
 def _refusal(state: State, command: Txn) -> Refused | None:
@@ -71,11 +74,21 @@ def _refusal(state: State, command: Txn) -> Refused | None:
     return next(filter(None, (kv.owner_refusal(state, operation) for operation in keys)), None)
 
 
-def _size_bytes(item: TxnItem) -> int:
-    """Return the approximate size of a row in the response."""
-    if item.kv is None:
-        return _ROW_BYTES
-    return _ROW_BYTES + len(item.kv.key) + len(item.kv.value)
+def _size_bytes(rows: _Rows, level: int) -> int:
+    """Return the approximate size of rows in the response. Those of a tree are not read for it."""
+    size = _ROW_BYTES * len(rows)
+    if isinstance(rows, Selection):
+        return size + rows.text_bytes
+    for item in rows:
+        if item.kv is not None:
+            size += len(item.kv.key) + len(item.kv.value)
+        elif level >= levels.LIMITS:
+            size += len(msgspec.msgpack.encode(item))
+    return size
+
+
+def _items(rows: _Rows) -> Iterable[TxnItem]:
+    return (TxnItem(kv=entry) for entry in rows) if isinstance(rows, Selection) else rows
 
 
 def _run(state: State, operation: Operation, changes: Changes) -> Answer:
@@ -133,8 +146,8 @@ def _kv_get(state: State, op: KVOp) -> Answer:
 
 
 def _kv_get_tree(state: State, op: KVOp) -> Answer:
-    """Return the entries with a prefix; it is no error if there are none."""
-    return tuple(TxnItem(kv=entry) for entry in state.kv.under(op.key))
+    """Return the entries with a prefix in the operation's ranges; there may be none."""
+    return state.kv.under(op.key) if op.ranges is None else state.kv.select(op.ranges)
 
 
 def _kv_check_session(state: State, op: KVOp) -> Answer:

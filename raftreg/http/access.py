@@ -17,7 +17,7 @@ waits until these rows are up to date.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import takewhile
 from typing import ClassVar, Final, NamedTuple, TypeVar
 
@@ -27,9 +27,10 @@ from aiohttp import web
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import EVERYTHING, UNNAMED, Level, Resource, Rights
-from raftreg.core.access.visible import VisibleKeys, forbidden, named_by, visible
+from raftreg.core.access.visible import forbidden, named_by, visible
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic
+from raftreg.core.key_ranges import KeyRange, gaps, within
 from raftreg.core.kvstore import KVStore
 from raftreg.errors import Forbidden
 from raftreg.http.denials import Denials, Missing
@@ -237,16 +238,17 @@ class Authorization:
             return rows
         return [row for row in rows if self.shows(resource, name_of(row))]
 
-    def keys(self, keys: KVStore, prefix: str) -> KVStore:
-        """Return the keys with a prefix that the caller may read, for lists."""
-        principal = self.principal
-        if principal is None or principal.rights.allows_below(Resource.KEY, prefix, Level.READ):
-            return keys
-        return VisibleKeys(
-            keys,
-            lambda key: self.shows(Resource.KEY, key),
-            lambda key: not self._enforces or self.has(Resource.KEY, key, Level.READ),
-        )
+    def key_ranges(self, keys: KVStore, wanted: Sequence[KeyRange]) -> Sequence[KeyRange]:
+        """Return the parts of some ranges that a list shows to the caller; see `shows`."""
+        if self.principal is None:
+            return wanted
+        readable = [
+            part for span in wanted for part in within(self.principal.rights.readable_keys, span)
+        ]
+        others = gaps(readable)
+        for key in keys.select(part for span in wanted for part in within(others, span)).ends:
+            self.shows(Resource.KEY, key)  # the keys between them have their common prefix
+        return readable if self._enforces else wanted
 
     def visible(self, catalog: Catalog) -> Catalog:
         """Return a catalog with the rows that the caller may see.

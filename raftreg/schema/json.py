@@ -1,14 +1,31 @@
-"""JSON encoder and decoder, with a limit for nesting."""
+"""JSON encoder and decoder, with a limit for nesting.
+
+Long values are encoded in `pieces`. In such a value an iterator stands for a list whose rows are
+made on demand, and `Members` for an object. Either may yield None instead of a row: that is left
+out, and lets the caller pause.
+"""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
 
+import msgspec
 import orjson
 
 from raftreg.errors import InvalidRequest
 
 DEPTH_MAX = 64
+#: Lists and objects with more items are encoded item by item.
+_SHORT_MAX: Final = 32
+_SCALARS: Final = frozenset({str, int, float, bool, type(None)})
+_INDENT: Final = b"    "
+
+
+class Members(NamedTuple):
+    """An object whose pairs of name and value are made on demand."""
+
+    pairs: Iterable[tuple[str, Any] | None]
 
 
 def dumps(value: object, *, pretty: bool = False) -> bytes:
@@ -17,11 +34,69 @@ def dumps(value: object, *, pretty: bool = False) -> bytes:
     Raises:
         TypeError: The value has no JSON form.
     """
-    if not pretty:
-        return orjson.dumps(value)
-    import json  # noqa: PLC0415 - rarely used, and slow to import
+    return _indented(value, b"\n") + b"\n" if pretty else orjson.dumps(value)
 
-    return json.dumps(value, indent=4, ensure_ascii=False).encode() + b"\n"
+
+def pieces(value: object, *, pretty: bool = False) -> Iterator[bytes]:
+    """Yield the same bytes as `dumps`, a row at a time; b"" for a row that is left out."""
+    yield from _pieces(value, b"\n" if pretty else b"")
+    if pretty:
+        yield b"\n"
+
+
+def _pieces(value: Any, newline: bytes) -> Iterator[bytes]:
+    """Encode a value. `newline` is a line feed with the value's indentation; b"" for one line."""
+    if isinstance(value, Members):
+        return _items(value.pairs, b"{}", newline, skips=True)
+    if isinstance(value, dict) and _is_long(value):
+        return _items(value.items(), b"{}", newline, skips=False)
+    if isinstance(value, list | tuple | Iterator):
+        return _items(value, b"[]", newline, skips=isinstance(value, Iterator))
+    return iter((_indented(value, newline),))
+
+
+def _items(items: Iterable[Any], ends: bytes, newline: bytes, *, skips: bool) -> Iterator[bytes]:
+    """Encode the rows of a list or the pairs of an object; with `skips`, None is left out."""
+    inner, colon = (newline + _INDENT, b": ") if newline else (b"", b":")
+    before, comma, has_names = ends[:1] + inner, b"," + inner, ends == b"{}"
+    for item in items:
+        if item is None and skips:
+            yield b""
+            continue
+        value = item[1] if has_names else item
+        start = before + orjson.dumps(item[0]) + colon if has_names else before
+        if _is_long(value):
+            yield start
+            yield from _pieces(value, inner)
+        else:
+            yield start + (_indented(value, inner) if newline else orjson.dumps(value))
+        before = comma
+    yield newline + ends[1:] if before is comma else ends
+
+
+def _is_long(value: Any) -> bool:
+    """Return whether a value, or a member of it, has many items or makes them on demand."""
+    kind = type(value)
+    if kind is dict and len(value) <= _SHORT_MAX:
+        for member in value.values():  # noqa: SIM110 - twice as fast as `any`
+            if type(member) not in _SCALARS and _has_many(member):
+                return True
+        return False
+    return kind not in _SCALARS and _has_many(value)
+
+
+def _has_many(value: Any) -> bool:
+    if type(value) in (dict, list, tuple):
+        return len(value) > _SHORT_MAX
+    return isinstance(value, Members | Iterator)
+
+
+def _indented(value: object, newline: bytes) -> bytes:
+    """Encode a value at once; see `_pieces` for `newline`."""
+    data = orjson.dumps(value)
+    return (
+        msgspec.json.format(data, indent=len(_INDENT)).replace(b"\n", newline) if newline else data
+    )
 
 
 def loads(body: bytes) -> Any:

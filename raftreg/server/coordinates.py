@@ -8,7 +8,7 @@ lost, because the response to its next measurement says that its coordinate is u
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -27,6 +27,7 @@ from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import NodeCoordinate
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import Writes
+from raftreg.slices import listed
 
 PERIOD_S = 1.0
 BATCH_ROWS_MAX = 128
@@ -128,15 +129,16 @@ class NearSorter:
 
         def json(catalog: Catalog) -> Any:
             rows = query.json(catalog)
-            return self._sorted(rows, source) if isinstance(rows, list) else rows
+            return self._sorted(rows, source) if isinstance(rows, Iterator) else rows
 
         # A cached answer is valid until a coordinate changes.
         key = ("near", source, state.coordinates.changed, query.key)
         return msgspec.structs.replace(query, key=key, json=json)
 
-    def _sorted(self, rows: Sequence[Any], source: str) -> list[Any]:
+    def _sorted(self, made: Iterator[Any], source: str) -> Iterator[Any]:
+        rows = yield from listed(made)
         nodes = [_node_of(row) for row in rows]
-        return nearest_first(rows, nodes, source, self._machine.state.coordinates)
+        yield from nearest_first(rows, nodes, source, self._machine.state.coordinates)
 
 
 def _node_of(row: dict[str, Any]) -> str:

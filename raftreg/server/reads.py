@@ -21,7 +21,8 @@ from raftreg.core.state import State
 from raftreg.errors import NoLeader
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import ReadHead
-from raftreg.http.reads.watch import Indexed, RenderedCache, WatchHub, block
+from raftreg.http.reads.rendered import RenderedCache
+from raftreg.http.reads.watch import Indexed, WatchHub, block
 from raftreg.raft.api import ReplicaAPI
 from raftreg.server.machine import RegistryMachine
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftreg.core.access.visible import VisibleKeys
-from raftreg.core.kvstore import KVStore
+from raftreg.core.key_ranges import KeyRange, gaps, prefix_range, within
 from raftreg.errors import InvalidRequest
 
 #: Prefix of the keys with the figures of rollouts; the name of the service follows.
 ROLLOUTS: Final = "raftreg/rollouts/"
+_USERS: Final = gaps([prefix_range(ROLLOUTS)])
 
 
 def is_reserved(key: str) -> bool:
@@ -35,12 +35,8 @@ def check_not_reserved(key: str) -> None:
         )
 
 
-def users_keys(keys: KVStore, prefix: str) -> KVStore:
-    """Return the keys for a list of those with a prefix."""
-    if is_reserved(prefix) or not ROLLOUTS.startswith(prefix):
-        return keys
-    return VisibleKeys(keys, _is_users, _is_users)
-
-
-def _is_users(key: str) -> bool:
-    return not is_reserved(key)
+def users_ranges(prefix: str) -> list[KeyRange]:
+    """Return the ranges for a list of the keys with a prefix."""
+    if is_reserved(prefix):
+        return [prefix_range(prefix)]
+    return within(_USERS, prefix_range(prefix))

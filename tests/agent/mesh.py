@@ -28,7 +28,8 @@ from raftreg.http.middleware import Handler
 from raftreg.http.params import ReadOptions
 from raftreg.http.problems import problem, text_response
 from raftreg.http.reads.discovery import ReadHead, discovery_routes
-from raftreg.http.reads.watch import RenderedCache, WatchHub
+from raftreg.http.reads.rendered import RenderedCache
+from raftreg.http.reads.watch import WatchHub
 from raftreg.listening import AppRunner
 from raftreg.schema import json
 from raftreg.schema.view_frames import frame

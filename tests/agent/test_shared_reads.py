@@ -28,7 +28,8 @@ from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.params import query_from, read_options
 from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.reads.discovery import CatalogSource
-from raftreg.http.reads.watch import RenderedCache, WatchHub
+from raftreg.http.reads.rendered import RenderedCache
+from raftreg.http.reads.watch import WatchHub
 from raftreg_agent.shared_reads import SharedReadRoute, SharedReads
 
 PATH = "/v1/health/service/web"

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raftreg.core import kvstore, levels, reads
 from raftreg.core.commands import KVOp, KVVerb, ReapTombstones, SessionDestroy, Txn
-from raftreg.core.kvstore import KVStore, upper_bound
+from raftreg.core.kvstore import KVStore
 from raftreg.model import KVEntry
 from tests.core.registry_rig import Registry
 
@@ -203,9 +203,9 @@ def test_keys_are_cut_at_the_first_separator_behind_the_prefix() -> None:
     registry = Registry()
     for key in ("a/b/1", "a/b/2", "a/c", "a/d/e/f", "b"):
         registry.kv(KVVerb.SET, key)
-    assert reads.kv_keys(registry.state, "a/", "/").value == ["a/b/", "a/c", "a/d/"]
-    assert reads.kv_keys(registry.state, "", "/").value == ["a/", "b"]
-    assert reads.kv_keys(registry.state, "a/b").value == ["a/b/1", "a/b/2"]
+    assert list(registry.state.kv.under("a/").names("a/", "/")) == ["a/b/", "a/c", "a/d/"]
+    assert list(registry.state.kv.under("").names("", "/")) == ["a/", "b"]
+    assert list(registry.state.kv.under("a/b").names("a/b")) == ["a/b/1", "a/b/2"]
 
 
 def test_a_deletion_makes_a_second_session_wait_for_no_delay() -> None:
@@ -232,10 +232,3 @@ def test_a_prefix_selects_what_startswith_selects(keys: list[str], prefix: str) 
         found = [entry.key for entry in store.under(wanted)]
         assert found == sorted(key for key in store.rows if key.startswith(wanted))
     assert len(store) == len(store.rows)
-
-
-def test_nothing_is_above_the_highest_prefix() -> None:
-    """So it has no upper bound."""
-    assert upper_bound("") is None
-    assert upper_bound(chr(0x10FFFF)) is None
-    assert upper_bound("a" + chr(0x10FFFF)) == "b"

@@ -194,6 +194,12 @@ def filtered_watches(catalog: Catalog, meta: reads.MetaFilter) -> dict[str, Watc
     return found
 
 
+def tree(state: State, prefix: str) -> reads.Found[Any]:
+    """The keys with a prefix, as a list."""
+    found = reads.kv_list(state, prefix)
+    return reads.Found(found.index, list(found.value))
+
+
 def state_watches(state: State) -> dict[str, Watch]:
     """Every other query, likewise."""
     found: dict[str, Watch] = {
@@ -203,8 +209,7 @@ def state_watches(state: State) -> dict[str, Watch]:
         found[f"key {key}"] = (partial(reads.kv_get, state, key), reads.topics_kv(key))
     for prefix in world.PREFIXES:
         topics = reads.topics_kv_prefix(prefix)
-        found[f"tree {prefix}"] = (partial(reads.kv_list, state, prefix), topics)
-        found[f"keys {prefix}"] = (partial(reads.kv_keys, state, prefix, "/"), topics)
+        found[f"tree {prefix}"] = (partial(tree, state, prefix), topics)
     for name in (*world.SESSIONS, "none"):
         found[f"session {name}"] = (
             partial(reads.session_info, state, name),

@@ -291,7 +291,7 @@ def test_a_failure_brings_back_tombstones_and_lock_delays(monkeypatch: pytest.Mo
     registry.kv(KVVerb.DELETE, "dead")
     registry.kv(KVVerb.SET, "x")
     store, delays = registry.state.kv, dict(registry.state.lock_delays)
-    before = (dict(store.tombstones), store.floor, list(store.tombstones_under("")))
+    before = (dict(store.tombstones), store.floor, store.last_deletion([("", "")]))
     result = run(
         registry,
         kv(KVVerb.DELETE, "x"),
@@ -299,7 +299,7 @@ def test_a_failure_brings_back_tombstones_and_lock_delays(monkeypatch: pytest.Mo
         kv(KVVerb.GET, "none"),
     )
     assert not result.ok
-    after = (dict(store.tombstones), store.floor, list(store.tombstones_under("")))
+    after = (dict(store.tombstones), store.floor, store.last_deletion([("", "")]))
     assert after == before
     assert registry.state.lock_delays == delays
 

@@ -1,5 +1,7 @@
 """A catalog that hides rows answers like one in which these rows do not exist."""
 
+import json
+
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -11,6 +13,7 @@ from raftreg.core.rows import CatalogRows
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads import catalog_queries as queries
 from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.schema.json import pieces
 from tests.support.properties import examples
 
 NODES = ("n1", "n2", "N2", "prod-1")
@@ -49,6 +52,11 @@ rules = st.builds(
 rights_of_callers = st.builds(
     Rights, st.lists(rules, max_size=6), st.sampled_from([Level.DENY, Level.WRITE])
 )
+
+
+def result(query, catalog):
+    """Return the JSON that a query makes on demand."""
+    return json.loads(b"".join(pieces(query.json(catalog))))
 
 
 @st.composite
@@ -124,15 +132,15 @@ def test_every_query_answers_as_if_forbidden_rows_did_not_exist(catalog, rights)
     for options in OPTIONS:
         for query in all_queries(options):
             shown = visible(catalog, rights)
-            assert query.json(shown) == query.json(rest), query.key
-            if query.json(catalog) != query.json(rest):
+            assert result(query, shown) == result(query, rest), query.key
+            if result(query, catalog) != result(query, rest):
                 assert list(forbidden(shown)), query.key
         for name in ("web", "api"):
             for make in (queries.catalog_connect_query, queries.health_connect_query):
                 query = make(name, options)
                 readable = rights.allows(Resource.SERVICE, name, READABLE)
-                expected = query.json(rest) if readable else []
-                assert query.json(visible(catalog, rights)) == expected
+                expected = result(query, rest) if readable else []
+                assert result(query, visible(catalog, rights)) == expected
 
 
 @settings(max_examples=examples(60), deadline=None)
@@ -154,8 +162,8 @@ def test_a_hidden_name_has_the_index_of_a_missing_one(catalog, rights):
 def test_audit_mode_shows_everything_and_notes_what_is_forbidden(catalog, rights):
     for query in all_queries(ReadOptions()):
         shown, noted = visible(catalog, rights), visible(catalog, rights, only_notes=True)
-        assert query.json(noted) == query.json(catalog)
-        query.json(shown)
+        assert result(query, noted) == result(query, catalog)
+        result(query, shown)
         assert folded(forbidden(shown)) <= folded(forbidden(noted))
 
 
@@ -164,16 +172,16 @@ def test_audit_mode_shows_everything_and_notes_what_is_forbidden(catalog, rights
 def test_service_names_need_no_right_to_nodes(catalog, rights):
     """As in Consul: only details of instances need `node:read`."""
     query = queries.services_query(ReadOptions())
-    found = query.json(visible(catalog, rights))
+    found = result(query, visible(catalog, rights))
     assert found == {
         name: tags
-        for name, tags in query.json(catalog).items()
+        for name, tags in result(query, catalog).items()
         if rights.allows(Resource.SERVICE, name, READABLE)
     }
     for options in (ReadOptions(node_meta=(("env", "prod"),)), ReadOptions(filter="Node != n1")):
         query = queries.services_query(options)
         rest = without_forbidden_rows(catalog, rights)
-        assert query.json(visible(catalog, rights)) == query.json(rest)
+        assert result(query, visible(catalog, rights)) == result(query, rest)
 
 
 def test_whoever_may_read_everything_gets_the_catalog_itself():

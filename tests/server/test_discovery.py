@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from raftreg import slices
+from raftreg.schema import catalog_json
 from tests.server.conftest import Running
 from tests.support.waiting import eventually
 
@@ -377,29 +379,24 @@ async def test_indexes_never_go_back(api: Running) -> None:
     assert len(await api.json("GET", "/v1/health/service/web")) == 1
 
 
-async def test_waiters_of_one_result_share_its_bytes(api: Running) -> None:
+@pytest.mark.parametrize("slice_s", [0, 3600])
+async def test_waiters_of_one_result_share_its_bytes(api: Running, monkeypatch, slice_s) -> None:
     """Many watches of one service render its answer once."""
     await _web(api, "n1")
     index = await api.index("/v1/health/service/web")
     rendered: list[object] = []
-    get = api.server.reads.rendered.get
-
-    def counting(query: Any, version: Any, render: Any) -> Any:
-        def counted() -> Any:
-            rendered.append(query)
-            return render()
-
-        return get(query, version, counted)
-
-    api.server.reads.rendered.get = counting  # type: ignore[method-assign]
+    render = catalog_json.health_entry_json
+    monkeypatch.setattr(
+        catalog_json, "health_entry_json", lambda *row: rendered.append(row) or render(*row)
+    )
+    monkeypatch.setattr(slices, "SLICE_S", slice_s)
     async with asyncio.TaskGroup() as tasks:
         path = f"/v1/health/service/web?index={index}&wait=1m"
         watches = [tasks.create_task(api.ask("GET", path)) for _ in range(50)]
         await api.waiting(50)
         await _web(api, "n1", Port=81)
     assert len({str(watch.result()[1]) for watch in watches}) == 1
-    assert rendered
-    assert len(rendered) == len(set(rendered))  # a body, and on the fast path a response with it
+    assert len(rendered) == 1
 
 
 async def test_too_many_watches_are_refused(api: Running) -> None:

@@ -1,33 +1,23 @@
-"""Lists of keys without those of the servers, also for callers that may not see all others."""
+"""Lists of keys without those of the servers."""
 
 from __future__ import annotations
 
-from raftreg.core.access.visible import VisibleKeys
 from raftreg.core.kvstore import KVStore
 from raftreg.model import KVEntry
-from raftreg.server.reserved_keys import ROLLOUTS, users_keys
+from raftreg.server.reserved_keys import ROLLOUTS, users_ranges
 
 
-def store():
-    """Return a store with keys of a user, and a key of a rollout; each with a deleted one."""
-    found = KVStore()
-    names = ("a", "b", f"{ROLLOUTS}api")
-    rows = [KVEntry(key=name, value=b"", flags=0, create_index=1, modify_index=1) for name in names]
-    found.load(rows, {"a-old": 2, "b-old": 3, f"{ROLLOUTS}old": 9}, 0)
-    return found
-
-
-def listed(keys, prefix=""):
-    """Return the listed keys, and the indexes of deletions."""
-    return [entry.key for entry in keys.under(prefix)], list(keys.tombstones_under(prefix))
+def listed(prefix):
+    """Return the listed keys of a user and of a rollout, and the index of the last deletion."""
+    keys = KVStore()
+    rows = [KVEntry(key=name, value=b"") for name in ("a", "z", f"{ROLLOUTS}api")]
+    keys.load(rows, {"a-old": 2, "z-old": 3, f"{ROLLOUTS}old": 9}, 0)
+    ranges = users_ranges(prefix)
+    return list(keys.select(ranges).names()), keys.last_deletion(ranges)
 
 
 def test_only_lists_of_larger_parts_leave_out_the_keys_of_servers():
-    keys = store()
-    assert listed(users_keys(keys, "")) == (["a", "b"], [2, 3])
-    assert users_keys(keys, "a") is users_keys(keys, ROLLOUTS) is keys
-
-
-def test_both_kinds_of_hidden_keys_are_left_out():
-    hidden = VisibleKeys(users_keys(store(), ""), lambda key: key < "b", lambda key: key < "b")
-    assert listed(hidden) == (["a"], [2])
+    assert listed("") == (["a", "z"], 3)
+    assert listed("raftreg/") == ([], 0)
+    assert listed("a") == (["a"], 2)
+    assert listed(ROLLOUTS) == ([f"{ROLLOUTS}api"], 9)

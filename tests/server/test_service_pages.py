@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from typing import Any
 from urllib.parse import quote
 
@@ -17,6 +18,7 @@ from raftreg.http.params import Query, ReadOptions
 from raftreg.http.reads import service_pages
 from raftreg.http.reads.service_pages import Page, cursor, page_query, read_cursor
 from raftreg.model import Node, ServiceInstance
+from raftreg.schema.json import pieces
 from tests.server.conftest import Running
 
 PATH = "/v1/health/services"
@@ -183,7 +185,8 @@ def test_all_pages_together_are_everything_once(
         names: list[str] = []
         after = ""
         for _ in range(2 * len(sizes) + 1):
-            page = page_query(_page(after, size, filter_, instances=instances)).json(catalog)
+            query = page_query(_page(after, size, filter_, instances=instances))
+            page = json.loads(b"".join(pieces(query.json(catalog))))
             assert len(page["Services"]) <= size
             names += [row["Name"] for row in page["Services"]]
             after = page["After"]

@@ -9,11 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftreg import slices
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Changes
 from raftreg.http.reads import service_summaries
+from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_summaries import Selection, Summaries
-from raftreg.http.reads.watch import RenderedCache
 from raftreg.model import Check, Node, ServiceInstance, Status
 from tests.server.access_rig import turn_on
 from tests.server.conftest import Running
@@ -114,7 +115,7 @@ async def test_the_first_stream_lets_other_tasks_run(
 
     original = service_summaries.summary
     monkeypatch.setattr(service_summaries, "summary", note)
-    monkeypatch.setattr(service_summaries, "STEP_MAX", 1)
+    monkeypatch.setattr(slices, "SLICE_S", 0)
     async with asyncio.TaskGroup() as tasks:
         counting = tasks.create_task(count_turns())
         async with stream(api, PATH) as one, stream(api, PATH) as other:

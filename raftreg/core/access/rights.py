@@ -10,11 +10,13 @@ from __future__ import annotations
 import enum
 import hashlib
 from collections.abc import Iterable
+from itertools import chain, zip_longest
 from typing import Final
 
 import msgspec
 
 from raftreg.core.changes import fold
+from raftreg.core.key_ranges import KeyRange, key_range, prefix_range
 
 
 class Level(enum.IntEnum):
@@ -122,10 +124,11 @@ class Rights:
         reads_catalog: They allow reading all services and nodes.
     """
 
-    __slots__ = ("__weakref__", "_digest", "_rules", "reads_catalog", "reads_nodes")
+    __slots__ = ("__weakref__", "_digest", "_key_ranges", "_rules", "reads_catalog", "reads_nodes")
 
     def __init__(self, rules: Iterable[Rule], default: Level) -> None:
         self._digest = ""
+        self._key_ranges: list[KeyRange] | None = None
         self._rules = {resource: _Rules(default) for resource in Resource}
         self._rules[Resource.ACL].default = Level.DENY  # else everybody could create tokens
         for rule in rules:
@@ -199,6 +202,21 @@ class Rights:
             for name, found in table.items()
             if name.startswith(prefix)
         )
+
+    @property
+    def readable_keys(self) -> list[KeyRange]:
+        """The ranges of keys that the rules allow reading."""
+        if self._key_ranges is None:
+            rules = self._rules[Resource.KEY]
+            named = (*map(key_range, rules.exact), *map(prefix_range, rules.prefixes))
+            # No rule begins or ends between two of these keys, so the first one decides for all.
+            turns, allowed = [], False
+            for start in sorted({"", *chain.from_iterable(named)}):
+                if self.allows(Resource.KEY, start, Level.READ) != allowed:
+                    turns.append(start)
+                    allowed = not allowed
+            self._key_ranges = list(zip_longest(turns[::2], turns[1::2], fillvalue=""))
+        return self._key_ranges
 
     def allows_any(self, resource: Resource, level: Level) -> bool:
         """Return whether the rules allow access to at least one name."""

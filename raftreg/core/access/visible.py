@@ -1,4 +1,4 @@
-"""The parts of catalog and KV store that a caller may read.
+"""The part of the catalog that a caller may read.
 
 The rules are Consul's (`agent/structs/aclfilter`): a node needs `node:read`; an instance needs
 `service:read` on its name and `node:read` on its node; a check needs the same as its instance, or
@@ -7,14 +7,14 @@ as its node if it belongs to none. Only the list of service names does without `
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, TypeVar
 
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic
-from raftreg.core.kvstore import KVStore
-from raftreg.model import Check, KVEntry, Node, ServiceInstance, Status
+from raftreg.core.frozen import frozen
+from raftreg.model import Check, Node, ServiceInstance, Status
 
 #: Names of services, and of nodes, whose decisions a catalog remembers.
 NAMES_MAX: Final = 4096
@@ -74,6 +74,11 @@ class VisibleCatalog(Catalog):
         self.index = catalog.index
         self.index_floor = catalog.index_floor
         self.nodes = _Nodes(self)  # type: ignore[assignment] # readers need no more than a Mapping
+
+    def freeze(self) -> None:
+        """Read a copy of the complete catalog from now on; see `raftreg.core.frozen`."""
+        self._complete = frozen(self._complete)
+        self.nodes = _Nodes(self)  # type: ignore[assignment] # as above
 
     def forbidden(self) -> Iterator[tuple[Resource, str]]:
         """See the function `forbidden`."""
@@ -181,33 +186,6 @@ class VisibleCatalog(Catalog):
     def all_checks(self) -> list[Check]:
         """See `CatalogRows.all_checks`."""
         return self._only(self._complete.all_checks())
-
-
-class VisibleKeys(KVStore):
-    """The keys that a caller may read, for lists. Like `VisibleCatalog` it has no tables.
-
-    Args:
-        keys: All keys.
-        shows: Returns whether a list shows a key.
-        knows: Returns whether the deletion of a key counts for the index of lists.
-    """
-
-    def __init__(  # no tables: no super().__init__
-        self, keys: KVStore, shows: Callable[[str], bool], knows: Callable[[str], bool]
-    ) -> None:
-        self._complete = keys
-        self._shows = shows
-        self._knows = knows
-        self.floor = keys.floor
-        self.tombstones = keys.tombstones
-
-    def under(self, prefix: str) -> list[KVEntry]:
-        """See `KVStore.under`."""
-        return [entry for entry in self._complete.under(prefix) if self._shows(entry.key)]
-
-    def deleted_under(self, prefix: str) -> Iterable[str]:
-        """See `KVStore.deleted_under`."""
-        return filter(self._knows, self._complete.deleted_under(prefix))
 
 
 class _Readable(dict[str, bool]):

@@ -11,7 +11,7 @@ from typing import Final
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.http.access import UNCHECKED, Authorization
-from raftreg.http.fastpath.reads import ReadContext, ReadRoute
+from raftreg.http.fastpath.reads import Answer, ReadContext, ReadRoute
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
 from raftreg.http.params import ReadOptions, query_from, read_options
@@ -24,7 +24,9 @@ from raftreg.http.reads.discovery import (
     body_for,
     version_for,
 )
-from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, JSON, gzip_bytes
+from raftreg.http.reads.rendered import Body
+from raftreg.http.reply import JSON
+from raftreg.slices import then
 
 #: Options that the fast path supports. Requests with any other option are left to aiohttp.
 OPTIONS: Final = frozenset(
@@ -115,17 +117,18 @@ class CatalogRoute(ReadRoute):
         """Return the index of the whole state; see `ReadRoute.newest`."""
         return self._source.catalog().index
 
-    def answer(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
+    def answer(self, access: Authorization, *, gzip: bool) -> tuple[Answer, int]:
         """Return the current response; see `ReadRoute.answer`."""
         if not (access.reads_catalog or self._reads_service(access)):
             return self._filtered(access.anew(), gzip=gzip)
         source = self._source
         index, head = source.catalog().last_change(self._query.topics), source.head(self._options)
         key, version = self._keys[gzip], (index, head)
-        response: PreparedResponse | None = source.rendered.find(key, version)
+        response: Answer | None = source.rendered.find(key, version)
         if response is None:
             response = self._make(UNCHECKED, index, head, gzip=gzip)
-            source.rendered.keep(key, version, response)
+            if isinstance(response, PreparedResponse):
+                source.rendered.keep(key, version, response)
         return response, index
 
     def _reads_service(self, access: Authorization) -> bool:
@@ -137,24 +140,22 @@ class CatalogRoute(ReadRoute):
         rights = access.principal.rights
         return rights.reads_nodes and rights.allows(_SERVICES, self._service, _READ)
 
-    def _filtered(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
-        """Return the response with the rows that a caller may see. Count the others as denials."""
+    def _filtered(self, access: Authorization, *, gzip: bool) -> tuple[Answer, int]:
+        """Return the response with the rows that a caller may see."""
         version = version_for(self._source, self._query, access)
         response = self._make(access, version, self._source.head(self._options), gzip=gzip)
-        access.count_hidden()
         return response, version
 
-    def _make(
-        self, access: Authorization, version: int, head: ReadHead, *, gzip: bool
-    ) -> PreparedResponse:
-        """Build a response. The JSON is shared with the same query on the normal path."""
-        source = self._source
-        key, body = body_for(source, self._options, self._query, access, version)
-        lines = answer_lines(head, self._options) + access.head()
-        if gzip and len(body) >= GZIP_BYTES_MIN:
-            packed = source.rendered.get((key, "gzip"), version, lambda: gzip_bytes(body))
-            return PreparedResponse(packed, 200, JSON, lines + GZIP_HEAD)
-        return PreparedResponse(body, 200, JSON, lines)
+    def _make(self, access: Authorization, version: int, head: ReadHead, *, gzip: bool) -> Answer:
+        """Build a response, and count hidden rows as denials. The normal path shares its body."""
+
+        def prepared(body: Body) -> PreparedResponse:
+            lines = answer_lines(head, self._options) + access.head() + body.head
+            access.count_hidden()
+            return PreparedResponse(body.data, 200, JSON, lines)
+
+        body = body_for(self._source, self._options, self._query, access, version, gzip=gzip)
+        return then(body, prepared)
 
 
 #: Makes the route of a query that another process answers, from its label, path, query string,

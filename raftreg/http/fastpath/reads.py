@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 import structlog
@@ -27,6 +28,8 @@ _log = structlog.get_logger(__name__)
 
 #: Woken queries that are checked in one turn of the event loop.
 WOKEN_PER_TURN_MAX: Final = 2000
+#: A response, or the future of a long one.
+Answer = PreparedResponse | asyncio.Future[PreparedResponse]
 
 
 class Woken(Protocol):
@@ -133,7 +136,7 @@ class ReadRoute(ABC):
         """Return the current index of the whole state."""
 
     @abstractmethod
-    def answer(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
+    def answer(self, access: Authorization, *, gzip: bool) -> tuple[Answer, int]:
         """Return the current answer for a caller, and the result of `index`."""
 
     def serve(self, caller: Caller) -> bool:
@@ -191,13 +194,30 @@ class ReadRoute(ABC):
         """
         try:
             answer, index = self.answer(access, gzip=caller.gzip)
-        except RaftregError as error:  # the age of the state is unknown
+        except RaftregError as error:  # such as an unknown age of the state
             self.send_error(caller, error)
             return
         index = index if index > least else least  # faster than `max`
-        send_response(
-            self._reads, self._label, caller, answer, index, timed=not self._options.index
-        )
+        if isinstance(answer, PreparedResponse):
+            timed = not self._options.index
+            send_response(self._reads, self._label, caller, answer, index, timed=timed)
+        else:
+            answer.add_done_callback(partial(self._send_long, caller, index))
+
+    def _send_long(
+        self, caller: Caller, index: int, made: asyncio.Future[PreparedResponse]
+    ) -> None:
+        """Send an answer that was made in slices."""
+        try:
+            answer = made.result()
+        except RaftregError as error:
+            self.send_error(caller, error)
+        except Exception:  # noqa: BLE001 - one request must not end the process; logged in full
+            _log.exception("fast_path_failed")
+            caller.abort()
+        else:
+            timed = not self._options.index
+            send_response(self._reads, self._label, caller, answer, index, timed=timed)
 
     def send_error(self, caller: Caller, error: RaftregError) -> None:
         """Send an error."""

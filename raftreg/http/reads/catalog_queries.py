@@ -5,7 +5,7 @@ Servers and agents run them on a `Catalog`. `raftreg.http.reads.discovery` has t
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -13,15 +13,18 @@ import msgspec
 from raftreg.core import mesh_reads, reads
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic
+from raftreg.core.frozen import frozen
 from raftreg.core.reads import Found, MetaFilter, ServiceEntry
 from raftreg.errors import InvalidRequest
 from raftreg.http.params import ReadOptions
 from raftreg.model import Check, Status
 from raftreg.schema import catalog_json
-from raftreg.schema.catalog_json import CheckJson, NodeServicesJson
-from raftreg.schema.filter import Predicate, compile_filter
+from raftreg.schema.catalog_json import CheckJson, HealthEntryJson
+from raftreg.schema.filter import Predicate, compile_filter, selected
 from raftreg.schema.filter_fields import CATALOG_SERVICE, CHECK, HEALTH_ENTRY, NODE, SERVICE
+from raftreg.schema.json import Members
 
+_Name = tuple[str, list[str]]
 FindInstances = Callable[[Catalog, str, Sequence[str], MetaFilter], Found[list[ServiceEntry]]]
 FindHealth = Callable[[Catalog, str, Sequence[str], bool, MetaFilter], Found[list[ServiceEntry]]]
 
@@ -30,23 +33,25 @@ class Rows(msgspec.Struct, frozen=True):
     """Rows of a query's result before they are rendered. Clients can follow their changes.
 
     Attributes:
-        find: Finds the rows.
+        find: Finds the rows; see `CatalogQuery.json`. It may return None in place of a row.
         key: Returns the key of a row, unique in the result.
         render: Converts a row to JSON.
         holds: Returns whether the filter selects a rendered row; None if there is no filter.
-        prepare: See `DeltaQuery`. It gets a function that returns the present catalog.
     """
 
     find: Callable[[Catalog], Iterable[Any]]
     key: Callable[[Any], Hashable]
     render: Callable[[Any], Mapping[str, Any]]
     holds: Predicate | None = None
-    prepare: Callable[[Callable[[], Catalog]], Awaitable[None]] | None = None
 
-    def json(self, catalog: Catalog) -> list[Mapping[str, Any]]:
-        """Return the rendered rows that the filter selects."""
-        found = [self.render(row) for row in self.find(catalog)]
-        return found if self.holds is None else [row for row in found if self.holds(row)]
+    def json(self, catalog: Catalog) -> Iterator[Mapping[str, Any] | None]:
+        """Return the rows that the filter selects, rendered on demand."""
+        found = self.find(catalog)
+        return (
+            map(self.render, found)
+            if self.holds is None
+            else selected(found, self.render, self.holds)
+        )
 
 
 class CatalogQuery(msgspec.Struct, frozen=True):
@@ -55,7 +60,9 @@ class CatalogQuery(msgspec.Struct, frozen=True):
     Attributes:
         key: Identifies the query. Equal queries share rendered responses.
         topics: Topics that the result depends on. Their last change is its index.
-        json: Runs the query and returns the result as JSON.
+        json: Runs the query and returns the result as JSON, which may make its rows on demand
+            (`raftreg.schema.json.pieces`). The catalog changes meanwhile, so these come from rows
+            that were found at once, or from a `frozen` copy.
         rows: The rows of the result; None if clients can't follow them.
     """
 
@@ -106,11 +113,16 @@ def health_query(
     rows = Rows(
         lambda catalog: find(catalog, name, options.tags, options.passing, meta).value,
         _instance_key,
-        lambda entry: catalog_json.health_entry_json(entry.node, entry.service, entry.checks),
+        health_json,
         compile_filter(options.filter, HEALTH_ENTRY) if options.filter else None,
     )
     key = (kind, name, options.tags, options.passing, meta, options.filter)
     return CatalogQuery(key, topics, rows.json, rows)
+
+
+def health_json(entry: ServiceEntry) -> HealthEntryJson:
+    """Return an instance with its node and checks."""
+    return catalog_json.health_entry_json(entry.node, entry.service, entry.checks)
 
 
 def _instance_key(entry: ServiceEntry) -> Hashable:
@@ -123,11 +135,7 @@ def nodes_query(options: ReadOptions) -> CatalogQuery:
     return CatalogQuery(
         ("nodes", options.node_meta, options.filter),
         reads.topics_nodes(),
-        lambda catalog: [
-            row
-            for node in reads.nodes(catalog, meta).value
-            if holds(row := catalog_json.node_json(node))
-        ],
+        lambda catalog: selected(reads.nodes(catalog, meta).value, catalog_json.node_json, holds),
     )
 
 
@@ -139,34 +147,33 @@ def services_query(options: ReadOptions) -> CatalogQuery:
     meta, topics = options.node_meta, reads.topics_services(options.node_meta)
     if not options.filter:
         return _names_query(
-            ("services", meta), topics, lambda catalog: reads.services(catalog, meta).value
+            ("services", meta), topics, lambda catalog: reads.services(catalog, meta).value.items()
         )
     holds = compile_filter(options.filter, CATALOG_SERVICE)
 
-    def json(catalog: Catalog) -> dict[str, list[str]]:
-        tags: dict[str, set[str]] = {}
-        for name in reads.services(catalog, meta).value:
+    def find(catalog: Catalog) -> Iterator[_Name | None]:
+        for name in sorted(catalog.service_names()):
+            tags: set[str] | None = None
             for entry in reads.service_instances(catalog, name, (), meta).value:
                 row = entry.service
                 if row.name == name and holds(catalog_json.catalog_service_json(entry.node, row)):
-                    tags.setdefault(name, set()).update(row.tags)
-        return {name: sorted(found) for name, found in tags.items()}
+                    tags = tags or set()
+                    tags.update(row.tags)
+                yield None
+            yield None if tags is None else (name, sorted(tags))
 
     # The filter may select by any field of an instance, so the result can change without a change
     # in the list of names.
-    return _names_query(("services", meta, options.filter), reads.topics_instances(), json)
+    key = ("services", meta, options.filter)
+    return _names_query(key, reads.topics_instances(), lambda catalog: find(frozen(catalog)))
 
 
 def _names_query(
-    key: Hashable, topics: tuple[Topic, ...], json: Callable[[Catalog], dict[str, list[str]]]
+    key: Hashable, topics: tuple[Topic, ...], find: Callable[[Catalog], Iterable[_Name | None]]
 ) -> CatalogQuery:
     """Return a query whose rows consist of a name and its tags."""
-    rows = Rows(
-        lambda catalog: json(catalog).items(),
-        lambda row: row[0],
-        lambda row: {"Name": row[0], "Tags": row[1]},
-    )
-    return CatalogQuery(key, topics, json, rows)
+    rows = Rows(find, lambda row: row[0], lambda row: {"Name": row[0], "Tags": row[1]})
+    return CatalogQuery(key, topics, lambda catalog: Members(find(catalog)), rows)
 
 
 def service_query(name: str, options: ReadOptions) -> CatalogQuery:
@@ -186,9 +193,9 @@ def node_query(name: str, options: ReadOptions) -> CatalogQuery:
         entry = reads.node(catalog, name).value
         if entry is None:
             return None
-        row = catalog_json.catalog_node_json(entry.node, entry.services)
-        row["Services"] = {id_: each for id_, each in row["Services"].items() if holds(each)}
-        return row
+        rows = selected(entry.services, catalog_json.node_service_json, holds)
+        by_id = Members(None if row is None else (row["ID"], row) for row in rows)
+        return {"Node": catalog_json.node_json(entry.node), "Services": by_id}
 
     return CatalogQuery(("node", name, options.filter), reads.topics_node(name), json)
 
@@ -238,10 +245,10 @@ def health_state_query(state: str, options: ReadOptions) -> CatalogQuery:
 _STATES = frozenset({reads.ANY_STATE, *(status.value for status in Status)})
 
 
-def _checks(options: ReadOptions) -> Callable[[Iterable[Check]], list[CheckJson]]:
+def _checks(options: ReadOptions) -> Callable[[Iterable[Check]], Iterator[CheckJson | None]]:
     """Return a function that renders the checks selected by the filter."""
     holds = compile_filter(options.filter, CHECK)
-    return lambda checks: [row for check in checks if holds(row := catalog_json.check_json(check))]
+    return lambda checks: selected(checks, catalog_json.check_json, holds)
 
 
 def catalog_connect_query(name: str, options: ReadOptions) -> CatalogQuery:
@@ -264,9 +271,7 @@ def node_services_query(name: str, options: ReadOptions) -> CatalogQuery:
         entry = reads.node(catalog, name).value
         if entry is None:
             return {"Node": None, "Services": None}  # clients in Go expect an object
-        rows = [catalog_json.node_service_json(service) for service in entry.services]
-        return NodeServicesJson(
-            Node=catalog_json.node_json(entry.node), Services=[row for row in rows if holds(row)]
-        )
+        rows = selected(entry.services, catalog_json.node_service_json, holds)
+        return {"Node": catalog_json.node_json(entry.node), "Services": rows}
 
     return CatalogQuery(("node-services", name, options.filter), reads.topics_node(name), json)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Mapping
-from functools import partial
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping
 from typing import Any, Final
 
 from aiohttp import web
@@ -20,6 +19,7 @@ from raftreg.http.reads.catalog_queries import (
 from raftreg.http.reads.delta_streams import DeltaStreams
 from raftreg.http.reads.deltas import DeltaQuery
 from raftreg.http.reads.discovery import CatalogSource, Follower, read_head_fields
+from raftreg.slices import finish, listed
 
 #: Queries by the path of the endpoint up to the name.
 _FOLLOWED: Final[Mapping[str, Callable[[str, ReadOptions], CatalogQuery]]] = {
@@ -52,19 +52,19 @@ def catalog_follower(streams: DeltaStreams, source: CatalogSource) -> Follower:
         if make_query is None:
             return None
         query = make_query(name, options)
-        return follow_query(streams, source, request, options, query, query.json)
+        return follow_query(streams, source, request, options, query)
 
     return follow
 
 
-def follow_query(
+async def follow_query(
     streams: DeltaStreams,
     source: CatalogSource,
     request: web.Request,
     options: ReadOptions,
     query: CatalogQuery,
-    meet: Callable[[Catalog], object],
-) -> Awaitable[web.StreamResponse]:
+    meet: Callable[[Catalog], Iterable[object]] | None = None,
+) -> web.StreamResponse:
     """Respond with a stream of the changes of a query's result.
 
     Args:
@@ -74,7 +74,7 @@ def follow_query(
         options: Its options.
         query: The query. It has rows.
         meet: Reads all rows that the result depends on. The response tells its caller if some of
-            them are hidden.
+            them are hidden. None: the query does that.
     """
     rows = query.rows
     assert rows is not None
@@ -82,27 +82,18 @@ def follow_query(
     view, key = access.view, query.key
     if view is not None:
         key = (key, view)
-        meet(access.visible(source.catalog()))
+        await finish(listed((meet or rows.find)(access.visible(source.catalog()))))
 
-    def readable() -> Catalog:
-        return source.catalog() if view is None else view.of(source.catalog())
+    def find() -> tuple[int, Iterable[tuple[Hashable, Any] | None]]:
+        catalog = source.catalog() if view is None else view.of(source.catalog())
+        found = (None if row is None else (rows.key(row), row) for row in rows.find(catalog))
+        return catalog.last_change(query.topics), found
 
-    def find() -> tuple[int, Mapping[Hashable, Any]]:
-        catalog = readable()
-        return catalog.last_change(query.topics), {rows.key(row): row for row in rows.find(catalog)}
-
-    prepare = None if rows.prepare is None else partial(rows.prepare, readable)
-    return streams.stream(
+    return await streams.stream(
         request,
         options,
         DeltaQuery(
-            key,
-            query.topics,
-            find,
-            rows.render,
-            rows.holds,
-            prepare,
-            "" if view is None else view.digest,
+            key, query.topics, find, rows.render, rows.holds, "" if view is None else view.digest
         ),
         lambda index: read_head_fields(index, source.head(options), access),
     )

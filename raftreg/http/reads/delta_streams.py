@@ -19,6 +19,7 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import structlog
@@ -32,6 +33,8 @@ from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.problems import TooManyWatches
 from raftreg.http.reads.deltas import DeltaFeed, DeltaQuery, Position
 from raftreg.http.reads.watch import ALL, WatchHub
+from raftreg.http.reply import CHUNK_BYTES
+from raftreg.slices import pause, start
 
 EVENT_STREAM: Final = "text/event-stream"
 BEAT: Final = b": beat\n\n"
@@ -41,6 +44,7 @@ GATHER_S: Final = 0.05
 #: A costly query pauses for so many times its own duration, so that it takes a tenth of a processor
 #: at most, however often its result changes.
 PAUSE_TIMES: Final = 9
+PAUSE_S_MAX: Final = 5.0
 #: Time after which the stream of a client that reads nothing is closed.
 STALL_S: Final = 30.0
 RETRY_MS: Final = 1_000
@@ -80,11 +84,13 @@ class _SharedFeed:
         self.topics: tuple[Topic, ...] = (*feed.query.topics, (ALL, ""))
         self.streams = 0
         self.news: asyncio.Future[None] | None = None
-        self.failed: RaftregError | None = None
+        self.failed: BaseException | None = None
         self._hub = hub
         self._dirty = False
         self._next_look_s = float("-inf")
         self._timer: asyncio.TimerHandle | None = None
+        self._looking: asyncio.Future[None] | None = None
+        self._looks = 0  # that have ended
 
     def enter(self) -> None:
         """Add a stream."""
@@ -100,12 +106,13 @@ class _SharedFeed:
             self._hub.leave(self)
             if self._timer is not None:
                 self._timer.cancel()
-                self._timer = None
+            if self._looking is not None:
+                self._looking.cancel()
 
     def wake(self) -> None:
         """Schedule a new run of the query, after the pause that follows the last one."""
         self._dirty = True
-        if self._timer is None:
+        if self._timer is None and self._looking is None:
             loop = asyncio.get_running_loop()
             self._timer = loop.call_at(max(self._next_look_s, loop.time()), self._look)
 
@@ -114,27 +121,47 @@ class _SharedFeed:
         self.failed = reason
         self._tell()
 
-    def look(self) -> None:
-        """Run the query now if the result may have changed."""
-        if self._dirty:
-            self._dirty = False
-            clock = asyncio.get_running_loop().time
-            began_s = clock()
-            self.feed.refresh()
-            ended_s = clock()
-            pause_s = max(GATHER_S, PAUSE_TIMES * (ended_s - began_s))
-            self._next_look_s = ended_s + pause_s
+    async def catch_up(self) -> None:
+        """Wait until the result has all changes so far.
+
+        Raises:
+            RaftregError: The query has failed, or the process stops.
+        """
+        wanted = self._looks + (self._looking is not None) + self._dirty
+        while self._looks < wanted:
+            if self._looking is None:
+                self._look()
+            else:
+                await self.wait(BEAT_S)
+        if self.failed is not None:
+            raise self.failed
 
     def _look(self) -> None:
-        """Run the query at the time that `wake` has set.
-
-        Wake the streams even if nothing has changed. If the query fails, they end.
-        """
-        self._timer = None
+        """Begin to run the query."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._dirty = None, False
+        loop = asyncio.get_running_loop()
+        ended = partial(self._ended, loop.time())
         try:
-            self.look()
-        except RaftregError as error:
+            self._looking = start(self.feed.refresh())
+        except Exception as error:  # noqa: BLE001 - raised in the streams
             self.failed = error
+        if self._looking is None:
+            ended()
+        else:
+            self._looking.add_done_callback(ended)
+
+    def _ended(self, began_s: float, look: asyncio.Future[None] | None = None) -> None:
+        """Wake the streams after a run of the query, even without a change. An error ends them."""
+        if look is not None and not look.cancelled():
+            self.failed = self.failed or look.exception()
+        ended_s = asyncio.get_running_loop().time()
+        pause_s = min(max(GATHER_S, PAUSE_TIMES * (ended_s - began_s)), PAUSE_S_MAX)
+        self._looking, self._next_look_s = None, ended_s + pause_s
+        self._looks += 1
+        if self._dirty and self.streams:
+            self.wake()
         self._tell()
 
     def _tell(self) -> None:
@@ -171,7 +198,6 @@ class DeltaStreams:
         self._shared: dict[Hashable, _SharedFeed] = {}
         #: Feeds without a stream, the longest idle first. A client that reconnects soon needs them.
         self._idle: OrderedDict[Hashable, DeltaFeed] = OrderedDict()
-        self._preparing = asyncio.Lock()
         self.count = 0
 
     async def stream(
@@ -196,14 +222,17 @@ class DeltaStreams:
         caller = WaitingCaller(request)
         await self._source.ready(options)
         request[UNTIMED] = True
-        await self._prepare(query)
+        since, newest = _position(request), self._source.newest()
         with self._feed_of(query) as shared:
+            await shared.catch_up()
+            if since is not None and since.index > max(newest, shared.feed.position.index):
+                since = None  # from a server that is ahead of this one
             response = _response(head(shared.feed.position.index))
             writer = await response.prepare(request)
             assert writer is not None
             request[BEGUN] = response
             try:
-                await self._send(response, shared, options, _position(request), caller)
+                await self._send(response, shared, options, since, caller)
                 await response.write_eof()
             except (RaftregError, TimeoutError) as reason:
                 _log.debug("stream_ended", path=request.path, reason=str(reason))
@@ -227,7 +256,7 @@ class DeltaStreams:
                 await _write(response, event)
                 # A write that fits the buffer does not yield to other tasks. With this, clients
                 # that connect at the same time read a snapshot together, and share its rendering.
-                await asyncio.sleep(0)
+                await (pause() if len(event) > CHUNK_BYTES else asyncio.sleep(0))
             if position != since:
                 since = position
                 continue  # there may be new changes since the client began to read
@@ -235,21 +264,6 @@ class DeltaStreams:
                 if options.consistency is not Consistency.STALE:
                     await self._source.ready(options)
                 await _write(response, BEAT)
-
-    async def _prepare(self, query: DeltaQuery) -> None:
-        """Prepare a costly query, unless it has streams.
-
-        One query is prepared at a time. So clients with the same query wait for its feed, which the
-        first of them creates before any other task runs.
-        """
-        if query.prepare is None:
-            return
-        async with self._preparing:
-            if query.key not in self._shared:
-                idle = self._idle.get(query.key)
-                prepare = query.prepare if idle is None else idle.query.prepare
-                assert prepare is not None  # equal queries have it, too
-                await prepare()
 
     @contextmanager
     def _feed_of(self, query: DeltaQuery) -> Iterator[_SharedFeed]:
@@ -261,13 +275,12 @@ class DeltaStreams:
         if shared is None:
             feed = self._idle.pop(query.key, None)
             if feed is None:
-                feed = DeltaFeed(query, self._source.epoch, self._source.newest)
+                feed = DeltaFeed(query, self._source.epoch)
             shared = _SharedFeed(feed, hub)
         shared.enter()
         self._shared[query.key] = shared
         self.count += 1
         try:
-            shared.look()
             yield shared
         finally:
             self.count -= 1

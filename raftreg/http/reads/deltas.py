@@ -18,20 +18,26 @@ from __future__ import annotations
 
 import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping
-from itertools import islice
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from itertools import chain, filterfalse
 from typing import Any, Final
 
 import msgspec
 
 from raftreg.core.changes import Topic
-from raftreg.schema.json import dumps
+from raftreg.errors import TooLarge
+from raftreg.schema.json import dumps, pieces
+from raftreg.slices import Steps
 
 KEPT_DELTAS_MAX: Final = 256
 KEPT_BYTES_MAX: Final = 1 << 20
 LOOKS_KEPT_MAX: Final = 4 * KEPT_DELTAS_MAX
-#: Rows in one event of a snapshot. A larger result is sent in several events.
+#: An event of a snapshot ends with this number of rows, or above this size.
 SNAPSHOT_ROWS_MAX: Final = 500
+SNAPSHOT_EVENT_BYTES: Final = 256 * 1024
+#: Rendered events of a snapshot that its readers share. Each reader renders the others itself.
+SHARED_BYTES_MAX: Final = 16 << 20
+ROW_BYTES_MAX: Final = 16 << 20
 #: Deltas with more rows than the result, plus this number, are replaced by a snapshot.
 _SLACK_ROWS: Final = 32
 _EPOCH_CHARS: Final = 8
@@ -45,21 +51,19 @@ class DeltaQuery(msgspec.Struct, frozen=True):
     Attributes:
         key: Identifies the query. Equal queries share a feed.
         topics: Topics that the result depends on.
-        find: Runs the query. Returns the index of the result, and its rows by key.
+        find: Runs the query. Returns the index of the result, and the key and source of its rows.
+            These are read in slices, while the state changes. None among them is left out.
         render: Converts a row to JSON.
         holds: Returns whether a rendered row passes the filter; None if there is no filter.
-        prepare: Does most of the work of the first `find`, in small steps, so that the process can
-            do other work between them; None: `find` is always quick.
         view: Identifies the rights by which `find` hides rows; "" if it hides none. With other
             rights the result is another one, also at the same index.
     """
 
     key: Hashable
     topics: tuple[Topic, ...]
-    find: Callable[[], tuple[int, Mapping[Hashable, Source]]]
+    find: Callable[[], tuple[int, Iterable[tuple[Hashable, Source] | None]]]
     render: Callable[[Source], Mapping[str, Any]]
     holds: Callable[[Any], bool] | None = None
-    prepare: Callable[[], Awaitable[None]] | None = None
     view: str = ""
 
 
@@ -97,56 +101,71 @@ class _Delta(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Snapshot:
-    """A large result for clients that read it at the same time. Each event is rendered once.
+    """The whole result as events, for clients that read it at the same time.
 
-    Only its readers refer to it, so that it is freed after the last one. Events are rendered when
-    the fastest reader needs them.
+    Events are rendered when the fastest reader needs them. Only the last one has an id, since no
+    client can continue from a part.
     """
 
-    def __init__(self, index: int, events: Iterator[bytes]) -> None:
-        self.index = index
-        self._rest = events
-        self._made: list[bytes] = []
+    def __init__(
+        self, at: Position, sources: list[Source], render: Callable[[Source], Mapping[str, Any]]
+    ) -> None:
+        self.at = at
+        self._size_bytes = 0
+        self._sources = sources
+        self._render = render
+        #: By the number of its first row: an event, and the number of the row after it.
+        self._made: dict[int, tuple[bytes, int]] = {}
 
     def __iter__(self) -> Iterator[bytes]:
-        at = 0
-        while at < len(self._made) or self._make():
-            yield self._made[at]
-            at += 1
+        start = 0
+        while True:
+            event, start = self._made.get(start) or self._make(start)
+            yield event
+            if start == len(self._sources):
+                return
 
-    def _make(self) -> bool:
-        """Render the next event. Return False if there are no more."""
-        event = next(self._rest, None)
-        if event is not None:
-            self._made.append(event)
-        return event is not None
+    def is_one_event(self) -> bool:
+        """Render the first event, and return whether it has all rows."""
+        return self._make(0)[1] == len(self._sources)
+
+    def _make(self, start: int) -> tuple[bytes, int]:
+        rows, size = [], 0
+        for source in self._sources[start : start + SNAPSHOT_ROWS_MAX]:
+            rows.append(_encoded(self._render(source)))
+            size += len(rows[-1])
+            if size > SNAPSHOT_EVENT_BYTES:
+                break
+        end = start + len(rows)
+        more = end < len(self._sources)
+        data = {"Index": self.at.index, "Rows": rows, "More": more}
+        made = sse_event("snapshot", data, None if more else self.at), end
+        if self._size_bytes < SHARED_BYTES_MAX:
+            self._size_bytes += size
+            self._made[start] = made
+        return made
 
 
 class DeltaFeed:
-    """The result of a query, and its recent deltas.
+    """The result of a query, and its recent deltas. It is empty until the first `refresh`.
 
     Args:
         query: The query.
         epoch: Returns the id of the history that indexes belong to.
-        newest: Returns the index of the state.
     """
 
-    def __init__(
-        self, query: DeltaQuery, epoch: Callable[[], str], newest: Callable[[], int]
-    ) -> None:
+    def __init__(self, query: DeltaQuery, epoch: Callable[[], str]) -> None:
         self.query = query
         self._epoch_now = epoch
-        self._newest = newest
-        self._epoch = self._present_epoch()
-        index, found = query.find()
-        self._rows = {key: self._row(key, source, {}) for key, source in found.items()}
-        self._index = self._floor = index
+        self._epoch = ""
+        self._rows: dict[Hashable, _Row] = {}
+        self._index = self._floor = 0
         self._kept: deque[_Delta] = deque()
         self._kept_bytes = 0
         #: Indexes at which the query was run, in order.
-        self._looks: dict[int, None] = {index: None}
-        self._snapshot: tuple[int, list[bytes]] | None = None
-        self._being_read: weakref.ref[_Snapshot] | None = None
+        self._looks: dict[int, None] = {}
+        #: The last snapshot. Only its readers keep a large one alive.
+        self._snapshot: Callable[[], _Snapshot | None] = lambda: None
 
     def __len__(self) -> int:
         """Return the number of rows, including those that the filter excludes."""
@@ -157,36 +176,34 @@ class DeltaFeed:
         """Position of a client that has received everything."""
         return Position(self._index, self._epoch)
 
-    def _present_epoch(self) -> str:
-        return self._epoch_now()[:_EPOCH_CHARS] + self.query.view
-
-    def refresh(self) -> bool:
-        """Run the query again. Return True if the result has changed."""
+    def refresh(self) -> Steps[None]:
+        """Run the query again. The feed changes with the last step only."""
         index, found = self.query.find()
-        epoch = self._present_epoch()
-        rows = {key: self._row(key, source, self._rows) for key, source in found.items()}
-        before, self._rows = self._rows, rows
-        if epoch != self._epoch or index < self._index:
-            # The state was replaced, so the old deltas do not apply any more.
+        epoch = self._epoch_now()[:_EPOCH_CHARS] + self.query.view
+        before, rows = self._rows, {}
+        for pair in found:
+            if pair is not None:
+                rows[pair[0]] = self._row(before.get(pair[0]), pair[1])
+            yield
+        at, delta = Position(index, epoch), None
+        # Otherwise the state was replaced, so the old deltas do not apply any more.
+        if self._looks and epoch == self._epoch and index >= self._index:
+            delta = yield from _difference(before, rows, self.query.render, at)
+        self._rows, self._index, self._epoch = rows, index, epoch
+        if delta is None:
             self._forget()
-            self._epoch, self._index, self._floor = epoch, index, index
-            self._looks = {index: None}
-            return True
-        self._index = index
+        elif delta.rows:
+            self._keep(delta)
         self._looks[index] = None
         if len(self._looks) > LOOKS_KEPT_MAX:
             del self._looks[next(iter(self._looks))]
-        delta = _difference(before, rows, self.query.render)
-        if delta is None:
-            return False
-        self._keep(delta)
-        return True
 
     def missed(self, since: Position | None) -> tuple[Position, Iterator[bytes]]:
         """Return the events that a client has not received, and its position after them.
 
         Args:
-            since: Position of the client; None for a new client.
+            since: Position of the client; None for a new client, and for one that is ahead of the
+                state at the last `refresh`.
         """
         deltas = None if since is None else self._since(since)
         if deltas is None:
@@ -198,7 +215,7 @@ class DeltaFeed:
         if since.epoch != self._epoch:
             return None
         if since.index >= self._index:
-            return [] if since.index <= self._newest() else None
+            return []
         if since.index < self._floor or since.index not in self._looks:
             return None
         deltas = [delta for delta in self._kept if delta.index > since.index]
@@ -208,98 +225,86 @@ class DeltaFeed:
 
     # -- rows ------------------------------------------------------------------------------------
 
-    def _row(self, key: Hashable, source: Source, known: Mapping[Hashable, _Row]) -> _Row:
-        """Return the row for a source.
-
-        An unchanged one is reused: the filter does not run again.
-        """
-        old = known.get(key)
+    def _row(self, old: _Row | None, source: Source) -> _Row:
+        """Return the row for a source. The filter does not run again for an unchanged one."""
         if old is not None and (old.source is source or old.source == source):
             return old
         holds = self.query.holds
         return _Row(source, holds is None or holds(self.query.render(source)))
 
-    def _keep(self, delta: dict[str, list[Any]]) -> None:
-        """Render a delta and keep it for the streams.
-
-        The oldest deltas above the limits are dropped.
-
-        A delta that is larger than the result is not kept: all clients get a snapshot instead.
-        """
-        rows = sum(map(len, delta.values()))
-        if rows > len(self._rows) + _SLACK_ROWS:
-            self._forget()
-            self._floor = self._index
-            return
-        event = sse_event("delta", {"Index": self._index, **delta}, self.position)
-        self._kept.append(_Delta(self._index, rows, event))
-        self._kept_bytes += len(event)
+    def _keep(self, delta: _Delta) -> None:
+        """Keep a delta for the streams, and drop the oldest ones above the limits."""
+        self._kept.append(delta)
+        self._kept_bytes += len(delta.event)
         while len(self._kept) > KEPT_DELTAS_MAX or self._kept_bytes > KEPT_BYTES_MAX:
             oldest = self._kept.popleft()
             self._kept_bytes -= len(oldest.event)
             self._floor = oldest.index
 
     def _forget(self) -> None:
-        """Drop all deltas and rendered snapshots."""
+        """Drop all deltas, so that all clients get a snapshot."""
         self._kept.clear()
-        self._kept_bytes = 0
-        self._snapshot = self._being_read = None
-
-    # -- snapshots -------------------------------------------------------------------------------
+        self._looks.clear()
+        self._kept_bytes, self._floor = 0, self._index
+        self._snapshot = lambda: None
 
     def _snapshot_events(self) -> Iterator[bytes]:
         """Return the events of the current result. Clients share the rendered events."""
-        if self._snapshot is not None and self._snapshot[0] == self._index:
-            return iter(self._snapshot[1])
-        being_read = None if self._being_read is None else self._being_read()
-        if being_read is not None and being_read.index == self._index:
-            return iter(being_read)
-        # A copy, since rows may change while a slow client reads the events.
-        sources = [row.source for row in self._rows.values() if row.is_selected]
-        events = self._render(sources, self.position)
-        if len(sources) > SNAPSHOT_ROWS_MAX:
-            shared = _Snapshot(self._index, events)
-            self._being_read = weakref.ref(shared)
-            return iter(shared)
-        kept = list(events)
-        if sum(map(len, kept)) <= KEPT_BYTES_MAX:
-            self._snapshot = (self._index, kept)
-        return iter(kept)
-
-    def _render(self, sources: list[Source], at: Position) -> Iterator[bytes]:
-        """Render a snapshot.
-
-        Only the last event has an id, since no client can continue from a part.
-        """
-        rest = iter(sources)
-        left = len(sources)
-        while True:
-            rows = [self.query.render(source) for source in islice(rest, SNAPSHOT_ROWS_MAX)]
-            left -= len(rows)
-            data: dict[str, Any] = {"Index": at.index, "Rows": rows, "More": left > 0}
-            yield sse_event("snapshot", data, None if left else at)
-            if not left:
-                return
+        found = self._snapshot()
+        if found is None or found.at != self.position:
+            # A copy, since rows may change while a slow client reads the events.
+            sources = [row.source for row in self._rows.values() if row.is_selected]
+            found = _Snapshot(self.position, sources, self.query.render)
+            self._snapshot = weakref.ref(found)
+            if len(sources) <= SNAPSHOT_ROWS_MAX and found.is_one_event():
+                self._snapshot = lambda: found
+        return iter(found)
 
 
 def _difference(
     before: Mapping[Hashable, _Row],
     after: Mapping[Hashable, _Row],
     render: Callable[[Source], Mapping[str, Any]],
-) -> dict[str, list[Any]] | None:
-    """Return the changes between two results; None if there are none."""
-    delta: dict[str, list[Any]] = {"Added": [], "Changed": [], "Removed": []}
-    for key in (*after, *(key for key in before if key not in after)):
+    at: Position,
+) -> Steps[_Delta | None]:
+    """Render the changes between two results; None if a snapshot should be sent instead."""
+    delta: dict[str, list[bytes]] = {"Added": [], "Changed": [], "Removed": []}
+    rows = size = 0
+    for key in chain(after, filterfalse(after.__contains__, before)):
         old, new = _selected(before.get(key)), _selected(after.get(key))
-        if old is new:
-            continue
-        if old is None:
-            delta["Added"].append(render(new))
-        elif new is None:
-            delta["Removed"].append(render(old))
-        else:
-            delta["Changed"].append({"Old": render(old), "New": render(new)})
-    return delta if any(delta.values()) else None
+        if old is not new:
+            kind, row = _change(old, new, render)
+            delta[kind].append(row)
+            rows, size = rows + 1, size + len(row)
+            if rows > len(after) + _SLACK_ROWS or size > KEPT_BYTES_MAX:
+                return None
+        yield
+    return _Delta(at.index, rows, sse_event("delta", {"Index": at.index, **delta}, at))
+
+
+def _change(
+    old: Source | None, new: Source | None, render: Callable[[Source], Mapping[str, Any]]
+) -> tuple[str, bytes]:
+    """Return the list of a delta that a changed row belongs to, and its item there."""
+    if old is None or new is None:
+        return (
+            ("Added", _encoded(render(new))) if old is None else ("Removed", _encoded(render(old)))
+        )
+    return "Changed", b'{"Old":%b,"New":%b}' % (_encoded(render(old)), _encoded(render(new)))
+
+
+def _encoded(row: Mapping[str, Any]) -> bytes:
+    """Encode a row.
+
+    Raises:
+        TooLarge: It has more than `ROW_BYTES_MAX`.
+    """
+    data = bytearray()
+    for piece in pieces(row):
+        data += piece
+        if len(data) > ROW_BYTES_MAX:
+            raise TooLarge(f"a row of the result has more than {ROW_BYTES_MAX} bytes")
+    return bytes(data)
 
 
 def _selected(row: _Row | None) -> Source | None:
@@ -311,8 +316,12 @@ def sse_event(kind: str, data: Mapping[str, Any], at: Position | None) -> bytes:
 
     Args:
         kind: Name of the event.
-        data: Its data, written as one line of JSON.
+        data: Its data, written as one line of JSON. The rows of lists are encoded already.
         at: Its id, the position from which a client can continue; None for none.
     """
     head = f"event: {kind}\n" if at is None else f"event: {kind}\nid: {at}\n"
-    return b"%bdata: %b\n\n" % (head.encode("ascii"), dumps(data))
+    members = (
+        b"%b:%b" % (dumps(name), b"[%b]" % b",".join(v) if isinstance(v, list) else dumps(v))
+        for name, v in data.items()
+    )
+    return b"%bdata: {%b}\n\n" % (head.encode("ascii"), b",".join(members))

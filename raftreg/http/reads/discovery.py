@@ -6,7 +6,8 @@ responses to the same query at the same index share their rendered bytes.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable
+import asyncio
+from collections.abc import Awaitable, Callable
 from functools import lru_cache
 from typing import Final, Protocol
 
@@ -23,7 +24,6 @@ from raftreg.http.access import (
     authorization_of,
 )
 from raftreg.http.authorizer import WaitingCaller
-from raftreg.http.denials import Missing
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Flag, Operation, Param, describe, operation
 from raftreg.http.params import Consistency, ReadOptions
@@ -42,12 +42,10 @@ from raftreg.http.reads.catalog_queries import (
     services_query,
 )
 from raftreg.http.reads.delta_streams import wants_events
-from raftreg.http.reads.watch import RenderedCache, WatchHub, block
+from raftreg.http.reads.rendered import Body, RenderedCache
+from raftreg.http.reads.watch import WatchHub, block
 from raftreg.http.reply import (
-    GZIP_BYTES_MIN,
-    GZIP_HEAD,
     Reply,
-    gzip_bytes,
     header,
     wants_gzip,
 )
@@ -60,7 +58,8 @@ from raftreg.schema.catalog_json import (
     NodeJson,
     NodeServicesJson,
 )
-from raftreg.schema.json import dumps
+from raftreg.schema.json import dumps, pieces
+from raftreg.slices import awaited, then
 
 INDEX_LINE: Final = b"X-Consul-Index: %d\r\n"
 
@@ -183,24 +182,23 @@ async def answer(
     if options.peer:
         query = _without_rows(query)
     await source.ready(options)
-    index = options.index
-    if index or authorization_of(request) is not UNCHECKED:
-        return await _answer_caller(source, request, options, query)
-    index = source.catalog().last_change(query.topics)
-    return shared_reply(
-        source.rendered,
-        request,
-        (query.key, options.pretty),
-        index,
-        answer_head(index, source.head(options), options),
-        lambda: dumps(query.json(source.catalog()), pretty=options.pretty),
+    if options.index or authorization_of(request) is not UNCHECKED:
+        at = await _wait(source, request, options, query)
+    else:
+        index = source.catalog().last_change(query.topics)
+        at = _At(index, index)
+    access = authorization_of(request)
+    head = answer_head(at.index, source.head(options), options)
+    body = await awaited(
+        body_for(source, options, query, access, at.version, gzip=wants_gzip(request))
     )
+    return Reply(body.data, head=head + access.head() + body.head)
 
 
-async def _answer_caller(
+async def _wait(
     source: CatalogSource, request: web.Request, options: ReadOptions, query: CatalogQuery
-) -> Reply:
-    """Respond to a query that may block, or whose caller may not see all rows."""
+) -> _At:
+    """Return the indexes for a query that may block, or whose caller may not see all rows."""
     caller = WaitingCaller(request)
     index = options.index
     if index:
@@ -211,7 +209,7 @@ async def _answer_caller(
         version = version_for(source, query, caller.check())
         return _At(caller.index(version, source.catalog().index), version)
 
-    at = await block(
+    return await block(
         source.hub,
         find,
         (*query.topics, *caller.topics),
@@ -219,10 +217,6 @@ async def _answer_caller(
         wait_s=options.wait_s * (1 + source.jitter() / 16),
         now=source.now,
     )
-    access = authorization_of(request)
-    key, body = body_for(source, options, query, access, at.version)
-    head = answer_head(at.index, source.head(options), options) + access.head()
-    return shared_reply(source.rendered, request, key, at.version, head, lambda: body)
 
 
 def version_for(source: CatalogSource, query: CatalogQuery, access: Authorization) -> int:
@@ -238,7 +232,9 @@ def body_for(
     query: CatalogQuery,
     access: Authorization,
     version: int,
-) -> tuple[Hashable, bytes]:
+    *,
+    gzip: bool,
+) -> Body | asyncio.Future[Body]:
     """Render the result of a query for a caller. Callers with equal views share it.
 
     Args:
@@ -247,47 +243,28 @@ def body_for(
         query: The query.
         access: The caller. It remembers the rows that are hidden.
         version: The result of `version_for`.
-
-    Returns:
-        The key of the result in `source.rendered`, and the result.
-    """
-    key: Hashable = (query.key, options.pretty)
-    if access.view is None:
-
-        def render() -> bytes:
-            return dumps(query.json(source.catalog()), pretty=options.pretty)
-
-        return key, source.rendered.get(key, version, render)
-    key = (key, access.view)
-    shown = source.rendered.get(key, version, lambda: _shown(source, options, query, access))
-    access.adopt(shown.hidden)
-    return key, shown
-
-
-def _shown(
-    source: CatalogSource, options: ReadOptions, query: CatalogQuery, access: Authorization
-) -> ShownBytes:
-    """Render the result with the rows that a caller may see."""
-    catalog = access.visible(source.catalog())
-    body = ShownBytes(dumps(query.json(catalog), pretty=options.pretty))
-    body.hidden = access.hidden()
-    return body
-
-
-class ShownBytes(bytes):
-    """A rendered response.
-
-    Attributes:
-        hidden: See `Authorization.hidden`.
+        gzip: The client accepts gzip.
     """
 
-    hidden: tuple[Missing, ...] = ()
+    def adopted(body: Body) -> Body:
+        access.adopt(body.hidden)
+        return body
+
+    body = source.rendered.body(
+        (query.key, options.pretty, access.view),
+        version,
+        lambda: pieces(query.json(access.visible(source.catalog())), pretty=options.pretty),
+        gzip=gzip,
+        hidden=access.hidden,
+    )
+    return then(body, adopted)
 
 
 def _without_rows(query: CatalogQuery) -> CatalogQuery:
     """Return the same query for an empty catalog: there are no other clusters to import from."""
-    nothing = query.json(Catalog())
-    return msgspec.structs.replace(query, key=("nothing", query.key), json=lambda _: nothing)
+    return msgspec.structs.replace(
+        query, key=("nothing", query.key), json=lambda _: query.json(Catalog())
+    )
 
 
 def blocking_index(index: int, newest: int, options: ReadOptions) -> int:
@@ -305,31 +282,6 @@ def blocking_index(index: int, newest: int, options: ReadOptions) -> int:
     if index > newest and options.consistency is not Consistency.STALE and not options.cached:
         return 0
     return index
-
-
-def shared_reply(
-    rendered: RenderedCache,
-    request: web.Request,
-    key: Hashable,
-    index: int,
-    head: bytes,
-    render_body: Callable[[], bytes],
-) -> Reply:
-    """Respond with a body that all requests at the same index share, also compressed.
-
-    Args:
-        rendered: Cache of rendered bodies.
-        request: The request.
-        key: Identifies the query.
-        index: Index of the data.
-        head: Header lines.
-        render_body: Renders the body if it is not in the cache.
-    """
-    body = rendered.get(key, index, render_body)
-    if len(body) >= GZIP_BYTES_MIN and wants_gzip(request):
-        packed = rendered.get((key, "gzip"), index, lambda: gzip_bytes(body))
-        return Reply(packed, head=head + GZIP_HEAD)
-    return Reply(body, head=head)
 
 
 MakeQuery = Callable[[str, ReadOptions], CatalogQuery]

@@ -16,19 +16,22 @@ from __future__ import annotations
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from bisect import bisect_right
-from typing import Final, TypedDict
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, TypedDict
 
 from aiohttp import web
 
 from raftreg.core.catalog import Catalog
+from raftreg.core.frozen import frozen
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER
 from raftreg.http.operation import Flag, Param, Unsigned, operation
 from raftreg.http.params import Query, ReadOptions, parse_bool, parse_uint
-from raftreg.http.reads.catalog_queries import CatalogQuery, Rows
+from raftreg.http.reads.catalog_queries import CatalogQuery, Rows, health_json
 from raftreg.http.reads.delta_queries import follow_query
 from raftreg.http.reads.delta_streams import DeltaStreams, wants_events
 from raftreg.http.reads.discovery import CatalogSource, answer
+from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_summaries import (
     SUMMARY,
     Selection,
@@ -38,12 +41,11 @@ from raftreg.http.reads.service_summaries import (
     summary,
     topics,
 )
-from raftreg.http.reads.watch import RenderedCache
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import Status
-from raftreg.schema import catalog_json
 from raftreg.schema.fields import status_of
 from raftreg.schema.filter import Predicate, compile_filter
+from raftreg.schema.json import Members
 
 PATH: Final = "/v1/health/services"
 PAGE_SIZE: Final = 100
@@ -86,7 +88,9 @@ def page_query(page: Page) -> CatalogQuery:
     """
     holds = compile_filter(page.filter, SUMMARY)
     return CatalogQuery(
-        ("service-page", page), topics(), lambda catalog: _page_json(catalog, page, holds)
+        ("service-page", page),
+        topics(),
+        lambda catalog: Members(_page_json(frozen(catalog), page, holds)),
     )
 
 
@@ -109,7 +113,6 @@ def stream_query(page: Page, rendered: RenderedCache) -> CatalogQuery:
         key=lambda row: row["Name"],
         render=lambda row: row,
         holds=compile_filter(page.filter, SUMMARY) if page.filter else None,
-        prepare=summaries.prepare,
     )
     return CatalogQuery(("service-stream", selection, page.filter), topics(), rows.json, rows)
 
@@ -164,14 +167,14 @@ def read_cursor(text: str) -> str:
         raise InvalidRequest("Invalid after: it must be the After of the previous page") from None
 
 
-def _page_json(catalog: Catalog, page: Page, holds: Predicate) -> ServicePageJson:
-    """Return a page: the services after the cursor that have selected instances.
+def _page_json(catalog: Catalog, page: Page, holds: Predicate) -> Iterator[tuple[str, Any] | None]:
+    """Yield the members of a page: the services after the cursor that have selected instances.
 
     It ends after `page.size` rows, or when the limits for one page are reached.
     """
     names = sorted(catalog.service_names())
     at = bisect_right(names, page.after) if page.after else 0
-    rows: list[ServiceSummaryJson] = []
+    rows: list[Mapping[str, Any]] = []
     scanned = returned = 0
     while at < len(names) and len(rows) < page.size:
         name = names[at]
@@ -180,19 +183,13 @@ def _page_json(catalog: Catalog, page: Page, holds: Predicate) -> ServicePageJso
         at += 1
         scanned += len(catalog.instances(name)) + 1
         entries = selected(catalog, name, page)
-        if not entries:
+        yield None
+        if not entries or not holds(row := summary(name, entries)):
             continue
-        row = summary(name, entries)
-        if not holds(row):
-            continue
-        if page.instances:
-            returned += len(entries)
-            row["Instances"] = [
-                catalog_json.health_entry_json(entry.node, entry.service, entry.checks)
-                for entry in entries
-            ]
-        rows.append(row)
-    return {"Services": rows, "After": cursor(names[at - 1]) if at < len(names) else ""}
+        returned += len(entries) if page.instances else 0
+        rows.append({**row, "Instances": map(health_json, entries)} if page.instances else row)
+    yield "Services", iter(rows)
+    yield "After", cursor(names[at - 1]) if at < len(names) else ""
 
 
 def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[web.RouteDef]:

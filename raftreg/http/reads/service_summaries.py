@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NotRequired, TypedDict
 
 import msgspec
 
 from raftreg.core import reads
 from raftreg.core.catalog import Catalog
+from raftreg.core.frozen import frozen
 from raftreg.core.reads import ServiceEntry
-from raftreg.http.reads.watch import RenderedCache
+from raftreg.http.reads.rendered import RenderedCache
 from raftreg.model import Status
 from raftreg.schema.catalog_json import HealthEntryJson
 from raftreg.schema.filter_fields import fields_of
 
 #: Limit for the values of one metadata key in a summary.
 META_VALUES_MAX: Final = 32
-#: Instances that are summarized before other tasks run: some 10 ms.
-STEP_MAX: Final = 1_000
 
 
 class ServiceSummaryJson(TypedDict):
@@ -123,32 +121,21 @@ class Summaries:
         #: By name: the index of the service, and its summary; None without a selected instance.
         self._known: dict[str, _Known] = {}
 
-    def find(self, catalog: Catalog) -> Iterator[ServiceSummaryJson]:
-        """Return the summaries by name. Those of unchanged services are the same objects."""
+    def find(self, catalog: Catalog) -> Iterator[ServiceSummaryJson | None]:
+        """Return the summaries by name, on demand. Unchanged ones are the same objects.
+
+        None stands for a service without a selected instance.
+        """
         self._forget_replaced()
         known, self._known = self._known, {}
+        return self._summaries(frozen(catalog), known, self._known)
+
+    def _summaries(
+        self, catalog: Catalog, before: dict[str, _Known], after: dict[str, _Known]
+    ) -> Iterator[ServiceSummaryJson | None]:
         for name in sorted(catalog.service_names()):
-            row = self._known[name] = self._present(catalog, name, known.get(name))
-            if row[1] is not None:
-                yield row[1]
-
-    async def prepare(self, present: Callable[[], Catalog]) -> None:
-        """Make the summaries that `find` needs, in small steps. All together can take a second.
-
-        A leader that does nothing else for so long loses the leadership.
-
-        Args:
-            present: Returns the present catalog.
-        """
-        catalog, examined = present(), 0
-        for name in list(catalog.service_names()):
-            if examined >= STEP_MAX:
-                await asyncio.sleep(0)
-                catalog, examined = present(), 0
-            self._forget_replaced()
-            known = self._known.get(name)
-            row = self._known[name] = self._present(catalog, name, known)
-            examined += 1 if row is known else 1 + len(catalog.instances(name))
+            after[name] = self._present(catalog, name, before.get(name))
+            yield after[name][1]
 
     def _forget_replaced(self) -> None:
         """Forget all summaries if the whole state was replaced."""

@@ -8,17 +8,15 @@ waiters: it is notified of each change of a key under `p`.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, OrderedDict
-from collections.abc import Callable, Hashable, Iterable, Sized
-from typing import Any, Protocol, TypeVar
+from collections import Counter
+from collections.abc import Callable, Iterable
+from typing import Protocol, TypeVar
 
 from raftreg.core.changes import Topic
 from raftreg.errors import RaftregError
 from raftreg.http.problems import TooManyWatches
 
 WATCHERS_MAX = 100_000
-RENDERED_ENTRIES_MAX = 4096
-RENDERED_BYTES_MAX = 64 * 1024 * 1024
 KV, KV_TREE, KV_PREFIX, ALL = "kv", "kv-tree", "kv-prefix", "all"
 
 
@@ -216,7 +214,6 @@ class Indexed(Protocol):
 
 
 Found = TypeVar("Found", bound=Indexed)
-Rendered = TypeVar("Rendered", bound=Sized)
 
 
 async def block(
@@ -248,72 +245,3 @@ async def block(
         if found.index > index:
             return found
     return find()
-
-
-class RenderedCache:
-    """Bounded LRU cache of rendered responses. Each query has one entry, for its latest version.
-
-    A version contains the index of the query's result. That is enough, since the index rises
-    whenever the result changes, which a property test of the core checks.
-
-    Args:
-        entries_max: Largest number of entries.
-        bytes_max: Largest size of all entries. One of more than half of it is not cached.
-
-    Attributes:
-        clearings: Number of calls of `clear`. An index identifies a state only between two of them.
-    """
-
-    def __init__(
-        self,
-        entries_max: int = RENDERED_ENTRIES_MAX,
-        bytes_max: int = RENDERED_BYTES_MAX,
-    ) -> None:
-        self._entries_max = entries_max
-        self._bytes_max = bytes_max
-        self._bytes = 0
-        self._entries: OrderedDict[Hashable, tuple[Hashable, Any]] = OrderedDict()
-        self.clearings = 0
-
-    def get(self, query: Hashable, version: Hashable, render: Callable[[], Rendered]) -> Rendered:
-        """Return the response to a query. It is rendered if the cache has another version.
-
-        Args:
-            query: Identifies the query and the type of the response.
-            version: The index of the result, with all else that the response depends on.
-            render: Makes the response. Its `len` is its size in bytes.
-        """
-        response: Rendered | None = self.find(query, version)
-        if response is None:
-            response = render()
-            self.keep(query, version, response)
-        return response
-
-    def find(self, query: Hashable, version: Hashable) -> Any:
-        """Return the cached response to a query; None if the cache lacks this version."""
-        entry = self._entries.get(query)
-        if entry is None or entry[0] != version:
-            return None
-        self._entries.move_to_end(query)
-        return entry[1]
-
-    def keep(self, query: Hashable, version: Hashable, response: Sized) -> None:
-        """Cache a response in place of the query's other version, unless it is too large."""
-        if (old := self._entries.pop(query, None)) is not None:
-            self._bytes -= len(old[1])
-        if len(response) <= self._bytes_max // 2:
-            self._entries[query] = (version, response)
-            self._bytes += len(response)
-            self._trim()
-
-    def clear(self) -> None:
-        """Remove all entries. Call this when the state was replaced."""
-        self.clearings += 1
-        self._entries.clear()
-        self._bytes = 0
-
-    def _trim(self) -> None:
-        """Drop the entries that were not used for longest, until both limits hold."""
-        while len(self._entries) > self._entries_max or self._bytes > self._bytes_max:
-            _, (_, response) = self._entries.popitem(last=False)
-            self._bytes -= len(response)

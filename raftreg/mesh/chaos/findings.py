@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypedDict
 
 import msgspec
@@ -26,7 +26,7 @@ from raftreg.durations import format_duration
 from raftreg.mesh.chaos.gates import chaos_settings, service_of
 from raftreg.mesh.settings import DEFAULTS
 from raftreg.mesh.settings_reader import service_settings
-from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Status
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE, KVEntry, Status
 
 CRITICAL_DAYS: Final = 7
 UNWRITTEN_DAYS: Final = 90
@@ -62,6 +62,10 @@ class FindingsJson(TypedDict):
     Unknown: dict[str, str]
 
 
+#: Findings, with None after other work: there the caller may pause.
+_Rows = Iterator[FindingJson | None]
+
+
 class Undated(Exception):
     """The registry does not know what it held at a time in the past."""
 
@@ -75,62 +79,76 @@ class Service(NamedTuple):
 
 
 def findings(
-    state: State, now_ms: int, service: str = "", imported_root: Root | None = None
-) -> FindingsJson:
-    """Return the findings about all services and keys, or about one service.
+    state: State,
+    keys: Iterable[KVEntry],
+    now_ms: int,
+    service: str = "",
+    imported_root: Root | None = None,
+) -> Generator[None, None, FindingsJson]:
+    """Return the findings about all services and keys, or about one service, in small steps.
 
     Args:
         state: The registry, whose catalog has only the rows that the caller may see.
+        keys: The keys that the caller may see.
         now_ms: Wall time.
         service: Name of the service; "" for all, and for keys and certificates.
         imported_root: The active root certificate of the mesh, unless the registry renews it.
     """
-    found: list[FindingJson] = []
-    unknown: dict[str, str] = {}
-    services = [each for each in _services(state) if not service or _same(each.name, service)]
-    for kind, find in _FINDERS.items():
-        try:
-            rows = find(state, services, now_ms)
-            found += (row for row, _ in zip(rows, range(FINDINGS_MAX), strict=False))
-        except Undated as error:
-            unknown[kind] = str(error)
+    services = []
+    for each in _services(state, service):
+        services.append(each)
+        yield
+    kinds = {kind: find(state, services, now_ms) for kind, find in _FINDERS.items()}
     if not service:
-        found += _ending_root(imported_root, now_ms)
+        kinds["root-ends"] = _ending_root(imported_root, now_ms)
+        kinds["old-key"] = _old_keys(state, keys, now_ms)
+    found = FindingsJson(Findings=[], Unknown={})
+    for kind, rows in kinds.items():
         try:
-            found += _old_keys(state, now_ms)
+            found["Findings"] += yield from _first(rows)
         except Undated as error:
-            unknown["old-key"] = str(error)
-    return FindingsJson(Findings=found, Unknown=unknown)
+            found["Unknown"][kind] = str(error)
+    return found
 
 
-def _services(state: State) -> Iterator[Service]:
-    """Iterate over the services of users, by name."""
+def _first(rows: _Rows) -> Generator[None, None, list[FindingJson]]:
+    """Return the first `FINDINGS_MAX` findings."""
+    found: list[FindingJson] = []
+    for row in rows:
+        if row is not None:
+            found.append(row)
+        if len(found) == FINDINGS_MAX:
+            break
+        yield
+    return found
+
+
+def _services(state: State, only: str) -> Iterator[Service]:
+    """Iterate over the services of users, by name; `only` names one of them, or is ""."""
     catalog = state.catalog
     names = {
         fold(name): name
         for row in catalog.all_services()
         if (name := service_of(row)) and name != SERVER_SERVICE
     }
-    for _, name in sorted(names.items()):
+    for folded in sorted(names.keys() & {fold(only)} if only else names):
+        name = names[folded]
         proxies = mesh_reads.health_connected(catalog, name).value
         # A service may have registered only its sidecars.
         yield Service(name, reads.health_service(catalog, name).value or proxies, bool(proxies))
 
 
-def _same(name: str, other: str) -> bool:
-    return fold(name) == fold(other)
-
-
 # -- instances -------------------------------------------------------------------------------------
 
 
-def _long_critical(state: State, services: Sequence[Service], now_ms: int) -> Iterator[FindingJson]:
+def _long_critical(state: State, services: Sequence[Service], now_ms: int) -> _Rows:
     """Look for instances that have been critical for a week.
 
     On hosts with an agent only their own checks count: such a host is forgotten when it is away.
     """
     last = _index_before(state, now_ms, CRITICAL_DAYS)
     for service in services:
+        yield None
         for entry in service.entries:
             row = entry.service
             has_agent = any(check.check_id == SERF_HEALTH for check in entry.checks)
@@ -152,12 +170,11 @@ def _long_critical(state: State, services: Sequence[Service], now_ms: int) -> It
                 )
 
 
-def _without_checks(
-    state: State, services: Sequence[Service], now_ms: int
-) -> Iterator[FindingJson]:
+def _without_checks(state: State, services: Sequence[Service], now_ms: int) -> _Rows:
     """Look for services of which no instance has a check of its own."""
     del state, now_ms
     for service in services:
+        yield None
         if not any(check.service_id for entry in service.entries for check in entry.checks):
             yield _of_service(
                 "no-checks",
@@ -168,10 +185,11 @@ def _without_checks(
             )
 
 
-def _single(state: State, services: Sequence[Service], now_ms: int) -> Iterator[FindingJson]:
+def _single(state: State, services: Sequence[Service], now_ms: int) -> _Rows:
     """Look for services with one healthy instance or none."""
     del state, now_ms
     for service in services:
+        yield None
         healthy = [each for each in service.entries if each.status is not Status.CRITICAL]
         if len(healthy) <= 1:
             yield _of_service(
@@ -186,10 +204,11 @@ def _single(state: State, services: Sequence[Service], now_ms: int) -> Iterator[
 # -- settings --------------------------------------------------------------------------------------
 
 
-def _settings(state: State, services: Sequence[Service], now_ms: int) -> Iterator[FindingJson]:
+def _settings(state: State, services: Sequence[Service], now_ms: int) -> _Rows:
     """Look for services of the mesh without a timeout, retries or an objective."""
     del now_ms
     for service in services:
+        yield None
         if not service.in_mesh:
             continue
         shared, own = state.config.proxy_defaults(), state.config.defaults(service.name)
@@ -247,13 +266,12 @@ def _write_command(
     return f"{write} {shlex.quote(text)} | raftreg config write -"
 
 
-def _empty_schedules(
-    state: State, services: Sequence[Service], now_ms: int
-) -> Iterator[FindingJson]:
+def _empty_schedules(state: State, services: Sequence[Service], now_ms: int) -> _Rows:
     """Look for schedules of random kills without an instance."""
     del now_ms
     present = {fold(each.name) for each in services}
     for name in state.config.names(SERVICE_DEFAULTS):
+        yield None
         if chaos_settings(state.config, name).schedule is None or fold(name) in present:
             continue
         yield _of_service(
@@ -268,7 +286,7 @@ def _empty_schedules(
 # -- the registry ----------------------------------------------------------------------------------
 
 
-def _ending_root(root: Root | None, now_ms: int) -> Iterator[FindingJson]:
+def _ending_root(root: Root | None, now_ms: int) -> _Rows:
     """Look for a root certificate that ends soon and that the registry does not renew."""
     if root is None or root.not_after - now_ms / 1000 > ROOT_DAYS * DAY_MS / 1000:
         return
@@ -284,18 +302,14 @@ def _ending_root(root: Root | None, now_ms: int) -> Iterator[FindingJson]:
     )
 
 
-def _old_keys(state: State, now_ms: int) -> Iterator[FindingJson]:
+def _old_keys(state: State, keys: Iterable[KVEntry], now_ms: int) -> _Rows:
     """Look for keys without a TTL that nobody has written for a long time."""
     last = _index_before(state, now_ms, UNWRITTEN_DAYS)
-    old = (
-        entry.key
-        for entry in state.kv.under("")
-        if entry.modify_index <= last
-        and not entry.ttl_ms
-        and entry.session is None
-        and not entry.key.startswith(_OWN_KEYS)
-    )
-    for key, _ in zip(old, range(FINDINGS_MAX), strict=False):
+    for entry in keys:
+        key = entry.key
+        if entry.modify_index > last or entry.ttl_ms or entry.session or key.startswith(_OWN_KEYS):
+            yield None
+            continue
         yield FindingJson(
             Kind="old-key",
             Service="",
@@ -353,7 +367,7 @@ def _and(words: Sequence[str]) -> str:
     return f"{', '.join(first)} and {last}" if first else last
 
 
-_Finder = Callable[[State, Sequence[Service], int], Iterator[FindingJson]]
+_Finder = Callable[[State, Sequence[Service], int], _Rows]
 _FINDERS: Final[Mapping[str, _Finder]] = {
     "long-critical": _long_critical,
     "no-checks": _without_checks,

@@ -249,8 +249,7 @@ def closed_gates(
             f"{healthy_min + 1} are needed to hit one (HealthyMin {healthy_min})"
         )
     yield from _outside_hours(cluster_agreement(registry.config), now_ms)
-    alarms = reads.kv_keys(registry, ALARMS).value
-    if alarms:
+    if alarms := registry.kv.under(ALARMS).ends:
         yield f"an alarm is open: {alarms[0].removeprefix(ALARMS)}"
     if why := why_missed(calls.last_minute(now_s), objective(registry.config, service)):
         yield f'"{service}" misses its objective now: {why}'

@@ -23,7 +23,7 @@ from raftreg.http.params import DEFAULT_READ, Query, ReadOptions, uncached
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reads.delta_streams import DeltaStreams
 from raftreg.http.reads.discovery import read_head_bytes
-from raftreg.http.reply import Reply, json_reply
+from raftreg.http.reply import Reply, value_reply
 from raftreg.http.request_options import options_of, query_of
 from raftreg.raft.api import ReplicaAPI
 from raftreg.schema import json
@@ -199,9 +199,8 @@ class ReadRequest:
         return self._reads.state.index
 
     def reply(self, index: int, body: Any) -> Reply:
-        """Return a JSON response with the headers of a read."""
-        data = json.dumps(body, pretty=self.options.pretty)
-        return json_reply(self._request, data, self.head(index))
+        """Return a JSON response with the headers of a read; see `value_reply` for the body."""
+        return value_reply(self._request, body, self.head(index), pretty=self.options.pretty)
 
     def head(self, index: int) -> bytes:
         """Return the header lines of the response."""

@@ -13,12 +13,13 @@ from raftreg.core.mesh_reads import GatewayService
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER, Need
 from raftreg.http.operation import Flag, Param, operation
+from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import Reply
-from raftreg.schema import catalog_json
 from raftreg.schema.catalog_json import HealthEntryJson
-from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 from raftreg.server.api.base import Endpoints, ReadRequest
+from raftreg.slices import finish, listed
 
 
 class NamedJson(TypedDict):
@@ -95,12 +96,10 @@ class Gateways(Endpoints):
             mesh_reads.topics_ingress(),
             lambda state: mesh_reads.ingress_instances(state, service, passing_only=passing),
         )
-        rows = [
-            catalog_json.health_entry_json(entry.node, entry.service, entry.checks)
-            for entry in found.value
-            if reading.access.shows(Resource.SERVICE, service)
-        ]
-        return reading.reply(found.index, [row for row in rows if matches(row)])
+        shown = reading.access.only(Resource.SERVICE, found.value, lambda _: service)
+        return reading.reply(
+            found.index, await finish(listed(selected(shown, health_json, matches)))
+        )
 
 
 def _gateway_service_json(row: GatewayService) -> GatewayServiceJson:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
-from copy import copy
+from collections.abc import Hashable, Iterator
 from functools import partial
 from urllib.parse import unquote_to_bytes
 
@@ -15,6 +14,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.reads import Found
 from raftreg.core.results import Outcome
+from raftreg.core.sorted_entries import Selection
 from raftreg.core.state import State
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, TooLarge
@@ -31,21 +31,24 @@ from raftreg.http.params import (
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reads.delta_streams import wants_events
 from raftreg.http.reads.deltas import DeltaQuery
-from raftreg.http.reads.discovery import read_head_fields, shared_reply
-from raftreg.http.reply import FALSE, TEXT, TRUE, Reply, header, json_reply
+from raftreg.http.reads.discovery import read_head_fields
+from raftreg.http.reply import FALSE, TEXT, TRUE, Reply, header, json_reply, wants_gzip
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, KVEntry
 from raftreg.schema.fields import Duration, key_ttl_ms_of
-from raftreg.schema.json import dumps
+from raftreg.schema.json import dumps, pieces
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.json.kv import KVJson, kv_json
-from raftreg.server.reserved_keys import check_not_reserved, users_keys
+from raftreg.server.reserved_keys import check_not_reserved, users_ranges
 from raftreg.server.shared_keys import check_keys
 from raftreg.server.writes import write_head
+from raftreg.slices import awaited, then
 
 PREFIX = "/v1/kv/"
 ROUTE = "/v1/kv/{key}"  #: name of the route in metrics
 #: Remaining TTL of a key, as a Go duration. Responses with several keys do not have it.
 EXPIRES_IN_HEADER = "X-Raftreg-Expires-In"
+#: Keys and values of a prefix up to which its watchers share one response.
+SHARED_BYTES_MAX = 4 * 1024 * 1024
 NOSNIFF = b"X-Content-Type-Options: nosniff\r\n"
 
 
@@ -123,24 +126,23 @@ class KV(Endpoints):
     async def _tree(self, request: web.Request, reading: ReadRequest, prefix: str) -> Reply:
         """Return all keys with a prefix; 404 if there are none.
 
-        Blocking queries share the encoded body.
+        Blocking queries share the encoded body, unless it is very long.
         """
-        options = reading.options
-        found = await reading.find(
-            reads.topics_kv_prefix(prefix),
-            lambda state: reads.kv_list(_visible_keys(state, reading.access, prefix), prefix),
-        )
-
-        def body() -> bytes:
-            return dumps([kv_json(entry) for entry in found.value], pretty=options.pretty)
-
+        found = await _find_tree(reading, prefix)
+        entries, pretty = found.value, reading.options.pretty
+        if not entries:
+            return Reply(b"", 404, TEXT, reading.head(found.index))
+        is_shared = reading.options.index and entries.text_bytes <= SHARED_BYTES_MAX
+        if not is_shared or reading.access is not UNCHECKED:
+            return reading.reply(found.index, map(kv_json, entries))
         head = reading.head(found.index)
-        if not found.value:
-            return Reply(b"", 404, TEXT, head)
-        if not options.index or reading.access is not UNCHECKED:
-            return json_reply(request, body(), head)
-        key = ("kv-tree", prefix, options.pretty)
-        return shared_reply(self._context.reads.rendered, request, key, found.index, head, body)
+        body = self._context.reads.rendered.body(
+            ("kv-tree", prefix, pretty),
+            found.index,
+            lambda: pieces(map(kv_json, entries), pretty=pretty),
+            gzip=wants_gzip(request),
+        )
+        return await awaited(then(body, lambda made: Reply(made.data, head=head + made.head)))
 
     async def _follow(
         self, request: web.Request, prefix: str, options: ReadOptions
@@ -148,9 +150,9 @@ class KV(Endpoints):
         """Stream the changes of all keys with a prefix, as server-sent events."""
         context, access = self._context, authorization_of(request)
 
-        def find() -> tuple[int, dict[Hashable, KVEntry]]:
-            found = reads.kv_list(_visible_keys(context.machine.state, access, prefix), prefix)
-            return found.index, {entry.key: entry for entry in found.value}
+        def find() -> tuple[int, Iterator[tuple[Hashable, KVEntry]]]:
+            found = _visible_tree(context.machine.state, access, prefix)
+            return found.index, zip(found.value.names(), found.value, strict=True)
 
         query = DeltaQuery(
             ("kv", prefix, access.key),
@@ -173,15 +175,10 @@ class KV(Endpoints):
         """
         # Clients of Consul's first versions send the misspelt name.
         separator = params.get("separator") or params.get("seperator", "")
-        found = await reading.find(
-            reads.topics_kv_prefix(prefix),
-            lambda state: reads.kv_keys(
-                _visible_keys(state, reading.access, prefix), prefix, separator
-            ),
-        )
+        found = await _find_tree(reading, prefix)
         if prefix and not found.value:
             return Reply(b"", 404, TEXT, reading.head(found.index))
-        return reading.reply(found.index, found.value)
+        return reading.reply(found.index, found.value.names(prefix, separator))
 
     @operation(
         "Writes a key",
@@ -261,19 +258,20 @@ class KV(Endpoints):
         return _write_reply(await self._context.shared_keys.run(request, op))
 
 
-def _visible_keys(state: State, access: Authorization, prefix: str) -> State:
-    """Return a state for reading, whose keys with a prefix are those that a caller may see.
+async def _find_tree(reading: ReadRequest, prefix: str) -> Found[Selection]:
+    return await reading.find(
+        reads.topics_kv_prefix(prefix), lambda state: _visible_tree(state, reading.access, prefix)
+    )
+
+
+def _visible_tree(state: State, access: Authorization, prefix: str) -> Found[Selection]:
+    """Return the keys with a prefix that a caller may see.
 
     Raises:
         OwnedByConsul: Consul has to answer.
     """
     check_keys(state, prefix)
-    keys = access.keys(users_keys(state.kv, prefix), prefix)
-    if keys is state.kv:
-        return state
-    seen = copy(state)
-    seen.kv = keys
-    return seen
+    return reads.kv_list(state, prefix, access.key_ranges(state.kv, users_ranges(prefix)))
 
 
 def expires_in_header(context: Context, entry: KVEntry) -> bytes:

@@ -20,6 +20,7 @@ from raftreg.core.shared_keys import (
     owners_index,
     shared_keys,
 )
+from raftreg.core.sorted_entries import Selection
 from raftreg.core.state import State
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
 from raftreg.http.access import BY_HANDLER, authorization_of
@@ -27,7 +28,7 @@ from raftreg.http.operation import undocumented
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TRUE, Reply
 from raftreg.http.request_options import query_of
-from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
+from raftreg.model import KV_VALUE_BYTES_MAX
 from raftreg.server.api.base import Endpoints, ReadRequest
 from raftreg.server.consul import UNKNOWN
 from raftreg.server.json.kv import kv_json
@@ -88,13 +89,13 @@ class SharedKeyRoutes(Endpoints):
         reading = ReadRequest(self._context, request, cacheable=False)
         prefix, cas = query_of(request).get("prefix", ""), _indexes(request)["cas"]
 
-        def find(state: State) -> Found[list[KVEntry]]:
+        def find(state: State) -> Found[Selection]:
             if owners_index(state) != cas:
                 raise Conflict("the owners of keys have changed")
             return reads.kv_list(state, prefix)
 
         found = await reading.find(reads.topics_kv_prefix(prefix), find)
-        return reading.reply(found.index, [kv_json(entry) for entry in found.value])
+        return reading.reply(found.index, map(kv_json, found.value))
 
     @undocumented(needs=BY_HANDLER)
     async def copy(self, request: web.Request) -> Reply:

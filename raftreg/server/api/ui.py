@@ -6,7 +6,7 @@ no peers, so no services are exported.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypedDict
 
 from aiohttp import web
@@ -15,19 +15,20 @@ from raftreg.core import mesh_reads, reads
 from raftreg.core.access.rights import Resource
 from raftreg.core.catalog import Catalog
 from raftreg.core.config import intentions
+from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.frozen import frozen
 from raftreg.core.mesh_reads import GatewayService
-from raftreg.core.reads import ServiceEntry
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access import BY_HANDLER
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Param, operation
 from raftreg.http.params import ReadOptions
-from raftreg.http.reads.catalog_queries import CatalogQuery
+from raftreg.http.reads.catalog_queries import CatalogQuery, health_json
 from raftreg.http.reads.discovery import answer
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import options_of, query_of
-from raftreg.schema.catalog_json import health_entry_json, node_json
+from raftreg.schema.catalog_json import node_json
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, NODE
 from raftreg.server.api.base import Endpoints, ReadRequest
@@ -40,6 +41,7 @@ from raftreg.server.json.overview import (
     SummaryJson,
 )
 from raftreg.server.permissions import shows_intention
+from raftreg.slices import Steps, finish, listed
 
 PREFIX = "/v1/internal/ui"
 _KINDS = ("", "ingress-gateway")
@@ -101,11 +103,9 @@ class UserInterface(Endpoints):
         options = self._options(request)
         matches = compile_filter(options.filter, NODE)
 
-        def render(catalog: Catalog) -> list[NodeDumpJson]:
-            rows = reads.nodes(catalog).value
-            return [
-                overview.node_dump_json(catalog, row) for row in rows if matches(node_json(row))
-            ]
+        def render(catalog: Catalog) -> Iterator[Mapping[str, Any] | None]:
+            for row in reads.nodes(catalog).value:
+                yield overview.node_dump_json(catalog, row) if matches(node_json(row)) else None
 
         return await self._answer(request, options, ("ui-nodes", options.filter), render)
 
@@ -123,7 +123,7 @@ class UserInterface(Endpoints):
         reading = ReadRequest(self._context, request)
         topics = (*reads.topics_node(name), *reads.topics_checks_of_node(name))
 
-        def find(state: State) -> reads.Found[NodeDumpJson | None]:
+        def find(state: State) -> reads.Found[Mapping[str, Any] | None]:
             row = state.catalog.find_node(name)
             body = None if row is None else overview.node_dump_json(state.catalog, row)
             return reads.Found(state.catalog.last_change(topics), body)
@@ -145,12 +145,11 @@ class UserInterface(Endpoints):
         options = self._options(request)
         matches = compile_filter(options.filter, HEALTH_ENTRY)
 
-        def kept(entry: ServiceEntry) -> bool:
-            return matches(health_entry_json(entry.node, entry.service, entry.checks))
-
-        def render(catalog: Catalog) -> list[ListedServiceJson]:
-            found = overview.entries(catalog)
-            return overview.listed_services(filter(kept, found) if options.filter else found)
+        def render(catalog: Catalog) -> Iterator[ListedServiceJson | None]:
+            return overview.listed_services(
+                entry if not options.filter or matches(health_json(entry)) else None
+                for entry in overview.entries(catalog, catalog.all_services())
+            )
 
         return await self._answer(request, options, ("ui-services", options.filter), render)
 
@@ -199,18 +198,19 @@ class UserInterface(Endpoints):
         reading = ReadRequest(self._context, request)
         topics = (*_ALL_TOPICS, *reads.topics_config("service-intentions"))
 
-        def find(state: State) -> reads.Found[TopologyJson]:
+        def find(state: State) -> reads.Found[State]:
             index = max(
                 state.catalog.last_change(_ALL_TOPICS),
                 reads.config_list(state, "service-intentions").index,
             )
-            return reads.Found(index, topology_json(state, name))
+            return reads.Found(index, state)
 
         reading.require(Resource.SERVICE, name)
         found = await reading.find(topics, find)
-        if reading.access.head():
-            found.value["FilteredByACLs"] = True
-        return reading.reply(found.index, found.value)
+        state = found.value
+        body = await finish(topology_json(frozen(state.catalog), state.config.fork(), name))
+        body["FilteredByACLs"] = bool(reading.access.head())
+        return reading.reply(found.index, body)
 
     @operation(
         "Lists the services behind a gateway, with the numbers of their instances and checks",
@@ -228,14 +228,14 @@ class UserInterface(Endpoints):
         suffix = f"ingress.{self._datacenter}.{domain}"
         topics = (*mesh_reads.topics_gateway_services(), *_ALL_TOPICS)
 
-        def find(state: State) -> reads.Found[list[SummaryJson]]:
+        def find(state: State) -> reads.Found[Steps[list[SummaryJson]]]:
             services = mesh_reads.gateway_services(state, name)
             index = max(services.index, state.catalog.last_change(_ALL_TOPICS))
             rows = reading.access.only(Resource.SERVICE, services.value, lambda row: row.service)
-            return reads.Found(index, gateway_json(state.catalog, rows, suffix))
+            return reads.Found(index, gateway_json(frozen(state.catalog), rows, suffix))
 
         found = await reading.find(topics, find)
-        return reading.reply(found.index, found.value)
+        return reading.reply(found.index, await finish(found.value))
 
     @operation(
         "Lists the intentions of the services behind a gateway",
@@ -290,8 +290,8 @@ class UserInterface(Endpoints):
         key: tuple[str, ...],
         render: Callable[[Catalog], Any],
     ) -> Reply:
-        """Answer a read of the catalog from the cache of responses, where `key` identifies it."""
-        query = CatalogQuery(key, _ALL_TOPICS, render)
+        """Answer a read of the whole catalog. `key` identifies it in the cache of responses."""
+        query = CatalogQuery(key, _ALL_TOPICS, lambda catalog: render(frozen(catalog)))
         return await answer(self._context.reads, request, options, query)
 
 
@@ -299,33 +299,36 @@ class UserInterface(Endpoints):
 _ALL_TOPICS = (*reads.topics_instances(), *reads.topics_checks_in_state(reads.ANY_STATE))
 
 
-def topology_json(state: State, service: str) -> TopologyJson:
+def topology_json(catalog: Catalog, entries: ConfigTable, service: str) -> Steps[TopologyJson]:
     """Return the upstreams and downstreams of a service; empty lists for an unknown one."""
-    upstreams, downstreams = overview.neighbours(state.catalog, service)
+    upstreams, downstreams = yield from overview.neighbours(catalog, service)
+    summaries = yield from overview.summarize_named(catalog, {service, *upstreams, *downstreams})
 
     def neighbour(summary: SummaryJson, source: str, destination: str) -> NeighbourJson:
-        decision = decision_json(state, source, destination)
+        decision = decision_json(entries, source, destination)
         return NeighbourJson(**summary, Source="proxy-registration", Intention=decision)
 
-    own = overview.summarize(overview.entries(state.catalog)).get(service)
+    called = yield from listed(
+        neighbour(summary, service, summary["Name"])
+        for summary in overview.shown_in_topology(summaries, upstreams)
+    )
+    callers = yield from listed(
+        neighbour(summary, summary["Name"], service)
+        for summary in overview.shown_in_topology(summaries, downstreams)
+    )
+    own = summaries.get(service)
     return {
         "Protocol": "tcp",
         "TransparentProxy": own is not None and own.json()["TransparentProxy"],
-        "Upstreams": [
-            neighbour(summary, service, summary["Name"])
-            for summary in overview.summaries_of(state.catalog, upstreams)
-        ],
-        "Downstreams": [
-            neighbour(summary, summary["Name"], service)
-            for summary in overview.summaries_of(state.catalog, downstreams)
-        ],
+        "Upstreams": called,
+        "Downstreams": callers,
         "FilteredByACLs": False,
     }
 
 
 def gateway_json(
     catalog: Catalog, services: Iterable[GatewayService], suffix: str
-) -> list[SummaryJson]:
+) -> Steps[list[SummaryJson]]:
     """Summarize the services behind a gateway, including those without an instance.
 
     Args:
@@ -339,22 +342,23 @@ def gateway_json(
         known = addresses.setdefault(row.service, {})
         if row.port:
             known.update(dict.fromkeys(f"{host}:{row.port}" for host in hosts))
-    summaries = overview.summarize(overview.entries(catalog))
+    summaries = yield from overview.summarize_named(catalog, addresses)
     found = []
     for name in sorted(addresses):
         summary = summaries.get(name, overview.Summary(name)).json()
         if addresses[name]:
             summary["GatewayConfig"] = {"Addresses": list(addresses[name])}
         found.append(summary)
+        yield
     return found
 
 
-def decision_json(state: State, source: str, destination: str) -> DecisionJson:
+def decision_json(entries: ConfigTable, source: str, destination: str) -> DecisionJson:
     """Report whether calls from one service to another are allowed, and by which kind of intention.
 
     Without an intention they are. If permissions decide for each request, `Allowed` is false.
     """
-    deciding = intentions.deciding(state.config, source, destination)
+    deciding = intentions.deciding(entries, source, destination)
     return {
         "DefaultAllow": True,
         "Allowed": intentions.is_allowed(deciding),

@@ -6,12 +6,14 @@ from copy import copy
 
 from aiohttp import web
 
+from raftreg.core.frozen import frozen
 from raftreg.http.access import BY_HANDLER
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.reply import Reply
 from raftreg.mesh.chaos.findings import FindingsJson, findings
 from raftreg.server.api.base import Endpoints, ReadRequest, visible_state
 from raftreg.server.certificates import is_generated
+from raftreg.slices import finish
 
 
 class Findings(Endpoints):
@@ -37,9 +39,10 @@ class Findings(Endpoints):
         index = await reading.ready()
         state = self._context.reads.state
         seen = copy(visible_state(state, reading.access))
-        seen.kv = reading.access.keys(state.kv, "")
+        seen.catalog, seen.config = frozen(seen.catalog), state.config.fork()
+        keys = state.kv.select(reading.access.key_ranges(state.kv, [] if service else [("", "")]))
         now_ms = int(self._context.clock.wall() * 1000)
         root = state.connect.active
         if root is not None and is_generated(root, state.connect.cluster_id):
             root = None
-        return reading.reply(index, findings(seen, now_ms, service, root))
+        return reading.reply(index, await finish(findings(seen, keys, now_ms, service, root)))

@@ -8,8 +8,8 @@ Consul does not document these endpoints. Fields and rules are those of its `age
 
 # No postponed annotations: other modules inherit from these types, and on Python 3.14 msgspec would
 # look up the names in the module of the subclass.
-from collections import Counter
-from collections.abc import Iterable
+from collections import Counter, defaultdict
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any, NotRequired, TypedDict
 
 from raftreg.core.catalog import Catalog
@@ -22,6 +22,8 @@ from raftreg.schema.catalog_json import (
     check_json,
     node_service_json,
 )
+from raftreg.schema.json import Members
+from raftreg.slices import Steps
 
 PROXY_KIND = "connect-proxy"
 #: Kinds that a topology includes.
@@ -93,29 +95,25 @@ class CatalogOverviewJson(TypedDict):
     Checks: list[HealthCountJson]
 
 
-def node_dump_json(catalog: Catalog, node: Node) -> NodeDumpJson:
-    """Return a node with its instances and checks."""
+def node_dump_json(catalog: Catalog, node: Node) -> dict[str, Any]:
+    """Return a `NodeDumpJson`, whose instances and checks are rendered on demand."""
     return {
         "ID": node.id,
         "Node": node.name,
         "Address": node.address,
         "TaggedAddresses": node.tagged_addresses or None,
         "Meta": node.meta or None,
-        "Services": [node_service_json(row) for row in catalog.services_of(node.name)],
-        "Checks": [check_json(row) for row in catalog.checks_of(node.name)],
+        "Services": map(node_service_json, catalog.services_of(node.name)),
+        "Checks": map(check_json, catalog.checks_of(node.name)),
     }
 
 
-def entries(catalog: Catalog) -> list[ServiceEntry]:
-    """Return all instances with their nodes, and the checks of both."""
-    found = []
-    for row in catalog.all_services():
+def entries(catalog: Catalog, rows: Iterable[ServiceInstance]) -> Iterator[ServiceEntry]:
+    """Yield instances with their nodes, and the checks of both."""
+    for row in rows:
         node = catalog.nodes.get(row.node)
         if node is not None:
-            own = catalog.checks_of_instance(row.node, row.id)
-            checks = (*catalog.checks_of_node_itself(row.node), *own)
-            found.append(ServiceEntry(node, row, checks))
-    return found
+            yield ServiceEntry(node, row, catalog.health_checks(row))
 
 
 # -- services --------------------------------------------------------------------------------------
@@ -186,47 +184,67 @@ class Summary:
         return out
 
 
-def summarize(found: Iterable[ServiceEntry]) -> dict[str, Summary]:
-    """Return the summaries of all services, sorted by name."""
+def summarize(found: Iterable[ServiceEntry | None]) -> Steps[dict[str, Summary]]:
+    """Return the summaries of services by name. None in place of an entry is left out."""
     summaries: dict[str, Summary] = {}
+
+    def of(name: str) -> Summary:
+        return summaries.get(name) or summaries.setdefault(name, Summary(name))
+
     for entry in found:
-        name = entry.service.name
-        summaries.setdefault(name, Summary(name)).add(entry)
-        destination = destination_of(entry.service)
-        if destination:
-            summaries.setdefault(destination, Summary(destination)).add_proxy(entry)
-    return dict(sorted(summaries.items()))
+        if entry is not None:
+            of(entry.service.name).add(entry)
+            if destination := destination_of(entry.service):
+                of(destination).add_proxy(entry)
+        yield
+    return summaries
 
 
-def listed_services(found: Iterable[ServiceEntry]) -> list[ListedServiceJson]:
-    """Return the list of all services, sorted by name."""
-    return [
-        ListedServiceJson(
+def summarize_named(catalog: Catalog, names: Container[str]) -> Steps[dict[str, Summary]]:
+    """Return the summaries of some services. The result may have incomplete ones of others."""
+    rows = (r for r in catalog.all_services() if r.name in names or destination_of(r) in names)
+    return summarize(entries(catalog, rows))
+
+
+def listed_services(found: Iterable[ServiceEntry | None]) -> Iterator[ListedServiceJson | None]:
+    """Yield the list of all services, sorted by name, with None while it is summarized."""
+    summaries = yield from summarize(found)
+    for name in sorted(summaries):
+        summary = summaries.pop(name)
+        yield ListedServiceJson(
             **summary.json(),
             ConnectedWithProxy=summary.connected_with_proxy,
             ConnectedWithGateway=False,
         )
-        for summary in summarize(found).values()
-    ]
 
 
 # -- health ----------------------------------------------------------------------------------------
 
 
-def overview(catalog: Catalog) -> CatalogOverviewJson:
-    """Return the numbers of nodes, instances and checks by status."""
-    of_nodes = Counter(aggregate(catalog.checks_of_node_itself(name)) for name in catalog.nodes)
-    of_services: dict[str, Counter[Status]] = {}
-    for entry in entries(catalog):
-        of_services.setdefault(entry.service.name, Counter())[entry.status] += 1
-    of_checks: dict[str, Counter[Status]] = {}
-    for check in catalog.all_checks():
-        of_checks.setdefault(check.name, Counter())[check.status] += 1
-    return {
-        "Nodes": [_count(of_nodes)],
-        "Services": [_named(name, count) for name, count in sorted(of_services.items())],
-        "Checks": [_named(name, count) for name, count in sorted(of_checks.items())],
-    }
+def overview(catalog: Catalog) -> Members:
+    """Return a `CatalogOverviewJson`, made on demand."""
+
+    def pairs() -> Iterator[tuple[str, Iterable[HealthCountJson | None]] | None]:
+        of_nodes: Counter[Status] = Counter()
+        for name in catalog.nodes:
+            of_nodes[aggregate(catalog.checks_of_node_itself(name))] += 1
+            yield None
+        yield "Nodes", [_count(of_nodes)]
+        instances = entries(catalog, catalog.all_services())
+        yield "Services", _by_name((entry.service.name, entry.status) for entry in instances)
+        yield "Checks", _by_name((check.name, check.status) for check in catalog.all_checks())
+
+    return Members(pairs())
+
+
+def _by_name(rows: Iterable[tuple[str, Status]]) -> Iterator[HealthCountJson | None]:
+    """Yield the numbers of statuses for each name, with None while they are counted."""
+    counts: defaultdict[str, Counter[Status]] = defaultdict(Counter)
+    for name, status in rows:
+        counts[name][status] += 1
+        yield None
+    for name in sorted(counts):
+        yield {"Name": name, **_count(counts.pop(name))}
 
 
 def _count(counts: Counter[Status]) -> HealthCountJson:
@@ -237,10 +255,6 @@ def _count(counts: Counter[Status]) -> HealthCountJson:
         "Warning": counts[Status.WARNING],
         "Critical": counts[Status.CRITICAL],
     }
-
-
-def _named(name: str, counts: Counter[Status]) -> HealthCountJson:
-    return {"Name": name, **_count(counts)}
 
 
 # -- topology --------------------------------------------------------------------------------------
@@ -266,7 +280,7 @@ def upstreams_of(instance: ServiceInstance) -> set[str]:
     return {name for name in names if isinstance(name, str) and name}
 
 
-def neighbours(catalog: Catalog, service: str) -> tuple[set[str], set[str]]:
+def neighbours(catalog: Catalog, service: str) -> Steps[tuple[set[str], set[str]]]:
     """Return the services that a service calls, and those that call it.
 
     Both follow from the upstreams in the registrations of proxies.
@@ -279,23 +293,19 @@ def neighbours(catalog: Catalog, service: str) -> tuple[set[str], set[str]]:
             upstreams |= named
         elif destination and service in named:
             downstreams.add(destination)
+        yield
     return upstreams, downstreams
 
 
-def summaries_of(catalog: Catalog, names: set[str]) -> list[SummaryJson]:
-    """Return the summaries of these services, sorted by name.
+def shown_in_topology(summaries: Mapping[str, Summary], names: set[str]) -> Iterator[SummaryJson]:
+    """Yield the summaries of some services, sorted by name.
 
     Services without instances are left out, and so are proxies and gateways except ingress
     gateways.
     """
-    summaries = summarize(entries(catalog))
-    return [
-        summaries[name].json()
-        for name in sorted(names)
-        if name in summaries
-        and summaries[name].instances
-        and summaries[name].kind in _SHOWN_IN_TOPOLOGY
-    ]
+    for name in sorted(names & summaries.keys()):
+        if summaries[name].instances and summaries[name].kind in _SHOWN_IN_TOPOLOGY:
+            yield summaries[name].json()
 
 
 def _field(obj: dict[str, Any], *names: str) -> Any:

@@ -31,15 +31,20 @@ class Server:
             render=lambda row: {"K": row[0], "V": row[1]},
             holds=None if hides is None else (lambda shown: shown["V"] != hides),
         )
-        self.feed = DeltaFeed(question, lambda: self.epoch, lambda: self.at + 1)
+        self.feed = DeltaFeed(question, lambda: self.epoch)
+        self.look()
 
-    def _find(self) -> tuple[int, Mapping[Hashable, Any]]:
+    def look(self) -> None:
+        """Run the query again."""
+        list(self.feed.refresh())
+
+    def _find(self) -> tuple[int, Any]:
         """Return the result with the index of its last change, as a registry does."""
         rows = self._history[self.at]
         index = self.at
         while index and self._history[index - 1] == rows:
             index -= 1
-        return index + 1, {key: (key, value) for key, value in rows.items()}
+        return index + 1, [(key, (key, value)) for key, value in rows.items()]
 
     @property
     def answer(self) -> Rows:
@@ -59,7 +64,8 @@ class Client:
 
     def catch_up(self, server: Server) -> None:
         """Apply the events that a server has for this client."""
-        _, events = server.feed.missed(self.position)
+        is_ahead = self.position is not None and self.position.index > server.at + 1
+        _, events = server.feed.missed(None if is_ahead else self.position)
         for event in list(events):
             self._take(event.decode())
 
@@ -115,9 +121,9 @@ def test_no_client_ever_has_a_gap(
             if step == "go on":
                 server.at = min(server.at + 1, len(history) - 1)
             elif step == "look":
-                server.feed.refresh()
+                server.look()
             else:
-                server.feed.refresh()
+                server.look()
                 client.catch_up(server)
                 assert client.rows == server.answer
 
@@ -128,11 +134,11 @@ def test_a_change_back_that_others_saw_is_not_lost() -> None:
     here, elsewhere = Server(history), Server(history)
     client = Client()
     elsewhere.at = 1
-    elsewhere.feed.refresh()
+    elsewhere.look()
     client.catch_up(elsewhere)
     assert client.rows == {"a": 1}
     here.at = 2
-    here.feed.refresh()
+    here.look()
     client.catch_up(here)
     assert (client.rows, client.kinds) == ({"a": 0}, ["snapshot", "snapshot"])
 
@@ -143,7 +149,7 @@ def test_another_history_gives_a_snapshot() -> None:
     client = Client()
     client.catch_up(server)
     server.epoch, server.at = "e2", 1
-    server.feed.refresh()
+    server.look()
     client.catch_up(server)
     assert (client.rows, client.kinds) == ({"a": 1}, ["snapshot", "snapshot"])
     assert client.position == Position(2, "e2")
@@ -155,7 +161,7 @@ def test_a_large_delta_is_replaced_by_a_snapshot() -> None:
     client = Client()
     client.catch_up(server)
     server.at = 1
-    server.feed.refresh()
+    server.look()
     client.catch_up(server)
     assert (client.rows, client.kinds[-1]) == ({"1": 1}, "snapshot")
 
@@ -180,15 +186,37 @@ def test_a_large_snapshot_is_rendered_once() -> None:
     count = 3 * deltas.SNAPSHOT_ROWS_MAX
     index = 1
     rows: dict[Hashable, Any] = {str(number): (str(number), number) for number in range(count)}
-    question = DeltaQuery(key="q", topics=(), find=lambda: (index, rows), render=render)
-    feed = DeltaFeed(question, lambda: "e1", lambda: 9)
+    question = DeltaQuery(key="q", topics=(), find=lambda: (index, rows.items()), render=render)
+    feed = DeltaFeed(question, lambda: "e1")
+    list(feed.refresh())
     readers = [feed.missed(None)[1] for _ in range(5)]
     firsts = [next(reader) for reader in readers]
     wholes = [first + b"".join(reader) for first, reader in zip(firsts, readers, strict=True)]
     assert len(set(wholes)) == 1
     assert rendered == count
     index, rows = 2, {"a": ("a", 1), **rows}
-    feed.refresh()
+    list(feed.refresh())
     assert b'"K":"a"' in b"".join(feed.missed(None)[1])
-    assert feed._being_read is not None
-    assert feed._being_read() is None
+    assert feed._snapshot() is None
+
+
+def test_long_rows_make_short_events_of_which_few_are_kept(monkeypatch) -> None:
+    monkeypatch.setattr(deltas, "SHARED_BYTES_MAX", 4 * deltas.SNAPSHOT_EVENT_BYTES)
+    server = Server([{str(n): "x" * 100_000 for n in range(60)}])
+    reader = server.feed.missed(None)[1]
+    sizes = [len(next(reader)) for _ in range(19)]
+    assert max(sizes) < 2 * deltas.SNAPSHOT_EVENT_BYTES
+    assert len(server.feed._snapshot()._made) == 4
+    client = Client()
+    client.catch_up(server)
+    assert client.rows == server.answer
+
+
+def test_clients_get_the_earlier_result_until_a_refresh_has_ended() -> None:
+    server, client = Server([{"a": 0, "b": 0}, {"a": 1, "b": 1}]), Client()
+    server.at = 1
+    for _ in server.feed.refresh():
+        client.catch_up(server)
+        assert client.rows == {"a": 0, "b": 0}
+    client.catch_up(server)
+    assert (client.rows, client.kinds) == ({"a": 1, "b": 1}, ["snapshot", "delta"])

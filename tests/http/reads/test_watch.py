@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from raftreg.core.changes import Topic, covers
 from raftreg.errors import NotProposed
 from raftreg.http.problems import TooManyWatches
-from raftreg.http.reads.watch import RenderedCache, WatchHub
+from raftreg.http.reads.watch import WatchHub
 
 _keys = st.text(alphabet="ab/", max_size=4)
 _published = st.one_of(
@@ -78,28 +78,3 @@ async def _outcome(hub: WatchHub) -> object:
         return await hub.wait((("kv", "a"),), 60.0)
     except NotProposed as error:
         return error
-
-
-def test_rendered_bytes_are_shared_and_bounded() -> None:
-    """Each index is rendered once.
-
-    The oldest entry is dropped first, and large ones are not cached.
-    """
-    cache, calls = RenderedCache(entries_max=2, bytes_max=800), []
-
-    def render(body: bytes) -> bytes:
-        calls.append(body)
-        return body
-
-    assert cache.get("a", 1, lambda: render(b"1")) == b"1"
-    assert cache.get("a", 1, lambda: render(b"never")) == b"1"
-    assert cache.get("a", 2, lambda: render(b"2")) == b"2"
-    cache.get("b", 1, lambda: render(b"b"))
-    cache.get("c", 1, lambda: render(b"c"))
-    assert cache.get("a", 2, lambda: render(b"again")) == b"again"
-    large = b"x" * 500
-    cache.get("big", 1, lambda: render(large))
-    cache.get("big", 1, lambda: render(large))
-    assert calls.count(large) == 2
-    cache.clear()
-    assert cache._bytes == 0

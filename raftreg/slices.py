@@ -1,0 +1,172 @@
+"""Long computations on the event loop, in slices between which it serves others.
+
+A leader that does nothing else for a few hundred milliseconds loses its leadership. So work that
+grows with the registry is written as `Steps`: a generator that yields after each row and returns
+the result. The state may change between two steps, so they read only rows that were picked before,
+or a frozen copy of their table.
+
+The first slice runs at once, and is enough for most requests. After that all unfinished jobs take
+turns, one slice in each turn of the loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import dataclass
+from time import perf_counter, thread_time
+from typing import Any, ClassVar, Final, TypeVar
+
+from raftreg.errors import RaftregError, TooLarge
+
+_T = TypeVar("_T")
+_U = TypeVar("_U")
+Steps = Generator[None, None, _T]
+
+SLICE_S: Final = 0.003
+JOBS_MAX: Final = 1_024
+#: CPU time of all slices of one job.
+JOB_S_MAX: Final = 10.0
+
+
+class Busy(RaftregError):
+    """Too many long responses are being made."""
+
+    code: ClassVar[str] = "busy"
+    http_status: ClassVar[int] = 429
+    exit_code: ClassVar[int] = 6
+
+
+@dataclass(slots=True)
+class _Job:
+    steps: Steps[Any]
+    result: asyncio.Future[Any]
+    used_s: float = 0.0
+
+
+#: Unfinished jobs of each loop that has any.
+_jobs: dict[asyncio.AbstractEventLoop, deque[_Job]] = {}
+
+
+def start(steps: Steps[_T]) -> _T | asyncio.Future[_T]:
+    """Run the first slice of a job. Return its result, or a future if it needs more slices.
+
+    Cancelling the future ends the job. It fails with `TooLarge` after `JOB_S_MAX`.
+
+    Raises:
+        Busy: The job needs more slices, and `JOBS_MAX` others do.
+    """
+    try:
+        _slice(steps)
+    except StopIteration as end:
+        result: _T = end.value
+        return result
+    if len(_jobs.get(asyncio.get_running_loop(), ())) >= JOBS_MAX:
+        steps.close()
+        raise Busy(f"{JOBS_MAX} long responses are being made already; retry later")
+    return _add(steps)
+
+
+async def finish(steps: Steps[_T]) -> _T:
+    """Run a job to its end; see `start` for the errors."""
+    return await awaited(start(steps))
+
+
+async def awaited(result: _T | asyncio.Future[_T]) -> _T:
+    """Wait for a result of `start` or `then`."""
+    return await result if isinstance(result, asyncio.Future) else result
+
+
+async def pause() -> None:
+    """Wait for a turn, after a slice of work outside of a job."""
+    await _add(listed(()))
+
+
+def then(result: _T | asyncio.Future[_T], use: Callable[[_T], _U]) -> _U | asyncio.Future[_U]:
+    """Apply a function to the result of `start`, now or when it is there.
+
+    Cancelling the returned future does not end the job, so several callers can share one.
+    """
+    if not isinstance(result, asyncio.Future):
+        return use(result)
+    used: asyncio.Future[_U] = result.get_loop().create_future()
+
+    def done(job: asyncio.Future[_T]) -> None:
+        if not used.done():
+            try:
+                used.set_result(use(job.result()))
+            except Exception as error:  # noqa: BLE001 - raised where the result is awaited
+                used.set_exception(error)
+
+    result.add_done_callback(done)
+    return used
+
+
+def listed(rows: Iterable[_T | None]) -> Steps[list[_T]]:
+    """Collect rows that are made on demand. None stands for a row that is left out."""
+    found = []
+    for row in rows:
+        if row is not None:
+            found.append(row)
+        yield
+    return found
+
+
+def _slice(steps: Steps[Any]) -> None:
+    """Run steps for `SLICE_S`, and at least one.
+
+    Raises:
+        StopIteration: The job has ended.
+    """
+    until_s = perf_counter() + SLICE_S
+    next(steps)
+    while perf_counter() < until_s:
+        next(steps)
+
+
+def _add(steps: Steps[_T]) -> asyncio.Future[_T]:
+    """Let a job take turns, and return the future of its result."""
+    loop = asyncio.get_running_loop()
+    if loop not in _jobs:
+        _jobs[loop] = deque()
+        loop.call_soon(_take_turn, loop)
+    job = _Job(steps, loop.create_future())
+    _jobs[loop].append(job)
+    return job.result
+
+
+def _take_turn(loop: asyncio.AbstractEventLoop) -> None:
+    """Run a slice of the job that has waited longest."""
+    jobs = _jobs[loop]
+    job = jobs[0]
+    if not job.result.done():
+        _continue(job)
+    if job.result.done():
+        jobs.popleft().steps.close()
+    else:
+        jobs.rotate(-1)
+    if jobs:
+        loop.call_soon(_take_turn, loop)
+    else:
+        del _jobs[loop]
+
+
+def _continue(job: _Job) -> None:
+    """Run a slice of a job, and set its result if it ends."""
+    began_s = thread_time()
+    try:
+        _slice(job.steps)
+    except StopIteration as end:
+        job.result.set_result(end.value)
+    except Exception as error:  # noqa: BLE001 - raised where the result is awaited
+        job.result.set_exception(error)
+    else:
+        job.used_s += thread_time() - began_s
+        if job.used_s > JOB_S_MAX:
+            job.result.set_exception(
+                TooLarge(
+                    f"the response needs more than {JOB_S_MAX:g} s of CPU time: "
+                    "ask for fewer rows, or use a simpler filter"
+                )
+            )

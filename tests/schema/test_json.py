@@ -1,0 +1,41 @@
+"""JSON in pieces."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftreg.schema import json as encoder
+from raftreg.schema.json import Members, dumps, pieces
+
+values = st.recursive(
+    st.none() | st.booleans() | st.integers(-9, 9) | st.text(max_size=3),
+    lambda inner: (
+        st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=2), inner, max_size=4)
+    ),
+    max_leaves=20,
+)
+
+
+@given(values, st.integers(0, 3))
+def test_pieces_are_the_bytes_of_the_whole(value, short_max):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(encoder, "_SHORT_MAX", short_max)
+        assert b"".join(pieces(value)) == dumps(value)
+        indented = json.dumps(value, indent=4, ensure_ascii=False).encode() + b"\n"
+        assert b"".join(pieces(value, pretty=True)) == dumps(value, pretty=True) == indented
+
+
+@pytest.mark.parametrize("pretty", [False, True])
+def test_rows_on_demand_may_be_left_out(pretty):
+    made = {"a": iter([None, 1, {"c": iter([None])}]), "b": Members(iter([None, ("d", None)]))}
+    whole = {"a": [1, {"c": []}], "b": {"d": None}}
+    assert b"".join(pieces(made, pretty=pretty)) == dumps(whole, pretty=pretty)
+
+
+def test_no_piece_has_a_long_list_of_a_row():
+    rows = [{"Checks": ["x" * 1_000] * 100}]
+    assert max(map(len, pieces(rows))) < 1_100
