@@ -15,6 +15,7 @@ from raftreg.config.dns import DnsSettings
 from raftreg.config.fields import Count, Flag, Label, NodeMeta, OptionalPort, Port, Seconds
 from raftreg.config.http import HttpLimits
 from raftreg.config.tls import TlsSettings
+from raftreg.quota import QUOTA_BYTES_DEFAULT
 
 HTTP_PORT_DEFAULT = 8500
 HTTPS_PORT_DEFAULT = 8501  #: by custom; there is no HTTPS listener by default
@@ -202,6 +203,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
             sessions last two TTLs.
         raft_snapshot_threshold: Log entries after which a snapshot is made.
         raft_trailing_logs: Log entries kept before a snapshot, for servers that lag behind.
+        quota_bytes: Size of the store above which writes that grow it are refused.
     """
 
     data_dir: _DataDir = ""
@@ -229,6 +231,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     session_ttl_multiplier: Annotated[float, msgspec.Meta(ge=1, le=10)] = 2.0
     raft_snapshot_threshold: Count = 50_000
     raft_trailing_logs: Count = 2_000
+    quota_bytes: Count = QUOTA_BYTES_DEFAULT
     config_entries_dir: _ConfigEntriesDir = ""
     external_checks: ExternalCheckSettings = ExternalCheckSettings()
     consul: ConsulSettings = ConsulSettings()
@@ -241,6 +244,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
 class DevSettings(ProcessSettings, frozen=True, kw_only=True):
     """Settings of `raftreg dev`: one server in memory, with its agent."""
 
+    quota_bytes: Count = QUOTA_BYTES_DEFAULT
     config_entries_dir: _ConfigEntriesDir = ""
     external_checks: ExternalCheckSettings = ExternalCheckSettings()
     consul: ConsulSettings = ConsulSettings()
@@ -251,6 +255,7 @@ class DevSettings(ProcessSettings, frozen=True, kw_only=True):
         own = {
             "data_dir": data_dir,
             "bootstrap_expect": 1,
+            "quota_bytes": self.quota_bytes,
             "config_entries_dir": self.config_entries_dir,
             "external_checks": self.external_checks,
             "consul": self.consul,

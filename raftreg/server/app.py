@@ -82,8 +82,9 @@ from raftreg.server.leader_channel import LeaderChannel
 from raftreg.server.leadership import Leadership
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.maintenance import BootstrapEntries, Maintenance
-from raftreg.server.metrics import ServerCollector, counters_of
+from raftreg.server.metrics import QuotaCollector, ServerCollector, counters_of
 from raftreg.server.prepared_queries import QueryRunner
+from raftreg.server.quota import Quota
 from raftreg.server.reads import Reads
 from raftreg.server.rollouts.leader import RolloutLeader
 from raftreg.server.rollouts.routes import Rollouts
@@ -120,6 +121,7 @@ class RegistryServer:
         hub: Wakes blocking queries.
         metrics: Registry for the metrics of the whole process.
         queries: Executes prepared queries.
+        quota: Quota of the store.
         port: The HTTP port, once started. The settings may ask for any free port.
     """
 
@@ -181,12 +183,13 @@ class RegistryServer:
             counters = counters_of(replica)
             return None if counters is None else counters.fsync_s
 
-        self._disks = Disks(replica, leader, clock, settings.data_dir, log_syncs)
+        self.quota = Quota(machine, settings.quota_bytes)
+        self._disks = Disks(replica, leader, clock, settings.data_dir, log_syncs, self.quota)
         self.chaos = ChaosLeader(replica, leader, machine, self.leases, self.records, clock, rng)
         leader.handle(RENEW, self.chaos.renew)
         self.rollouts = RolloutLeader(replica, machine, self.records, clock)
         self.dates = DateKeeper(replica, machine, clock)
-        writes = Writes(replica, machine, settings.http.write_timeout_s)
+        writes = Writes(replica, machine, settings.http.write_timeout_s, self.quota)
         self._issuer = CertificateIssuer(
             replica,
             machine,
@@ -266,6 +269,7 @@ class RegistryServer:
         self._work: asyncio.Task[None] | None = None
         self._http: HttpListener | None = None
         self.metrics.register(self.meter)
+        self.metrics.register(QuotaCollector(self.quota))
         self.metrics.register(CertificateCollector(settings))
         self.metrics.register(
             ServerCollector(

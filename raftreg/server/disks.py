@@ -1,15 +1,17 @@
 """Disk space and sync times of all servers, for `/v1/operator/autopilot/health`.
 
 Each server measures its own disk and reports to the leader, which keeps the latest reports in
-memory. The response to a report has those of all servers.
+memory. The response to a report has those of all servers, from which each one learns how large a
+store the disks can hold.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import shutil
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -18,9 +20,11 @@ import structlog
 
 from raftreg.clock import Clock
 from raftreg.errors import RaftregError
+from raftreg.quota import StoreUsage
 from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
 from raftreg.server.leader_channel import LeaderChannel, LeaderRequest
+from raftreg.server.quota import Quota
 
 PERIOD_S: Final = 5.0
 #: A server without a report for longer is left out.
@@ -41,12 +45,16 @@ class DiskReport(msgspec.Struct, frozen=True, kw_only=True):
         total_bytes: Size of the disk, as far as the server can use it; None: unknown.
         fsync_ms: Time within which 99 of 100 recent log syncs ended, rounded up to the next bucket
             of the metric; None: there were no syncs.
+        store_bytes_max: Largest store for which this disk has room; None: unknown.
+        store: Size and quota of the store at this server; None: unknown.
     """
 
     server: str
     free_bytes: int | None = None
     total_bytes: int | None = None
     fsync_ms: float | None = None
+    store_bytes_max: int | None = None
+    store: StoreUsage | None = None
 
 
 class _Known(msgspec.Struct, frozen=True):
@@ -66,6 +74,7 @@ class Disks:
         directory: Data directory.
         syncs: Returns the durations of log syncs; None: the log is in memory, so there is no disk
             to report.
+        quota: Learns how large a store the disks can hold.
     """
 
     def __init__(
@@ -75,7 +84,9 @@ class Disks:
         clock: Clock,
         directory: str,
         syncs: Callable[[], Distribution | None],
+        quota: Quota,
     ) -> None:
+        self._quota = quota
         self._replica = replica
         self._leader = leader
         self._clock = clock
@@ -95,28 +106,45 @@ class Disks:
         """
         if self._own is None:
             return {}
-        reports: tuple[DiskReport, ...] = (self._own,)
+        reports: tuple[DiskReport, ...] = (self._with_store(self._own),)
         if not stale:
             with suppress(RaftregError):
-                reports = (await self._leader.send(_REPORT, self._own)).reports
+                reports = (await self._leader.send(_REPORT, reports[0])).reports
         return {report.server: report for report in reports}
 
     async def run(self) -> None:
         """Measure and report regularly, until cancelled."""
+        reports: tuple[DiskReport, ...] = ()
         while True:
             self._own = await self._measure()
+            self._limit_store((*reports, self._own))
             try:
-                await self._leader.send(_REPORT, self._own)
+                reports = (await self._leader.send(_REPORT, self._with_store(self._own))).reports
+                self._limit_store(reports)
             except RaftregError as error:
                 _log.debug("disk_not_reported", reason=error.message)
             await asyncio.sleep(PERIOD_S)
+
+    def _with_store(self, report: DiskReport) -> DiskReport:
+        return msgspec.structs.replace(report, store=self._quota.usage())
+
+    def _limit_store(self, reports: Iterable[DiskReport]) -> None:
+        """Lower the quota to what the disks hold. The last report of each server counts."""
+        sizes = {report.server: report.store_bytes_max for report in reports}
+        status = self._replica.status()
+        voters = [server.id for server in status.servers if server.voter] or [status.id]
+        self._quota.disk_bytes = of_majority([sizes.get(voter) for voter in voters])
 
     async def _measure(self) -> DiskReport:
         """Measure the disk, in a thread: a disk that hangs must not block the server."""
         report, syncs = DiskReport(server=self._replica.status().id), self._syncs()
         if syncs is None:
             return report
-        report = msgspec.structs.replace(report, fsync_ms=self._times.turn(syncs))
+        report = msgspec.structs.replace(
+            report,
+            fsync_ms=self._times.turn(syncs),
+            store_bytes_max=await self._replica.measure_disk(),
+        )
         try:
             usage = await asyncio.to_thread(shutil.disk_usage, self._directory)
         except OSError as error:
@@ -136,6 +164,14 @@ class Disks:
             if now_s - at_s <= SILENT_S
         }
         return _Known(tuple(each for _, each in self._reports.values()))
+
+
+def of_majority(sizes: list[int | None]) -> int | None:
+    """Return the largest size that a majority has room for; None, also in `sizes`, is no limit.
+
+    The full disks of a minority must not stop the writes of the cluster.
+    """
+    return sorted(sizes, key=lambda size: math.inf if size is None else size)[(len(sizes) - 1) // 2]
 
 
 class SyncTimes:

@@ -23,6 +23,7 @@ from raftreg.server.api.autopilot import health_json, settings_of
 from raftreg.server.expiry.keys import KeyExpiry
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.quota import Quota
 
 _TIME_DIGITS_MAX: Final = 12
 
@@ -184,6 +185,19 @@ class ServerCollector(Collector):
                 name = row.key.removeprefix(BRIDGE_TIMES)
                 age.add_metric((name,), max(0.0, self._clock.wall() - int(row.value)))
         yield age
+
+
+class QuotaCollector(Collector):
+    """Collects size and quota of the store."""
+
+    def __init__(self, quota: Quota) -> None:
+        self._quota = quota
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the metrics."""
+        usage = self._quota.usage()
+        yield _gauge("store_bytes", "Size of the store, as its quota counts it", usage.size_bytes)
+        yield _gauge("store_quota_bytes", "Size up to which the store may grow", usage.quota_bytes)
 
 
 def counters_of(replica: object) -> NodeMetrics | None:

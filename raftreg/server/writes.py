@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 from msgspec.structs import replace
 
-from raftreg.core import commands, levels
+from raftreg.core import commands, levels, limits
 from raftreg.core.commands import Command
 from raftreg.core.compatibility import level_of
 from raftreg.core.results import Outcome, Refused
@@ -15,6 +15,7 @@ from raftreg.http.params import parse_uint
 from raftreg.raft.api import ReplicaAPI, RequestId
 from raftreg.raft.dedup import owned
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.quota import Quota
 
 REQUEST_ID_HEADER = "X-Raftreg-Request-Id"
 PROPOSER_CHARS_MAX = 64
@@ -45,9 +46,13 @@ class Writes:
         replica: Replicates the commands.
         machine: Gives the feature level of the cluster.
         timeout_s: Longest wait for an outcome, in seconds.
+        quota: Refuses commands that would grow the store too far.
     """
 
-    def __init__(self, replica: ReplicaAPI, machine: RegistryMachine, timeout_s: float) -> None:
+    def __init__(
+        self, replica: ReplicaAPI, machine: RegistryMachine, timeout_s: float, quota: Quota
+    ) -> None:
+        self._quota = quota
         self._replica = replica
         self._machine = machine
         self._timeout_s = timeout_s
@@ -65,8 +70,8 @@ class Writes:
 
         Raises:
             InvalidRequest: The request id is malformed.
-            RefusedByRules: The state machine refused the command.
-            NoLeader, NotProposed, TooLarge: Nothing was proposed.
+            RefusedByRules: The state machine refused the command, or would for a limit.
+            NoLeader, NotProposed, StoreFull, TooLarge: Nothing was proposed.
             UnknownOutcome: The command was proposed and may still take effect.
         """
         text = request.headers.get(REQUEST_ID_HEADER)
@@ -99,9 +104,17 @@ class Writes:
                 f"this request needs feature level {needed}, but the cluster is at {level} until "
                 "all servers run the newer version"
             )
-        outcome = await self._replica.propose(
-            commands.encode(command), timeout_s=self._timeout_s, request_id=request_id
-        )
+        refused = limits.refusal(self._machine.state, command)
+        if refused is not None:
+            raise RefusedByRules(refused)
+        data = commands.encode(command)
+        reserved_bytes = self._quota.reserve(command, len(data))
+        try:
+            outcome = await self._replica.propose(
+                data, timeout_s=self._timeout_s, request_id=request_id
+            )
+        finally:
+            self._quota.release(reserved_bytes)
         if not isinstance(outcome, Outcome):
             raise UnknownOutcome(
                 "this request id was used before and its result is no longer kept: the write may "

@@ -13,6 +13,7 @@ from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.errors import DiskFailure
 from raftreg.raft.membership import Configuration
 from raftreg.raft.node import RaftNode, Timing
+from raftreg.raft.storage.disk import Space
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore
 from tests.sim.network import Port
@@ -191,6 +192,8 @@ class SimServer:
             timing=Timing(),
             limits=LIMITS,
         )
+        if incarnation % 3 == 2:  # as on a disk with little space: the log is copied
+            self.node.fit(Space(free_bytes=1 << 30, room_bytes=1 << 32))
         self.poke()
 
     def stop(self) -> None:

@@ -16,6 +16,7 @@ from raftreg.client.options import flag
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.model import SERF_HEALTH
+from raftreg.quota import StoreUsage
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.output import coloured, printable
 from raftreg_cli.status import report as status_report
@@ -140,6 +141,18 @@ def _member(server: Mapping[str, Any]) -> Member:
         alive=connected and (contact_s or 0.0) < status_report.SILENT_S,
         contact_s=contact_s,
         disk_free=server["DiskFreeBytes"] / disk_bytes if disk_bytes else None,
+        store=_store(server),
+    )
+
+
+def _store(server: Mapping[str, Any]) -> StoreUsage | None:
+    """Return size and quota of a server's store; None if the server does not report them."""
+    if "QuotaBytes" not in server:
+        return None
+    return StoreUsage(
+        size_bytes=server["StoreBytes"],
+        quota_bytes=server["QuotaBytes"],
+        by_disk=server["QuotaByDisk"],
     )
 
 

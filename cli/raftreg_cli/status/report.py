@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 import msgspec
 
 from raftreg.errors import NoLeader
+from raftreg.quota import WARNING_SHARE, StoreUsage
 from raftreg_cli.durations import duration_text
 from raftreg_cli.output import counted
 
@@ -25,6 +26,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         contact_s: Seconds since the leader last heard from it; None: unknown.
         disk_free: Free share of its disk, 0 to 1; None: unknown.
+        store: Size and quota of its store; None: unknown.
     """
 
     id: str
@@ -35,6 +37,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     alive: bool = True
     contact_s: float | None = None
     disk_free: float | None = None
+    store: StoreUsage | None = None
 
 
 class FailingCheck(msgspec.Struct, frozen=True, kw_only=True):
@@ -103,6 +106,7 @@ def problems(seen: Observation) -> list[str]:
     """Return a sentence for each problem, the worst first."""
     return [
         *_cluster_problems(seen),
+        *_store_problems(seen),
         *_host_problems(seen),
         *(str(check) for check in seen.checks if check.status == "critical"),
     ]
@@ -149,6 +153,21 @@ def _cluster_problems(seen: Observation) -> Iterator[str]:
             last = seen.leader is not None and server.voter and alive == needed
             risk = " If one more server fails, changes are refused." if last else ""
             yield f"Server {server.name} is {state(server)}.{risk}"
+
+
+def fullest_store(servers: Iterable[Member]) -> StoreUsage | None:
+    """Return the store that is nearest to its quota; None if no server reports its store."""
+    stores = (server.store for server in servers if server.store is not None)
+    return max(stores, key=lambda store: store.share, default=None)
+
+
+def _store_problems(seen: Observation) -> Iterator[str]:
+    store = fullest_store(seen.servers)
+    if store is not None and store.share >= WARNING_SHARE:
+        yield (
+            f"The store holds {store} ({store.share:.0%}). Writes that would exceed it are "
+            f"refused: {store.remedy}."
+        )
 
 
 def _host_problems(seen: Observation) -> Iterator[str]:
@@ -231,7 +250,7 @@ def shape(seen: Observation) -> dict[str, Any]:
         "ok": exit_code(seen) == 0,
         "problems": problems(seen),
         "leader": seen.leader,
-        "servers": [msgspec.structs.asdict(server) for server in seen.servers],
+        "servers": msgspec.to_builtins(list(seen.servers)),
         "hosts": {"total": seen.hosts, "silent": seen.silent_hosts},
         "services": seen.services,
         "checks": [msgspec.structs.asdict(check) for check in seen.checks],

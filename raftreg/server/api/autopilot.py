@@ -366,7 +366,7 @@ def _health_of(
 
 
 def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:
-    """Add the disk of a server to its health, as far as it is known."""
+    """Add disk and store of a server to its health, as far as they are known."""
     if disk is None:
         return
     if disk.free_bytes is not None and disk.total_bytes is not None:
@@ -374,6 +374,10 @@ def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:
         server["DiskTotalBytes"] = disk.total_bytes
     if disk.fsync_ms is not None:
         server["FsyncP99Ms"] = disk.fsync_ms
+    if disk.store is not None:
+        server["StoreBytes"] = disk.store.size_bytes
+        server["QuotaBytes"] = disk.store.quota_bytes
+        server["QuotaByDisk"] = disk.store.by_disk
 
 
 def state_json(health: ClusterHealthJson) -> AutopilotStateJson:

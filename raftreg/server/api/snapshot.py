@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
+from contextlib import suppress
 from itertools import count
 from typing import IO
 
@@ -11,7 +12,7 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import RestoreChunk
-from raftreg.errors import TooLarge
+from raftreg.errors import NotProposed, TooLarge
 from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.middleware import BEGUN
 from raftreg.http.operation import DATACENTER, Flag, Param, Raw, operation
@@ -22,6 +23,8 @@ from raftreg.server.api.base import Context, Endpoints
 from raftreg.server.archive import Meta, check_format, extract_state, write_archive
 
 PART_BYTES = 512 * 1024
+#: Attempts for a part, which may wait in vain while the server writes a large snapshot.
+PART_ATTEMPTS = 6
 SEND_BYTES = 256 * 1024
 _KEEP_TOKENS = Param("keep-tokens", "keep the present tokens, policies and roles", Flag)
 
@@ -100,10 +103,17 @@ class Snapshots(Endpoints):
                 sha256=sha256 if not following else "",
                 keep_acl=keep_acl and not following,
             )
-            await self._context.writes.propose(chunk)
+            await self._propose(chunk)
             if not following:
                 return
             part = following
+
+    async def _propose(self, chunk: RestoreChunk) -> None:
+        for _ in range(PART_ATTEMPTS - 1):
+            with suppress(NotProposed):
+                await self._context.writes.propose(chunk)
+                return
+        await self._context.writes.propose(chunk)
 
     def _meta(self) -> Meta:
         """Describe the state as it is now. Call it in the same step as `machine.snapshot`."""

@@ -34,9 +34,10 @@ class TransferJson(TypedDict):
 class ServerHealthJson(TypedDict):
     """Health of a server.
 
-    The last three fields are not in Consul. They are missing if they are unknown: with a server of
+    The last six fields are not in Consul. They are missing if they are unknown: with a server of
     an earlier version, or with a log in memory. 99 of 100 log syncs (fsync) of the last minute
-    took at most `FsyncP99Ms`.
+    took at most `FsyncP99Ms`. With `QuotaByDisk` the quota is below the setting, since the disks
+    have no room for more.
     """
 
     ID: str
@@ -53,6 +54,9 @@ class ServerHealthJson(TypedDict):
     DiskFreeBytes: NotRequired[int]
     DiskTotalBytes: NotRequired[int]
     FsyncP99Ms: NotRequired[float]
+    StoreBytes: NotRequired[int]
+    QuotaBytes: NotRequired[int]
+    QuotaByDisk: NotRequired[bool]
 
 
 class ClusterHealthJson(TypedDict):

@@ -11,6 +11,7 @@ import pytest
 
 from raftreg.config import AgentSettings, ServerSettings
 from raftreg.core import levels
+from raftreg.quota import StoreUsage
 from raftreg.version import build
 from raftreg_cli.doctor.checks import ALL
 from raftreg_cli.doctor.diagnosis import Result, Severity, diagnose
@@ -54,7 +55,8 @@ def _process(node: str, zone: str, **more: Any) -> Process:
 
 def _member(number: int, **more: Any) -> Member:
     found = Member(id=f"id-{number}", name=f"s{number}", address=f"10.0.0.{number}:8300")
-    return msgspec.structs.replace(found, **more)
+    store = StoreUsage(size_bytes=79 << 20, quota_bytes=100 << 20)
+    return msgspec.structs.replace(found, **{"store": store} | more)
 
 
 _SETTINGS = ServerSettings(
@@ -204,6 +206,17 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
             "servers-zones",
             Severity.WARNING,
             "2 of 3 servers run in zone a.",
+        ),
+        (
+            _with(
+                servers=(
+                    *_MEMBERS[:2],
+                    _member(3, store=StoreUsage(size_bytes=8 << 20, quota_bytes=10 << 20)),
+                )
+            ),
+            "quota",
+            Severity.WARNING,
+            "The store holds 8.0 MiB of its quota of 10.0 MiB (80%).",
         ),
         (
             _with(clocks=(Clock("s1", 0.0), Clock("s2", -95.0), Clock("s3", 1.0))),

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from raftreg.quota import StoreUsage
 from raftreg_cli.status.report import (
     FailingCheck,
     Member,
@@ -35,6 +36,7 @@ _ALL_WELL = Observation(
     clock_ahead_s=0.3,
 )
 _DEAD = _server(name="c", address="10.0.0.3:8300", alive=False, contact_s=28.4)
+_STORE = StoreUsage(size_bytes=9 << 20, quota_bytes=10 << 20)
 _CHECK = FailingCheck(
     status="critical", host="host-2", instance="web-1", name="web answers", output="refused"
 )
@@ -69,6 +71,11 @@ def test_without_problems() -> None:
         (
             _with(servers=(*_ALL_WELL.servers[:2], _server("c", address="", disk_free=0.02))),
             "The disk of c is nearly full: 2% free.",
+        ),
+        (
+            _with(servers=(*_ALL_WELL.servers[:2], _server("c", address="", store=_STORE))),
+            "The store holds 9.0 MiB of its quota of 10.0 MiB (90%). Writes that would exceed it "
+            "are refused: delete keys or services, or raise quota_bytes on all servers.",
         ),
         (
             _with(clock_ahead_s=864_000.0),

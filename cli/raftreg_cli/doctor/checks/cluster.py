@@ -9,11 +9,12 @@ from typing import Final
 
 from raftreg.config import is_loopback, split_host_port
 from raftreg.core import levels
+from raftreg.quota import WARNING_SHARE
 from raftreg.version import build
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Facts, Process, Skip, known
 from raftreg_cli.durations import duration_text
-from raftreg_cli.status.report import CLOCK_OFF_S, Member, state
+from raftreg_cli.status.report import CLOCK_OFF_S, Member, fullest_store, state
 
 #: Uptime after which servers should have been asked for a backup.
 BACKUP_AFTER_S: Final = 2 * 86_400.0
@@ -178,6 +179,21 @@ def _backups(facts: Facts) -> Iterator[Finding]:
     )
 
 
+def _quota(facts: Facts) -> Iterator[Finding]:
+    """Look for a store that is near its quota."""
+    store = fullest_store(known(facts.servers))
+    if store is None:
+        raise Skip
+    if store.share >= WARNING_SHARE:
+        yield Finding(
+            what=f"The store holds {store} ({store.share:.0%}).",
+            why="Writes that would exceed the quota are refused, such as new keys, services and "
+            "sessions.",
+            fix=f"To get more room, {store.remedy}.",
+            severity=Severity.WARNING,
+        )
+
+
 def _processes(facts: Facts) -> list[Process]:
     """Return the process in question and the other servers that answered."""
     return [known(facts.process), *(each for each in facts.others if isinstance(each, Process))]
@@ -202,5 +218,6 @@ CHECKS: Final = (
     Check("clocks", "The clocks agree.", _clocks),
     Check("feature-level", "All features of this version are on.", _level),
     Check("versions", "All servers have the same version.", _versions),
+    Check("quota", "The store is well below its quota.", _quota),
     Check("backups", "Snapshots are taken.", _backups),
 )

@@ -1,0 +1,43 @@
+"""Size and quota of the store, and the texts about them that servers and commands share."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+#: Half of `RESTORE_BYTES_MAX`, so that the backup of a full store can be restored.
+QUOTA_BYTES_DEFAULT: Final = 512 << 20
+#: From this share of the quota on, `raftreg status` and `raftreg doctor` report it.
+WARNING_SHARE: Final = 0.8
+
+
+class StoreUsage(msgspec.Struct, frozen=True, kw_only=True):
+    """Size of the store at a server, and the quota in force there.
+
+    Attributes:
+        by_disk: The quota is lower than the setting, since the disks have no room for more.
+    """
+
+    size_bytes: int
+    quota_bytes: int
+    by_disk: bool = False
+
+    def __str__(self) -> str:
+        return (
+            f"{self.size_bytes / 2**20:.1f} MiB of its quota of {self.quota_bytes / 2**20:.1f} MiB"
+        )
+
+    @property
+    def share(self) -> float:
+        """Size as a share of the quota; it may be above 1."""
+        return self.size_bytes / max(self.quota_bytes, 1)
+
+    @property
+    def remedy(self) -> str:
+        """The next step if the store is full, as a clause."""
+        if self.by_disk:
+            return (
+                "delete keys or services, or make room on the servers' disks, which limit the quota"
+            )
+        return "delete keys or services, or raise quota_bytes on all servers"

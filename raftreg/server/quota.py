@@ -1,0 +1,98 @@
+"""Quota of the store: refuses writes that would grow it too far, before they are proposed.
+
+Each server decides by its own state and setting. The quota is no rule of `apply`, so a store of any
+size opens.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftreg.core.commands import Command
+from raftreg.core.growth import growth
+from raftreg.errors import StoreFull
+from raftreg.quota import StoreUsage
+from raftreg.raft.entries import SMALL_COMMAND_BYTES_MAX
+from raftreg.raft.proposals import WAITING_BYTES_MAX
+from raftreg.server.machine import RegistryMachine
+
+#: Outputs of existing checks may grow a full store by this share of the quota.
+OUTPUTS_SHARE: Final = 1 / 4
+
+
+class Quota:
+    """Admits commands while the store, with the writes in flight, stays within its quota.
+
+    Args:
+        machine: Holds the state.
+        quota_bytes: The setting.
+
+    Attributes:
+        disk_bytes: Largest store for which the disks have room; None: unknown.
+    """
+
+    def __init__(self, machine: RegistryMachine, quota_bytes: int) -> None:
+        self._machine = machine
+        self._setting_bytes = quota_bytes
+        self._reserved_bytes = 0
+        #: Size of the store when it was found full, or the least one since; None while it is not.
+        self._full_at_bytes: int | None = None
+        self.disk_bytes: int | None = None
+
+    @property
+    def quota_bytes(self) -> int:
+        """The quota in force."""
+        disk_bytes, setting_bytes = self.disk_bytes, self._setting_bytes
+        return (
+            disk_bytes if disk_bytes is not None and disk_bytes < setting_bytes else setting_bytes
+        )
+
+    def usage(self) -> StoreUsage:
+        """Return the present size and quota."""
+        return StoreUsage(
+            size_bytes=self._machine.state.size_bytes,
+            quota_bytes=self.quota_bytes,
+            by_disk=self.quota_bytes < self._setting_bytes,
+        )
+
+    def reserve(self, command: Command, encoded_bytes: int) -> int:
+        """Admit a command. Pass the result to `release` when its proposal has ended.
+
+        Args:
+            command: The command.
+            encoded_bytes: Its size.
+
+        Raises:
+            StoreFull: It would grow the store beyond the quota.
+        """
+        state, quota_bytes = self._machine.state, self.quota_bytes
+        size_bytes = state.size_bytes + self._reserved_bytes
+        # The usual case needs no estimate: a whole queue of small commands would fit.
+        if (
+            encoded_bytes <= SMALL_COMMAND_BYTES_MAX
+            and size_bytes + WAITING_BYTES_MAX < quota_bytes
+        ):
+            return 0
+        rows, outputs = growth(state, command)
+        more_bytes = max(rows + outputs, 0)
+        if more_bytes and size_bytes + more_bytes > quota_bytes:
+            if rows > 0 or size_bytes + more_bytes > self._outputs_limit_bytes():
+                usage = self.usage()
+                raise StoreFull(
+                    f"the store is full: it holds {usage}, and has no room for {more_bytes} more "
+                    f"bytes; {usage.remedy}"
+                )
+        elif more_bytes:
+            self._full_at_bytes = None
+        self._reserved_bytes += more_bytes
+        return more_bytes
+
+    def release(self, reserved_bytes: int) -> None:
+        """End a reservation."""
+        self._reserved_bytes -= reserved_bytes
+
+    def _outputs_limit_bytes(self) -> float:
+        """Return the size up to which outputs may grow, also in a store far above its quota."""
+        size_bytes = self._machine.state.size_bytes
+        self._full_at_bytes = min(self._full_at_bytes or size_bytes, size_bytes)
+        return max(self._full_at_bytes, self.quota_bytes) + OUTPUTS_SHARE * self._setting_bytes
