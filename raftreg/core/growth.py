@@ -35,8 +35,9 @@ from raftreg.core.config import intentions
 from raftreg.core.config.entries.chaos import EXPERIMENT
 from raftreg.core.config.entries.rollout import ROLLOUT
 from raftreg.core.identity import IDENTITY
+from raftreg.core.kvstore import ENTRY_BYTES
 from raftreg.core.registration import check_on_node, service_on_node
-from raftreg.core.sizes import ROW_BYTES, encoded_bytes, size_of
+from raftreg.core.sizes import encoded_bytes, size_of
 from raftreg.core.state import State
 from raftreg.model import Check, Node, ServiceInstance, Status
 
@@ -72,7 +73,7 @@ def growth(state: State, command: Command) -> Growth:
 
 def _key(state: State, key: str, value: bytes | None) -> _Change:
     """Return the change by a new value of a key; None deletes it."""
-    old, fixed = state.kv.rows.get(key), ROW_BYTES + len(key)
+    old, fixed = state.kv.rows.get(key), ENTRY_BYTES + len(key)
     before = 0 if old is None else fixed + len(old.value)
     return ("kv", key), Growth((0 if value is None else fixed + len(value)) - before)
 
