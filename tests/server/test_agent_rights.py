@@ -1,6 +1,5 @@
 """What the token of an agent can do at the internal routes, and what other tokens can't."""
 
-
 import aiohttp
 import msgspec
 import pytest
@@ -92,6 +91,24 @@ async def test_a_refusal_does_not_name_the_node_of_an_address(api):
     for secret in ("", await token(api, 'node "x" { policy = "write" }')):
         headers = {"X-Forwarded-For": "10.0.0.1", "X-Consul-Token": secret}
         status, text, _ = await api.ask("GET", VIEW, headers=headers)
+        assert status == 403
+        assert "hidden-host" not in text
+
+
+async def test_a_refusal_does_not_name_the_node_of_an_id(api):
+    node_id = "44444444-4444-4444-8444-444444444444"
+    await api.register("hidden-host", ID=node_id)
+    created = await api.json(
+        "PUT", "/v1/session/create", json={"Node": "hidden-host", "Checks": []}
+    )
+    await turn_on(api)
+    await put_agent_token(api)
+    sync = NodeSyncRequest(node=Node(name="n1", id=node_id, address="10.0.0.2"))
+    for path, body in (
+        ("node-sync", msgspec.to_builtins(sync)),
+        ("renew", {"sessions": [created["ID"]]}),
+    ):
+        status, text, _ = await api.ask("PUT", f"/v1/internal/{path}", json=body, **as_agent())
         assert status == 403
         assert "hidden-host" not in text
 

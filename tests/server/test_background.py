@@ -74,9 +74,6 @@ class Bug:
 
         monkeypatch.setattr(owner, name, failing)
 
-    async def called_again(self):
-        await eventually(lambda: self.calls > 1)
-
 
 @pytest.fixture(autouse=True)
 def _quick_restarts(monkeypatch):
@@ -108,7 +105,7 @@ async def test_a_failing_loop_of_an_agent_starts_again(place, monkeypatch, tmp_p
             agent_running(agent_of(found, data_dir=str(tmp_path))) as app,
             aiohttp.ClientSession(f"http://{app.http_address}") as http,
         ):
-            await bug.called_again()
+            await eventually(lambda: bug.calls > 1)
             await put(http, "agent/service/register", json={"Name": "web"})
             await eventually(lambda: app.view.catalog.instances("web"))
     assert "background_loop_failed" in whole_log.text
@@ -154,7 +151,7 @@ async def test_external_checks_go_on_after_a_bug(part, monkeypatch, tmp_path):
             "Check": {"CheckID": "probe", "Name": "probe", "Definition": definition},
         }
         await put(http, "catalog/register", json=body)
-        await bug.called_again()
+        await eventually(lambda: bug.calls > 1)
         await eventually(lambda: _passes(parts, "printer", "probe"))
 
 

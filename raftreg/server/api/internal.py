@@ -79,7 +79,8 @@ class Internal(Endpoints):
             authorization_of(request).require(Resource.NODE, claim.name, Level.WRITE)
         for session_id in renewal.sessions:
             if session := self._context.machine.state.sessions.get(session_id):
-                authorization_of(request).require(Resource.SESSION, session.node, Level.WRITE)
+                told = (Resource.SESSION, session_id)  # its node may be hidden
+                authorization_of(request).require(Resource.SESSION, session.node, Level.WRITE, told)
         answer = await self._context.renewals.renew(renewal)
         # The response may cover more leases, since renewals are sent in batches.
         unknown = "unknown"
@@ -128,10 +129,10 @@ class Internal(Endpoints):
         Raises:
             PermissionDenied: The agent may not.
         """
+        agent.require(Resource.NODE, node.name, Level.WRITE)
         replaced = self._context.machine.state.catalog.node_by_id(node.id) if node.id else None
-        for each in (node, replaced):
-            if each is not None:
-                agent.require(Resource.NODE, each.name, Level.WRITE)
+        if replaced is not None and replaced.name != node.name:
+            agent.require(Resource.NODE, replaced.name, Level.WRITE, (Resource.NODE, node.id))
 
     @undocumented(needs=BY_HANDLER)
     async def view(self, request: web.Request) -> web.StreamResponse:
