@@ -28,6 +28,8 @@ from raftreg.server.machine import RegistryMachine
 
 #: Jobs that wait for the thread. More are refused; agents repeat their reports.
 WAITING_MAX: Final = 500
+#: Limit for the size of these reports together.
+WAITING_BYTES_MAX: Final = 32 * 1024 * 1024
 IDLE_S: Final = 1.0
 #: The thread plans retries for at most 1 / (1 + REST_SHARE) of the time.
 REST_SHARE: Final = 9
@@ -73,6 +75,7 @@ class CallRecords:
         self._statistics: CallStatistics | None = None
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="call records")
         self._waiting = 0
+        self._waiting_bytes = 0
         self._on_legs: LegsListener | None = None
         self._on_traffic: TrafficListener | None = None
         replica.on_role_change(self._role_changed)
@@ -161,7 +164,8 @@ class CallRecords:
                 return await self.in_thread(
                     lambda: statistics.take(
                         decode_report(request.text), now_s, request.node
-                    ).encode()
+                    ).encode(),
+                    len(request.text),
                 )
             case "traffic":
                 service = request.text.decode(errors="replace")
@@ -174,19 +178,25 @@ class CallRecords:
                 settings = self._settings(service)
                 return await self.in_thread(lambda: _json(statistics.retries(service, settings)))
 
-    async def in_thread(self, job: Callable[[], _T]) -> _T:
+    async def in_thread(self, job: Callable[[], _T], size_bytes: int = 0) -> _T:
         """Run a job in the thread. Nothing else may use the statistics.
 
+        Args:
+            job: The job.
+            size_bytes: Size of its input.
+
         Raises:
-            NoLeader: Too many jobs wait.
+            NoLeader: Too many jobs wait, or too large ones.
         """
-        if self._waiting >= WAITING_MAX:
+        if self._waiting >= WAITING_MAX or self._waiting_bytes + size_bytes > WAITING_BYTES_MAX:
             raise NoLeader("too many reports wait")
         self._waiting += 1
+        self._waiting_bytes += size_bytes
         try:
             return await asyncio.get_running_loop().run_in_executor(self._thread, job)
         finally:
             self._waiting -= 1
+            self._waiting_bytes -= size_bytes
 
     def _settings(self, service: str) -> ServiceSettings:
         """Return the mesh settings of a service; the defaults if its entries can't be read."""

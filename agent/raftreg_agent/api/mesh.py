@@ -3,22 +3,31 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from operator import itemgetter
 from typing import Final, TypedDict
 
 import msgspec
 from aiohttp import web
 from prometheus_client import CONTENT_TYPE_LATEST
 
-from raftreg.core.access.rights import Level, Resource
-from raftreg.errors import InvalidRequest
+from raftreg import slices
+from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
+from raftreg.core.changes import fold
+from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.http.access import BY_HANDLER, OWN_NODE, Need, authorization_of
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import PLAIN, Param, operation
 from raftreg.http.params import read_options
 from raftreg.http.request_options import query_of
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX, ConfigRequest, ProxyConfig, read_request
-from raftreg.mesh.stats.report import MeshPlans, MeshReport, decode_report
-from raftreg.schema import json
+from raftreg.mesh.stats.own_rows import own_rows
+from raftreg.mesh.stats.report import (
+    PROXY_REPORT_BYTES_MAX,
+    MeshPlans,
+    MeshReport,
+    checked,
+    decode_unchecked,
+)
 from raftreg.schema.fields import Duration, name_of
 from raftreg_agent.api.common import HandlerTable, json_response
 from raftreg_agent.api.permissions import READ_AGENT
@@ -113,12 +122,10 @@ class MeshRoutes:
         answer=list[ProxyJson],
     )
     async def proxies(self, request: web.Request) -> web.Response:
-        """List the proxies with their revisions and errors."""
-        body = json.dumps(
-            [self._shown(each) for each in self._configs.proxies()],
-            pretty="pretty" in request.query,
-        )
-        return web.Response(body=body, content_type="application/json")
+        """List the proxies of readable services with their revisions and errors."""
+        rows = [self._shown(each) for each in self._configs.proxies()]
+        access = authorization_of(request)
+        return json_response(request, access.only(Resource.SERVICE, rows, itemgetter("Service")))
 
     @operation(
         "Shows how many instances of each service accept TLS",
@@ -127,24 +134,43 @@ class MeshRoutes:
         answer=list[CoverageJson],
     )
     async def sidecars(self, request: web.Request) -> web.Response:
-        """Return the TLS coverage of all services."""
-        body = json.dumps(await self._configs.coverage(), pretty="pretty" in request.query)
-        return web.Response(body=body, content_type="application/json")
+        """Return the TLS coverage of the services that the caller may read."""
+        return json_response(request, await self._configs.coverage(authorization_of(request)))
 
     @operation(
         "Accepts a proxy's report of its calls; returns retry plans from the registry",
         tag="agent",
         needs=BY_HANDLER,
-        about="Proxies send one every two seconds; the agent sends the sums to a server.",
+        about="Proxies send one every two seconds; the agent sends the sums to a server. While "
+        "access control is enforced, rows about the calls of other services are ignored.",
         body=MeshReport,
         answer=MeshPlans,
     )
     async def report(self, request: web.Request) -> web.Response:
         """Add a report."""
-        found = decode_report(await request.read())
-        authorization_of(request).require(Resource.SERVICE, found.service, Level.WRITE)
+        access = authorization_of(request)
+        data = await request.read()
+        if len(data) > PROXY_REPORT_BYTES_MAX:
+            raise TooLarge(f"report: more than {PROXY_REPORT_BYTES_MAX} bytes")
+        found = decode_unchecked(data)
+        access.require(Resource.SERVICE, found.service, Level.WRITE)
+        found = checked(found)
+        if access.rights is not EVERYTHING:
+            found = await self._own_part(found, access.rights)
         plans = self._reports.take(found)
         return web.Response(body=plans.encode(), content_type="application/json")
+
+    async def _own_part(self, report: MeshReport, rights: Rights) -> MeshReport:
+        """Return a report without rows of other callers, and without hidden services' plans."""
+        registry, own = self._configs.registry, fold(report.service)
+        steps = own_rows(
+            report, lambda name: fold(name) == own, registry.catalog(), registry.entries()
+        )
+        wanted = (n for n in report.wanted if rights.allows(Resource.SERVICE, n, Level.READ))
+        # The rows of breakers have no caller yet: `ReportForwarder.take` sets it.
+        return msgspec.structs.replace(
+            await slices.finish(steps), wanted=tuple(wanted), breakers=report.breakers
+        )
 
     @operation(
         "Returns the metrics of all proxies of this host, in Prometheus's text format",

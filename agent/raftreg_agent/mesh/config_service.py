@@ -16,9 +16,11 @@ from typing import Final
 
 import structlog
 
+from raftreg import slices
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic, fold
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.frozen import frozen
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, NotProposed, RaftregError
 from raftreg.http.access import UNCHECKED, Authorization
 from raftreg.http.reads.watch import WatchHub
@@ -71,11 +73,14 @@ class ProxyConfigService:
     Args:
         local: The agent of this host.
         registry: The registry.
+
+    Attributes:
+        registry: See the argument.
     """
 
     def __init__(self, local: LocalAgent, registry: Registry) -> None:
         self._local = local
-        self._registry = registry
+        self.registry = registry
         self._roster = Roster()
         self._compiler = Compiler()
         self._errors: dict[str, str] = {}
@@ -147,7 +152,7 @@ class ProxyConfigService:
                     return found
                 topics = (*found.topics, ROOTS, _sidecar_topic(request.proxy_id))
                 topics += () if caller is None else caller.topics
-                await self._registry.hub.wait(topics, until_s - now_s)
+                await self.registry.hub.wait(topics, until_s - now_s)
         finally:
             self._roster.request_ended(request, revision, self._local.now(), rests_until_s)
 
@@ -155,14 +160,16 @@ class ProxyConfigService:
         """Return the proxies that use this agent."""
         return self._roster.present(self._local.now())
 
-    async def coverage(self) -> list[CoverageJson]:
-        """Return the number of instances with and without TLS for each service.
+    async def coverage(self, access: Authorization = UNCHECKED) -> list[CoverageJson]:
+        """Return the number of instances with and without TLS for each service that a caller sees.
 
         Raises:
             NoLeader: This agent has not received the registry yet.
         """
         await self._ready(READY_S)
-        return list(coverage(self._registry.catalog(), self._registry.entries()))
+        catalog = frozen(access.visible(self.registry.catalog()))
+        await slices.pause()
+        return await slices.finish(slices.listed(coverage(catalog, self.registry.entries())))
 
     def wall(self, at_s: float) -> float:
         """Convert monotonic seconds of this agent to seconds since the Unix epoch."""
@@ -171,7 +178,7 @@ class ProxyConfigService:
     async def _ready(self, wait_s: float) -> None:
         try:
             async with asyncio.timeout(wait_s):
-                await self._registry.ready()
+                await self.registry.ready()
         except TimeoutError:
             raise NoLeader("this agent has not seen the registry yet") from None
 
@@ -190,11 +197,11 @@ class ProxyConfigService:
 
     def _compile(self, request: ConfigRequest, access: Authorization) -> Compiled:
         """Compile the present configuration; log new errors in its parts."""
-        local, catalog = self._local, self._registry.catalog()
+        local, catalog = self._local, self.registry.catalog()
         context = ProxyContext(
             catalog=catalog,
             readable=access.visible(catalog),
-            entries=self._registry.entries(),
+            entries=self.registry.entries(),
             node=local.node,
             datacenter=local.settings.datacenter,
             trust_domain=local.certificates.trust_domain(),
@@ -232,7 +239,7 @@ class ProxyConfigService:
         ]
         for key in changed:
             del self._rows[key]
-        self._registry.hub.publish([_sidecar_topic(key) for key in changed])
+        self.registry.hub.publish([_sidecar_topic(key) for key in changed])
 
     def _log_ignored_settings(self, row: ServiceInstance) -> None:
         """Log the settings of a sidecar that have no effect."""

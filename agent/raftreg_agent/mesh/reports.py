@@ -62,16 +62,18 @@ class ReportForwarder:
 
         Plans that no server has sent yet are missing; `forward` fetches them.
         """
-        sequence, last = report.traffic.sequence, self._last.get(report.reporter, -1)
+        # With the service, so that no proxy can replace the reports of another service's proxy.
+        sender = f"{report.service}\0{report.reporter}"
+        sequence, last = report.traffic.sequence, self._last.get(sender, -1)
         if sequence > last:
             self._unsent.add(report.traffic.sums(), report.learned(), report.legs, report.instances)
             self._breakers.put(
-                report.reporter,
+                sender,
                 [msgspec.structs.replace(row, caller=report.service) for row in report.breakers],
                 self._clock.monotonic(),
             )
-        self._last[report.reporter] = max(sequence, last)
-        self._last.move_to_end(report.reporter)
+        self._last[sender] = max(sequence, last)
+        self._last.move_to_end(sender)
         if len(self._last) > REPORTERS_MAX:
             self._last.popitem(last=False)
         self._want(report.wanted)

@@ -100,7 +100,8 @@ class CallStatistics:
             now_s: Monotonic time in seconds.
             node: Node of the agent; "": unknown.
         """
-        if self._traffic.add(report.reporter, report.traffic, now_s):
+        # With the node, so that no agent can use up the numbers of another one's reports.
+        if self._traffic.add(f"{node}\0{report.reporter}", report.traffic, now_s):
             for service, seen in report.learned():
                 self._of(service, now_s).planner.merge(seen)
             self._instances.add(report.instances, now_s)

@@ -28,6 +28,10 @@ from raftreg.mesh.stats.traffic import NAME_CHARS_MAX, WINDOW_S_MAX, Key, Report
 
 REPORT_PATH: Final = "/v1/agent/mesh/report"
 REPORT_BYTES_MAX: Final = 4 * 1024 * 1024
+#: Limit for the report of one proxy, which its agent adds up on the event loop.
+PROXY_REPORT_BYTES_MAX: Final = 256 * 1024
+#: Intervals of all durations of failures in a window. Further ones are dropped.
+INTERVALS_MAX: Final = 10_000
 #: Services of one report, with failures and with requested plans.
 SERVICES_MAX: Final = 1024
 #: Calls that could not be reported for this time are dropped.
@@ -93,8 +97,11 @@ class _Window(msgspec.Struct):
         self.traffic.merge(calls)
         self.legs.merge(legs)
         self.instances.merge(instances)
+        room = INTERVALS_MAX - sum(len(known.weights) for known in self.recoveries.values())
         for service, seen in recoveries:
-            if service in self.recoveries or len(self.recoveries) < SERVICES_MAX:
+            has_place = service in self.recoveries or len(self.recoveries) < SERVICES_MAX
+            if has_place and len(seen.weights) <= room:
+                room -= len(seen.weights)
                 self.recoveries.setdefault(service, Recoveries()).merge(seen)
 
 
@@ -125,7 +132,7 @@ class ReportBuffer:
         legs: Iterable[LegRow] = (),
         instances: Iterable[InstanceRow] = (),
     ) -> None:
-        """Add calls. Failures of more services than a report can hold are dropped.
+        """Add calls. Failures that exceed the limits of a report are dropped.
 
         Args:
             calls: Counts of all calls.
@@ -209,12 +216,25 @@ def decode_report(data: bytes) -> MeshReport:
     Raises:
         InvalidRequest: It is not a valid report; the text names the error.
     """
+    return checked(decode_unchecked(data))
+
+
+def decode_unchecked(data: bytes) -> MeshReport:
+    """Decode a report to see whose it is. This takes a fraction of the time of `checked`.
+
+    Raises:
+        InvalidRequest: It is too large, or does not have the form of a report.
+    """
     if len(data) > REPORT_BYTES_MAX:
         raise InvalidRequest(f"report: more than {REPORT_BYTES_MAX} bytes")
     try:
-        report = _REPORTS.decode(data)
+        return _REPORTS.decode(data)
     except msgspec.DecodeError as error:
         raise InvalidRequest(f"report: {error}") from error
+
+
+def checked(report: MeshReport) -> MeshReport:
+    """Return a report after a check of its names and numbers; see `decode_report`."""
     if not report.reporter:
         raise InvalidRequest("report: Reporter must be set")
     _check_names("Reporter, Service, Admin", (report.reporter, report.service, report.admin))

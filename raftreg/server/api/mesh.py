@@ -7,7 +7,8 @@ from typing import TypeVar
 import msgspec
 from aiohttp import web
 
-from raftreg.core.access.rights import Level, Resource
+from raftreg import slices
+from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
 from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, Need, authorization_of
 from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
 from raftreg.http.params import ReadOptions
@@ -15,7 +16,8 @@ from raftreg.http.reply import Reply, json_reply
 from raftreg.http.request_options import options_of, query_of
 from raftreg.http.request_origin import agent_of
 from raftreg.mesh.stats.breaker_view import BreakerCountJson, BreakerJson, BreakersJson
-from raftreg.mesh.stats.report import REPORT_BYTES_MAX
+from raftreg.mesh.stats.own_rows import of_agent, own_rows
+from raftreg.mesh.stats.report import REPORT_BYTES_MAX, decode_unchecked
 from raftreg.mesh.stats.traffic import OTHERS
 from raftreg.mesh.stats.traffic_json import (
     InstanceCallsJson,
@@ -113,12 +115,23 @@ class CallRecordRoutes(Endpoints):
 
         The response holds the retry plans that it asks for.
         """
-        node = agent_of(request)
-        authorization_of(request).require(Resource.NODE, node, Level.WRITE)
+        node, access = agent_of(request), authorization_of(request)
+        access.require(Resource.NODE, node, Level.WRITE)
         data = await read_body(request, REPORT_BYTES_MAX, "report")
         # The agent inside a server sends no name.
         node = name_of(node, "node name") if node else self._context.settings.node
+        if access.rights is not EVERYTHING:
+            data = await self._own_part(data, node, access.rights)
         return Reply(await self._records.report(data, node))
+
+    async def _own_part(self, data: bytes, node: str, rights: Rights) -> bytes:
+        """Return an agent's report without the rows of callers on other hosts."""
+        state = self._context.machine.state
+        speaks_for = of_agent(
+            state.catalog, node, lambda name: rights.allows(Resource.SERVICE, name, Level.WRITE)
+        )
+        steps = own_rows(decode_unchecked(data), speaks_for, state.catalog, state.config)
+        return (await slices.finish(steps)).encode()
 
 
 def _readable(access: Authorization, rows: list[_Row]) -> list[_Row]:
