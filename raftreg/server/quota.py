@@ -16,7 +16,7 @@ from raftreg.raft.entries import SMALL_COMMAND_BYTES_MAX
 from raftreg.raft.proposals import WAITING_BYTES_MAX
 from raftreg.server.machine import RegistryMachine
 
-#: Outputs of existing checks may grow a full store by this share of the quota.
+#: Outputs of existing checks may grow a full store by this share.
 OUTPUTS_SHARE: Final = 1 / 4
 
 
@@ -95,4 +95,4 @@ class Quota:
         """Return the size up to which outputs may grow, also in a store far above its quota."""
         size_bytes = self._machine.state.size_bytes
         self._full_at_bytes = min(self._full_at_bytes or size_bytes, size_bytes)
-        return max(self._full_at_bytes, self.quota_bytes) + OUTPUTS_SHARE * self._setting_bytes
+        return (1 + OUTPUTS_SHARE) * max(self._full_at_bytes, self.quota_bytes)
