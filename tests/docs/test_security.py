@@ -24,5 +24,5 @@ def test_each_row_of_the_threat_model_names_tests_that_exist() -> None:
         assert named, who
         for each in named:
             path, _, name = each.partition("::")
-            source = (ROOT / "tests" / path).read_text()
+            source = (ROOT / path).read_text()
             assert (f"def {name}(" if name else "def test_") in source, each

@@ -31,16 +31,18 @@ class FirstTables:
             settings.enabled and settings.enforce and settings.default_policy == "deny"
         )
         if self._is_closed:
-            machine.on_change(lambda *_: self.is_closed())
+            machine.on_change(self._open_when_on)
+
+    def _open_when_on(self, *_: object) -> None:
+        if self._machine.state.acl.is_on:
+            self._is_closed = False
 
     def is_closed(self) -> bool:
         """Return whether the settings deny by default, and the leader has not turned that on yet.
 
         Once access control was on, this stays False: an operator may turn it off again.
         """
-        if self._is_closed and self._machine.state.acl.is_on:
-            self._is_closed = False
-        return self._is_closed
+        return self._is_closed and not self._machine.state.acl.is_on
 
     def are_awaited(self) -> bool:
         """Return whether requests have to wait for `confirm`."""
