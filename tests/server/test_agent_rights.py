@@ -118,7 +118,8 @@ async def test_the_view_sends_nothing_after_the_end_of_its_rights(timed, monkeyp
     """The next beat is far away."""
     monkeypatch.setattr(internal, "BEAT_S", 1e6)
     await turn_on(timed)
-    await put_agent_token(timed, expires_ms=int(timed.clock.wall() * 1000) + 500)
+    expires_ms = int(timed.clock.wall() * 1000) + 500 if end == "expired" else 0
+    await put_agent_token(timed, expires_ms=expires_ms)
     denying = await put_policy(timed, 'service_prefix "" { policy = "deny" }')
     async with timed.http.get(timed.url + VIEW, **as_agent()) as response:
         await read_until(response, b"beat")

@@ -143,6 +143,8 @@ class Internal(Endpoints):
         node = self._require_agent(request)
         authorization_of(request).require_below(Resource.SERVICE, "", Level.READ)
         caller = WaitingCaller(request)
+        principal = authorization_of(request).principal
+        expires = principal is not None and bool(principal.expires_ms)
         request[UNTIMED] = True
         params = query_of(request)
         index = parse_uint(params.get("index", "0"), "Invalid index")
@@ -156,7 +158,7 @@ class Internal(Endpoints):
             contextlib.nullcontext() if DECIDES in params else old,
             contextlib.suppress(ConnectionError),  # the agent has disconnected
         ):
-            stream = _Stream(self._context, response, caller.check_stream)
+            stream = _Stream(self._context, response, caller.check_stream, expires=expires)
             await stream.run(index, params.get("epoch", ""))
         return response
 
@@ -206,13 +208,22 @@ class _Stream:
     Args:
         context: The parts of the server.
         response: Takes the frames.
-        check: Called before each write. It raises an error when the agent's rights have changed.
+        check: Raises an error when the rights of the agent have changed.
+        expires: Its token has a time to live.
     """
 
     def __init__(
-        self, context: Context, response: web.StreamResponse, check: Callable[[], None]
+        self,
+        context: Context,
+        response: web.StreamResponse,
+        check: Callable[[], None],
+        *,
+        expires: bool,
     ) -> None:
         self._check = check
+        self._expires = expires
+        #: Generation of the tables of access control at the last check; 0: check again.
+        self._checked = 0
         self._context = context
         self._feed = context.feed
         self._response = response
@@ -233,7 +244,7 @@ class _Stream:
                 index = max(index, self._feed.index)
             now = self._context.clock.monotonic()
             if now >= self._beat_at_s:
-                self._beat_at_s = now + BEAT_S
+                self._beat_at_s, self._checked = now + BEAT_S, 0
                 frames.append(self._beat(index))
             if frames:
                 await self._write(frames)
@@ -253,6 +264,13 @@ class _Stream:
             }
         )
 
+    def _check_rights(self) -> None:
+        """Check the rights if they may have changed. Each change is written to all agents."""
+        generation = self._context.machine.state.acl.generation
+        if self._expires or generation != self._checked:
+            self._check()
+            self._checked = generation
+
     async def _write(self, frames: list[bytes]) -> None:
         """Send frames, 64 at a time.
 
@@ -260,7 +278,7 @@ class _Stream:
         """
         async with asyncio.timeout(SEND_TIMEOUT_S):
             for start in range(0, len(frames), 64):
-                self._check()
+                self._check_rights()
                 await self._response.write(b"".join(frames[start : start + 64]))
 
 
