@@ -18,9 +18,10 @@ from raftreg.schema import catalog_json, json
 from raftreg.schema.catalog_json import CheckJson
 from raftreg.schema.checks import CheckBody, CheckUpdateBody, check_definition
 from raftreg.schema.fields import Fields
-from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import CHECK
 from raftreg.schema.registration_warnings import check_warnings
+from raftreg.slices import finish, listed
 from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
 from raftreg_agent.api.permissions import (
     require_check_change,
@@ -70,8 +71,8 @@ class CheckRoutes:
         state = self._local.state
         shows = authorization_of(request).shows
         rows = (state.check_row(check_id) for check_id in state.checks)
-        body = {
-            row.check_id: catalog_json.check_json(row)
+        shown = [
+            row
             for row in rows
             if row is not None
             and (
@@ -79,8 +80,9 @@ class CheckRoutes:
                 if row.service_id
                 else shows(Resource.NODE, row.node)
             )
-        }
-        return json_response(request, {id_: row for id_, row in body.items() if matches(row)})
+        ]
+        found = await finish(listed(selected(shown, catalog_json.check_json, matches)))
+        return json_response(request, {row["CheckID"]: row for row in found})
 
     @operation(
         "Registers a check",

@@ -61,7 +61,7 @@ class HealthRoutes:
             reason = f"ServiceId {service_id} not found"
             empty = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
             return _response(request, empty, reason, 404)
-        info = self._health(row)
+        info = self._health(request, row)
         status = str(info["AggregatedStatus"])
         return _response(request, info, status, _HTTP_STATUS[status])
 
@@ -82,13 +82,16 @@ class HealthRoutes:
         rows = [row for row in visible_services(self._local.state) if row.name == name]
         if not rows:
             return _response(request, [], f"ServiceName {name} Not Found", 404)
-        infos = [self._health(row) for row in rows]
+        infos = [self._health(request, row) for row in rows]
         seen = {info["AggregatedStatus"] for info in infos}
         status = next(status for status in _WORST_FIRST if status in seen)
         return _response(request, infos, status, _HTTP_STATUS[status])
 
-    def _health(self, row: ServiceInstance) -> dict[str, Any]:
+    def _health(self, request: web.Request, row: ServiceInstance) -> dict[str, Any]:
+        """Return the health of an instance. Hidden checks of the host count, but are not shown."""
         status, checks, in_maintenance = self._local.state.health_of(row.id)
+        shows = authorization_of(request).shows
+        checks = [each for each in checks if each.service_id or shows(Resource.NODE, each.node)]
         return {
             "AggregatedStatus": "maintenance" if in_maintenance else status.value,
             "Service": catalog_json.agent_service_json(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from functools import partial
 from typing import Any, Literal
 
 from aiohttp import web
@@ -21,10 +22,11 @@ from raftreg.model import ServiceInstance
 from raftreg.schema import catalog_json, json
 from raftreg.schema.catalog_json import AgentServiceHashJson, AgentServiceJson
 from raftreg.schema.fields import Duration, Fields
-from raftreg.schema.filter import compile_filter
+from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import SERVICE
 from raftreg.schema.registration_warnings import service_warnings
 from raftreg.schema.service_definition import ServiceBody, service_definition
+from raftreg.slices import finish, listed
 from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
 from raftreg_agent.api.permissions import (
     WRITE_NODE,
@@ -91,13 +93,12 @@ class ServiceRoutes:
         """List the instances by id."""
         datacenter = self._local.settings.datacenter
         matches = compile_filter(options_of(request, datacenter).filter, SERVICE)
-        shows = authorization_of(request).shows
-        rows = {
-            row.id: catalog_json.agent_service_json(row, datacenter=datacenter)
-            for row in visible_services(self._local.state)
-            if shows(Resource.SERVICE, row.name)
-        }
-        return json_response(request, {id_: row for id_, row in rows.items() if matches(row)})
+        shown = authorization_of(request).only(
+            Resource.SERVICE, visible_services(self._local.state), lambda row: row.name
+        )
+        render = partial(catalog_json.agent_service_json, datacenter=datacenter)
+        rows = await finish(listed(selected(shown, render, matches)))
+        return json_response(request, {row["ID"]: row for row in rows})
 
     @operation(
         "Shows a service instance of this host",

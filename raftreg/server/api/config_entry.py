@@ -21,6 +21,7 @@ from raftreg.model import ConfigEntry
 from raftreg.schema import json
 from raftreg.schema.config_body import config_entry, entry_filter, known_kind
 from raftreg.schema.config_warnings import config_warnings
+from raftreg.schema.filter import selected
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.config_entry import config_entry_json
 from raftreg.server.permissions import (
@@ -31,6 +32,7 @@ from raftreg.server.permissions import (
     shows_entry,
 )
 from raftreg.server.writes import write_head
+from raftreg.slices import finish, listed
 
 _log = structlog.get_logger(__name__)
 _CAS = Param(
@@ -109,12 +111,8 @@ class ConfigEntries(Endpoints):
         found = await reading.find(
             reads.topics_config(kind), lambda state: reads.config_list(state, kind)
         )
-        rows = [
-            row
-            for entry in found.value
-            if shows_entry(reading.access, kind, entry.name)
-            and matches(row := config_entry_json(entry))
-        ]
+        shown = (entry for entry in found.value if shows_entry(reading.access, kind, entry.name))
+        rows = await finish(listed(selected(shown, config_entry_json, matches)))
         return reading.reply(found.index, rows)
 
     @operation(

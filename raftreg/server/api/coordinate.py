@@ -93,7 +93,7 @@ class CoordinateRoutes(Endpoints):
         reading = ReadRequest(self._context, request)
         found = await reading.find(coordinates.topics_coordinates(), coordinates.coordinates)
         rows = _readable(request, _of_segment(request, found.value))
-        return reading.reply(found.index, coordinates_json(rows))
+        return reading.reply(found.index, (coordinates_json((row,))[0] for row in rows))
 
     @operation(
         "Shows the coordinates of a node",

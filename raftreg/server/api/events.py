@@ -23,6 +23,7 @@ from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.event_filter import check_filters, concerns, list_index
 from raftreg.server.writes import write_head
+from raftreg.slices import Steps, finish
 
 EVENT_VERSION = 1
 
@@ -136,30 +137,34 @@ class Events(Endpoints):
         """
         reads, caller = self._context.reads, WaitingCaller(request)
         topics = (*core_reads.topics_events(), *caller.topics)
-        events = self._shown(request, name, host)
+        events = await self._shown(request, name, host)
         until_s = reads.now() + options.wait_s * (1 + reads.jitter() / 16)
         while options.index and list_index(events) == options.index:
             woken = await reads.hub.wait(topics, until_s - reads.now())
             caller.check()
-            events = self._shown(request, name, host)
+            events = await self._shown(request, name, host)
             if not woken:
                 break
         return events
 
-    def _shown(self, request: web.Request, name: str, host: str) -> list[Event]:
-        """Return the events of a node that the caller may read."""
-        events = self._of_host(name, host)
-        return authorization_of(request).only(Resource.EVENT, events, lambda event: event.name)
+    async def _shown(self, request: web.Request, name: str, host: str) -> list[Event]:
+        """Return the events that the caller may read, and whose filters match a node.
 
-    def _of_host(self, name: str, host: str) -> list[Event]:
-        """Return the events whose filters match a node and its services.
-
-        `name` is "" for all events.
+        `name` is "" for all events. Events that are fired meanwhile are included, since a blocking
+        query would not be woken for them.
         """
-        state = self._context.machine.state
-        services = list(state.catalog.services_of(host))
-        return [
-            event
-            for event in core_reads.events(state)
-            if (not name or event.name == name) and concerns(event, host, services)
-        ]
+        services = self._context.machine.state.catalog.services_of(host)
+        matches: dict[str, bool] = {}
+
+        def match(events: list[Event]) -> Steps[None]:
+            for event in events:
+                matches[event.id] = concerns(event, host, services)
+                yield
+
+        while True:
+            fired = core_reads.events(self._context.machine.state)
+            named = [event for event in fired if name in ("", event.name)]
+            shown = authorization_of(request).only(Resource.EVENT, named, lambda row: row.name)
+            if not (new := [event for event in shown if event.id not in matches]):
+                return [event for event in shown if matches[event.id]]
+            await finish(match(new))

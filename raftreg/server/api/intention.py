@@ -33,7 +33,7 @@ from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.schema import json
 from raftreg.schema.config_body import typed
 from raftreg.schema.fields import Fields, meta_of, name_of
-from raftreg.schema.filter import Predicate, compile_filter
+from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import fields_of
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
@@ -45,6 +45,7 @@ from raftreg.server.permissions import (
     unwritten_head,
 )
 from raftreg.server.writes import write_head
+from raftreg.slices import finish, listed
 
 NAMES_MAX = 256  #: in one `match`
 PREFIX = "/v1/connect/intentions"
@@ -118,12 +119,14 @@ class Intentions(Endpoints):
         reading = ReadRequest(self._context, request)
         matches = compile_filter(reading.options.filter, _FIELDS)
         found = await self._find(reading, intentions.all_intentions)
-        rows = [
-            row
-            for row in found.value
-            if shows_intention(reading.access, row.source, row.destination)
-        ]
-        return reading.reply(found.index, _rows(rows, matches))
+        shown = await finish(
+            listed(
+                row if shows_intention(reading.access, row.source, row.destination) else None
+                for row in found.value
+            )
+        )
+        rows = await finish(listed(selected(shown, intention_json, matches)))
+        return reading.reply(found.index, rows)
 
     @operation(
         "Reads an intention by its id",
@@ -187,11 +190,11 @@ class Intentions(Endpoints):
         plain_names = {name: _plain(name, "name") for name in names}
         for name in plain_names.values():
             reading.require(Resource.INTENTION, name)
-        found = await self._find(
-            reading,
-            lambda table: {name: matching(table, plain) for name, plain in plain_names.items()},
-        )
-        rows = {name: _rows(each) for name, each in found.value.items()}
+        found = await self._find(reading, ConfigTable.fork)
+        lists = await finish(listed(matching(found.value, plain) for plain in plain_names.values()))
+        rows = {
+            name: map(intention_json, each) for name, each in zip(plain_names, lists, strict=True)
+        }
         return reading.reply(found.index, rows)
 
     @operation(
@@ -396,11 +399,6 @@ _MATCHING: dict[str, Callable[[ConfigTable, str], Any]] = {
     "source": intentions.matching_source,
     "destination": intentions.matching_destination,
 }
-
-
-def _rows(found: Any, matches: Predicate | None = None) -> Any:
-    rows = [intention_json(each) for each in found]
-    return rows if matches is None else [row for row in rows if matches(row)]
 
 
 def _id_of(request: web.Request) -> str:

@@ -15,12 +15,12 @@ from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorizat
 from raftreg.http.early_refusal import refuse_early
 from raftreg.http.operation import Flag, IdJson, Param, Unsigned, operation
 from raftreg.http.problems import check_datacenter
+from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import PreparedQuery
 from raftreg.schema import json
-from raftreg.schema.catalog_json import health_entry_json
 from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
 from raftreg.server.acl.base import CREATES, creates
@@ -161,7 +161,7 @@ class PreparedQueries(Endpoints):
         reading = ReadRequest(self._context, request)
         found = await reading.find(prepared_queries.topics_queries(), prepared_queries.query_list)
         rows = [row for row in found.value if _is_listed(reading.access, row)]
-        return reading.reply(found.index, [query_json(row) for row in rows])
+        return reading.reply(found.index, map(query_json, rows))
 
     @operation(
         "Shows a prepared query",
@@ -237,12 +237,11 @@ class PreparedQueries(Endpoints):
             return Reply(_NOT_FOUND, 404, TEXT, reading.head(index))
         return reading.reply(index, ExplainJson(Query=query_json(query)))
 
-    def _executed(self, done: Executed) -> ExecuteJson:
+    def _executed(self, done: Executed) -> dict[str, object]:
+        """Return an `ExecuteJson` whose entries are made on demand."""
         return {
             "Service": done.service,
-            "Nodes": [
-                health_entry_json(entry.node, entry.service, entry.checks) for entry in done.entries
-            ],
+            "Nodes": map(health_json, done.entries),
             "DNS": {"TTL": done.query.dns_ttl},
             "Datacenter": self._datacenter,
             "Failovers": done.failovers,

@@ -210,7 +210,7 @@ class Sessions(Endpoints):
             reading = ReadRequest(self._context, request, cacheable=False)
             found = await reading.find((*topics, *reads.topics_config(KIND)), find)
             shown = reading.access.only(Resource.SESSION, found.value, lambda row: row.node)
-            return reading.reply(found.index, [session_json(row) for row in shown])
+            return reading.reply(found.index, map(session_json, shown))
 
         return await self._context.shared_keys.read(request, locally)
 

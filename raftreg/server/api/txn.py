@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from raftreg.core import txn
 from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
-from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Changes
 from raftreg.core.commands import (
     CatalogVerb,
@@ -22,6 +21,7 @@ from raftreg.core.commands import (
     ServiceOp,
     Txn,
 )
+from raftreg.core.key_ranges import prefix_range
 from raftreg.core.registration import MISSING_NODE
 from raftreg.core.results import Refused, Result, TxnItem, TxnResult, quoted
 from raftreg.core.state import State
@@ -37,7 +37,7 @@ from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import read_head_bytes
-from raftreg.http.reply import Reply, json_reply
+from raftreg.http.reply import Reply, value_reply
 from raftreg.http.request_options import options_of
 from raftreg.model import (
     KV_KEY_BYTES_MAX,
@@ -47,9 +47,8 @@ from raftreg.model import (
 )
 from raftreg.schema.catalog_json import Json, check_json, node_json, node_service_json
 from raftreg.schema.fields import Fields, key_ttl_ms_of
-from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints
-from raftreg.server.catalog_permissions import CatalogPermissions, named_by, shows_item
+from raftreg.server.catalog_permissions import CatalogOp, CatalogPermissions, named_by, shows_item
 from raftreg.server.json.catalog import check_row, node_row, service_row
 from raftreg.server.json.kv import kv_json
 from raftreg.server.json.transaction import TxnBody, TxnJson
@@ -112,20 +111,24 @@ class _Shown:
         self._operations = command.operations
         self._kept: dict[int, Operation] = {}
 
-    def require(self, access: Authorization, catalog: Catalog) -> None:
+    def require(self, access: Authorization, state: State) -> None:
         """Check all operations, and choose those that run.
 
         Raises:
             _Denied: Permissions are missing.
         """
-        permissions, errors = CatalogPermissions(access, catalog), []
+        permissions, errors = CatalogPermissions(access, state.catalog), []
         self._kept = {}
         for number, part in enumerate(self._operations):
             try:
                 permissions.require_operation(part)
             except PermissionDenied as denied:
                 errors.append((number, denied.message))
-            if (kept := _as_shown(access, permissions, part)) is not None:
+            if isinstance(part, KVOp):
+                kept = _on_shown_keys(access, state, part)
+            else:
+                kept = _on_shown_rows(access, permissions, part)
+            if kept is not None:
                 self._kept[number] = kept
         if errors:
             raise _Denied(errors)
@@ -153,13 +156,19 @@ class _Shown:
         return number, what
 
 
-def _as_shown(
-    access: Authorization, permissions: CatalogPermissions, part: Operation
-) -> Operation | None:
+def _on_shown_keys(access: Authorization, state: State, part: KVOp) -> Operation | None:
     """Return the operation that runs for one of the request; None if it is left out."""
-    if isinstance(part, KVOp):
-        is_hidden = part.verb is KVVerb.GET and not access.shows(Resource.KEY, part.key)
-        return None if is_hidden else part
+    if part.verb is KVVerb.GET_TREE:
+        whole = (prefix_range(part.key),)
+        ranges = tuple(access.key_ranges(state.kv, whole))
+        return part if ranges == whole else replace(part, ranges=ranges)
+    return None if part.verb is KVVerb.GET and not access.shows(Resource.KEY, part.key) else part
+
+
+def _on_shown_rows(
+    access: Authorization, permissions: CatalogPermissions, part: CatalogOp
+) -> Operation | None:
+    """Do the same for an operation on the catalog."""
     if part.verb is not CatalogVerb.GET or permissions.finds(part):
         return part
     return _NO_ROW if access.shows(*named_by(part)) else None
@@ -209,7 +218,7 @@ class Transactions(Endpoints):
         reads, shown = self._context.reads, _Shown(command)
         try:
             await require_by_state(
-                reads, request, lambda access: shown.require(access, reads.catalog()), options
+                reads, request, lambda access: shown.require(access, reads.state), options
             )
         except _Denied as denied:
             result = TxnResult(ok=False, errors=denied.errors)
@@ -271,11 +280,11 @@ def _answer(
     With `reads` it has the extra fields of a read-only transaction.
     """
     errors = [{"OpIndex": index, "What": what} for index, what in result.errors]
-    rows = [_item_json(item) for item in result.results]
+    rows = map(_item_json, result.results)
     body: Json = {"Results": rows if result.ok else None, "Errors": errors or None}
     if reads:
         body |= _READ_META
-    return json_reply(request, dumps(body, pretty=pretty), head, 200 if result.ok else 409)
+    return value_reply(request, body, head, 200 if result.ok else 409, pretty=pretty)
 
 
 def _item_json(item: TxnItem) -> Json:

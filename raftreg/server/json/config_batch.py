@@ -12,6 +12,7 @@ from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.config.entries.rollout import ROLLOUT, RolloutState
 from raftreg.core.config.entry_history import SECRETS, Version, body_of, in_force
 from raftreg.core.config.entry_writes import OPERATIONS_MAX
+from raftreg.core.patterns import ENTRY_INSTRUCTIONS_MAX, pattern_budget
 from raftreg.core.results import quoted
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound, RaftregError
@@ -66,7 +67,8 @@ def operations(obj: object, state: State) -> tuple[Operation, ...]:
         NotFound: A version does not exist.
     """
     body = typed(BatchBody, obj)
-    return tuple(_with_index(at, each, state) for at, each in enumerate(body["Operations"]))
+    with pattern_budget(ENTRY_INSTRUCTIONS_MAX):
+        return tuple(_with_index(at, each, state) for at, each in enumerate(body["Operations"]))
 
 
 def version_at(

@@ -9,14 +9,23 @@ events are listed, to the services registered at that time.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import cache
 from uuid import UUID
 
 from raftreg.core.events import Event
-from raftreg.core.patterns import check_pattern, compile_pattern
+from raftreg.core.patterns import (
+    STEPS_MAX,
+    check_pattern,
+    compile_pattern,
+    pattern_budget,
+    steps_per_char,
+)
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
 
 _LOW_64_BITS = (1 << 64) - 1
+#: Work of one search, whatever its text.
+_CALL_STEPS = 400
 
 
 def check_filters(event: Event) -> None:
@@ -25,15 +34,29 @@ def check_filters(event: Event) -> None:
     Raises:
         InvalidRequest: A filter is invalid.
     """
-    for what, raw in (
-        ("node", event.node_filter),
-        ("service", event.service_filter),
-        ("tag", event.tag_filter),
-    ):
-        try:
-            check_pattern(raw)
-        except InvalidRequest as error:
-            raise InvalidRequest(f"Invalid {what} filter: {error.message}") from error
+    filters = {"node": event.node_filter, "service": event.service_filter, "tag": event.tag_filter}
+    with pattern_budget():
+        for what, raw in filters.items():
+            try:
+                check_pattern(raw)
+            except InvalidRequest as error:
+                raise InvalidRequest(f"Invalid {what} filter: {error.message}") from error
+
+
+class _Matcher:
+    """Matches the filters of one event, in at most `STEPS_MAX` steps altogether."""
+
+    def __init__(self) -> None:
+        self._steps_left = STEPS_MAX
+        self._steps_per_char = cache(steps_per_char)
+
+    def finds(self, pattern: str, text: str) -> bool:
+        """Return whether a pattern occurs in a text; False if too few steps are left."""
+        steps = self._steps_per_char(pattern) * len(text) + _CALL_STEPS
+        if steps > self._steps_left:
+            return False
+        self._steps_left -= steps
+        return compile_pattern(pattern).search(text) is not None
 
 
 def concerns(event: Event, node: str, services: Iterable[ServiceInstance]) -> bool:
@@ -44,15 +67,14 @@ def concerns(event: Event, node: str, services: Iterable[ServiceInstance]) -> bo
         node: Name of the node.
         services: Instances on the node.
     """
-    if event.node_filter and not compile_pattern(event.node_filter).search(node):
+    finds = _Matcher().finds
+    if event.node_filter and not finds(event.node_filter, node):
         return False
     if not event.service_filter:
         return True
-    named = compile_pattern(event.service_filter)
-    tagged = compile_pattern(event.tag_filter)
     return any(
-        (named.search(row.name) or named.search(row.id))
-        and (not event.tag_filter or any(tagged.search(tag) for tag in row.tags))
+        (finds(event.service_filter, row.name) or finds(event.service_filter, row.id))
+        and (not event.tag_filter or any(finds(event.tag_filter, tag) for tag in row.tags))
         for row in services
     )
 

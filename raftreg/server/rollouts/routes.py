@@ -61,7 +61,7 @@ from raftreg.server.rollouts.json import (
     routing_at,
 )
 from raftreg.server.rollouts.leader import stored_record
-from raftreg.server.writes import REQUEST_ID_HEADER, RefusedByRules, write_head
+from raftreg.server.writes import REQUEST_ID_HEADER, RefusedByRules, id_owner, write_head
 
 PREFIX: Final = "/v1/mesh/rollouts"
 _SERVICE: Final = f"{PREFIX}/{{service}}"
@@ -331,7 +331,8 @@ class Rollouts(Endpoints):
         """
         self._check_datacenter(request)
         stamp = stamp_of(request, self._context.clock.wall())
-        request_id = request.headers.get(REQUEST_ID_HEADER, "")
+        given = request.headers.get(REQUEST_ID_HEADER, "")
+        request_id = given and f"{id_owner(request)}/{given}"
         for attempt in range(ATTEMPTS):
             await self._context.reads.ready(ReadOptions())
             state = self._context.reads.state
