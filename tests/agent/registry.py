@@ -48,9 +48,8 @@ class Registry:
 async def registry(**fields: Any) -> AsyncIterator[Registry]:
     """Run one server in memory, with these further settings."""
     clock, rng = SystemClock(), Random(5)
-    settings = ServerSettings(
-        node="s1", http_port=free_port(), lease_ttl_s=1.0, renew_s=0.2, **fields
-    )
+    fields = {"lease_ttl_s": 1.0, "renew_s": 0.2, **fields}
+    settings = ServerSettings(node="s1", http_port=free_port(), **fields)
     machine = RegistryMachine()
     replica = InMemoryReplica(Member(id="s1", name="s1", address="127.0.0.1:8300"), machine, clock)
     async with (
@@ -62,8 +61,8 @@ async def registry(**fields: Any) -> AsyncIterator[Registry]:
             http_port=settings.http_port,
             server=True,
             raft_port=8300,
-            lease_ttl_s=1.0,
-            renew_s=0.2,
+            lease_ttl_s=settings.lease_ttl_s,
+            renew_s=settings.renew_s,
         )
         local = LocalAgent(embedded, client, clock, rng, catalog=lambda: machine.state.catalog)
         server = RegistryServer(

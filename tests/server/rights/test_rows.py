@@ -124,3 +124,15 @@ async def test_audit_mode_allows_a_write_and_counts_it_once(filled, path, body):
     await filled.json("PUT", f"/v1/{path}", json=body)
     denials = filled.server.authorizer.denials.all()
     assert [each.times for each in denials if each.level.name == "WRITE"] == [1]
+
+
+@pytest.mark.parametrize("writes", [False, True])
+async def test_hidden_keys_do_not_count_for_the_size_of_a_transaction(filled, writes):
+    """Otherwise its status tells their size, and others can make a narrow token fail."""
+    for key, size in (("hidden/acme", 100_000), ("web/a", 1)):
+        await filled.json("PUT", f"/v1/kv/{key}", data=b"x" * size, **by(MANAGEMENT))
+    trees = [{"KV": {"Verb": "get-tree", "Key": ""}}] * 127
+    assert (await filled.json("PUT", "/v1/txn", json=trees))["Results"] == []
+    last = {"KV": {"Verb": "set" if writes else "get", "Key": "web/a"}}
+    status, body = await run(filled, 'key_prefix "web/" { policy = "write" }', *trees, last)
+    assert (status, [row["KV"]["Key"] for row in body["Results"]]) == (200, ["web/a"] * 128)
