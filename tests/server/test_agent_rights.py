@@ -5,7 +5,7 @@ import msgspec
 import pytest
 
 from raftreg.core.access.commands import AclTokenDelete, AclTokenSet
-from raftreg.core.access.records import AclToken, Grants, NodeIdentity, hash_secret
+from raftreg.core.access.records import AclToken, Grants, Mode, NodeIdentity, hash_secret
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import Register
 from raftreg.http.denials import GROUPS_MAX, TEXT_CHARS_MAX, Denial, encode_report
@@ -131,6 +131,15 @@ async def test_the_view_sends_nothing_after_the_end_of_its_rights(timed, monkeyp
             timed.advance(1.0)
         await timed.server.write(Register(node=Node(name="too-late", address="10.0.0.2")))
         assert b"too-late" not in await read_until(response, b"too-late")
+
+
+async def test_the_view_goes_on_when_enforcement_begins(api):
+    await turn_on(api, Mode.AUDIT)
+    await put_agent_token(api)
+    async with api.http.get(api.url + VIEW, **as_agent()) as response:
+        await read_until(response, b"beat")
+        await turn_on(api)
+        assert b"enforce" in await read_until(response, b"enforce")
 
 
 async def test_unknown_tokens_in_a_sync_cost_one_confirmation(api, monkeypatch):

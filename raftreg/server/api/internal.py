@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 import msgspec
@@ -142,7 +142,7 @@ class Internal(Endpoints):
         """
         node = self._require_agent(request)
         authorization_of(request).require_below(Resource.SERVICE, "", Level.READ)
-        caller = WaitingCaller(request)
+        check = partial(_require_view, WaitingCaller(request), node)
         principal = authorization_of(request).principal
         expires = principal is not None and bool(principal.expires_ms)
         request[UNTIMED] = True
@@ -158,7 +158,7 @@ class Internal(Endpoints):
             contextlib.nullcontext() if DECIDES in params else old,
             contextlib.suppress(ConnectionError),  # the agent has disconnected
         ):
-            stream = _Stream(self._context, response, caller.check_stream, expires=expires)
+            stream = _Stream(self._context, response, check, expires=expires)
             await stream.run(index, params.get("epoch", ""))
         return response
 
@@ -208,7 +208,7 @@ class _Stream:
     Args:
         context: The parts of the server.
         response: Takes the frames.
-        check: Raises an error when the rights of the agent have changed.
+        check: Raises an error when the agent may no longer read the view.
         expires: Its token has a time to live.
     """
 
@@ -280,6 +280,20 @@ class _Stream:
             for start in range(0, len(frames), 64):
                 self._check_rights()
                 await self._response.write(b"".join(frames[start : start + 64]))
+
+
+def _require_view(caller: WaitingCaller, node: str) -> None:
+    """Check that an agent may still read its view.
+
+    Other changes of its rights do not end the stream: so it learns of enforcement at once.
+
+    Raises:
+        AclNotFound, PermissionDenied: It may not.
+    """
+    rights = caller.check().rights
+    reads_services = rights.allows_below(Resource.SERVICE, "", Level.READ)
+    if not (reads_services and rights.allows(Resource.NODE, node, Level.WRITE)):
+        raise PermissionDenied("the rights of the token have changed")
 
 
 async def _service_denial(
