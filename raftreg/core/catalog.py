@@ -99,10 +99,10 @@ class Catalog(CatalogRows):
                 self._removed[topic[0]] = max(index, self._removed.get(topic[0], 0))
                 if folded not in spelled:
                     spelled[folded] = bool(self._topics_with_rows(folded))
-            if has_rows or spelled[folded]:
-                self._changed[folded] = max(index, self._changed.get(folded, 0))
-            else:
+            if not has_rows and not spelled[folded]:
                 self._changed.pop(folded, None)
+            elif self._changed.get(folded, -1) < index:
+                self._changed[folded] = index
             if folded is not topic:
                 changes.topics[folded] = None
 
@@ -331,7 +331,7 @@ class Catalog(CatalogRows):
             rows = self._sweep("check", check.node, changes)
             changes.topics.update((("checks", row.name), None) for row in rows)
         else:
-            instance = self.service(check.node, check.service_id)
+            instance = self.service(check.node, check.service_id) if self._connected else None
             rows = () if instance is None else (instance,)
             if check.service_name:
                 changes.topics["checks", check.service_name] = None

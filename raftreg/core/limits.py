@@ -1,4 +1,4 @@
-"""Limits of the catalog and of sessions: the same for every route, for agents and for `apply`.
+"""Limits of the catalog, sessions and intentions: the same for all routes, agents and `apply`.
 
 Servers check a command before they propose it. `apply` checks it again from `levels.LIMITS` on,
 since commands that are proposed together may exceed a limit together. Only growth is refused: rows
@@ -17,6 +17,9 @@ from raftreg.core.commands import (
     CatalogVerb,
     CheckOp,
     Command,
+    ConfigBatch,
+    ConfigSet,
+    IntentionSet,
     KVOp,
     KVVerb,
     NodeOp,
@@ -26,6 +29,8 @@ from raftreg.core.commands import (
     SessionCreate,
     Txn,
 )
+from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.core.config.intention_writes import SOURCES_MAX
 from raftreg.core.registration import (
     check_on_node,
     removed_checks,
@@ -33,13 +38,14 @@ from raftreg.core.registration import (
     service_on_node,
 )
 from raftreg.core.results import Refused
-from raftreg.core.row_limits import over_limit, row_refusal
+from raftreg.core.row_limits import is_small, object_bytes, over_limit, row_refusal
 from raftreg.core.state import State
 from raftreg.model import (
     NODE_MAINTENANCE,
     SERF_HEALTH,
     SERVICE_MAINTENANCE_PREFIX,
     Check,
+    Node,
     ServiceInstance,
 )
 
@@ -55,6 +61,8 @@ SESSIONS_MAX: Final = 100_000
 NODE_SESSIONS_MAX: Final = 20_000
 #: Locks of all sessions of a node.
 NODE_LOCKS_MAX: Final = 20_000
+#: The entry of a destination grows with each intention that is written by itself.
+INTENTIONS_BYTES_MAX: Final = 1536 * 1024
 
 _WRITES: Final = (CatalogVerb.SET, CatalogVerb.CAS)
 
@@ -177,26 +185,46 @@ def _growth_refusal(name: str, count: int, added: int, most: int) -> Refused | N
     return over_limit(name, count + added, most) if added > 0 and count + added > most else None
 
 
-def _register(state: State, command: Register) -> Refused | None:
+def _register(state: State, command: Register | NodeSync) -> Refused | None:
+    """Check the rows of a registration or a sync."""
     catalog, name = state.catalog, command.node.name
-    services = [] if command.service is None else [service_on_node(name, command.service)]
+    if isinstance(command, NodeSync):
+        given = command.services
+    else:
+        given = () if command.service is None else (command.service,)
+    if _is_usual(catalog, command.node, given, command.checks):
+        return None
+    services = [service_on_node(name, service) for service in given]
     checks = [check_on_node(name, check) for check in command.checks]
+    gone: tuple[set[str], ...] = ()
+    if isinstance(command, NodeSync):
+        gone = removed_services(state, command, services), removed_checks(state, command, checks)
     return row_refusal(command.node, catalog.nodes.get(name)) or rows_refusal(
-        catalog, name, services, checks
+        catalog, name, services, checks, *gone
     )
 
 
-def _node_sync(state: State, command: NodeSync) -> Refused | None:
-    catalog, name = state.catalog, command.node.name
-    services = [service_on_node(name, service) for service in command.services]
-    checks = [check_on_node(name, check) for check in command.checks]
-    return row_refusal(command.node, catalog.nodes.get(name)) or rows_refusal(
-        catalog,
-        name,
-        services,
-        checks,
-        removed_services(state, command, services),
-        removed_checks(state, command, checks),
+def _is_usual(
+    stored: StoredRows, node: Node, services: Sequence[ServiceInstance], checks: Sequence[Check]
+) -> bool:
+    """Return True if a write would exceed no limit even if all of its rows were new.
+
+    This is for speed: the exact rules take as long as a third of `apply`.
+    """
+    name, written = node.name, len(services) + len(checks)
+    for service in services:
+        written += stored.check_count(name, service.id or service.name)
+        if written > WRITTEN_ROWS_MAX or not is_small(service):
+            return False
+    for check in checks:
+        own = stored.check_count(name, check.service_id) + len(checks)
+        if own > OWN_CHECKS_MAX or not is_small(check):
+            return False
+    instances, all_checks = stored.row_counts(name)
+    return (
+        instances + len(services) <= NODE_INSTANCES_MAX
+        and all_checks + len(checks) <= NODE_CHECKS_MAX
+        and is_small(node)
     )
 
 
@@ -252,10 +280,39 @@ def _session_create(state: State, command: SessionCreate) -> Refused | None:
     )
 
 
+def _config_set(state: State, command: ConfigSet) -> Refused | None:
+    """Refuse an entry with too many intentions."""
+    entry = command.entry
+    sources = entry.body.get("Sources")
+    if entry.kind != SERVICE_INTENTIONS or not isinstance(sources, list):
+        return None
+    count = len((state.config.body(entry.kind, entry.name) or {}).get("Sources", ()))
+    return _growth_refusal("intentions of a service", count, len(sources) - count, SOURCES_MAX)
+
+
+def _config_batch(state: State, command: ConfigBatch) -> Refused | None:
+    writes = (op for op in command.operations if isinstance(op, ConfigSet))
+    return next(filter(None, (_config_set(state, op) for op in writes)), None)
+
+
+def _intention_set(state: State, command: IntentionSet) -> Refused | None:
+    """Refuse an intention that makes the entry of its destination too large."""
+    name = command.destination
+    replaced = state.config.sources.named(command.source).get(name, ())
+    added = object_bytes(command) - object_bytes(replaced)
+    stored = object_bytes(state.config.body(SERVICE_INTENTIONS, name))
+    return _growth_refusal(
+        "bytes in the intentions of a service", stored, added, INTENTIONS_BYTES_MAX
+    )
+
+
 _RULES: Final[dict[type[Any], Callable[[State, Any], Refused | None]]] = {
     KVOp: _kv,
     Txn: _txn,
     Register: _register,
-    NodeSync: _node_sync,
+    NodeSync: _register,
     SessionCreate: _session_create,
+    ConfigSet: _config_set,
+    ConfigBatch: _config_batch,
+    IntentionSet: _intention_set,
 }

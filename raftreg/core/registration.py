@@ -266,7 +266,7 @@ def removed_services(state: State, command: NodeSync, kept: Iterable[ServiceInst
     removed = set(command.remove_services)
     if command.full:
         removed.update(row.id for row in state.catalog.services_of(command.node.name))
-    return removed - {row.id for row in kept}
+    return removed and removed - {row.id for row in kept}
 
 
 def removed_checks(state: State, command: NodeSync, kept: Iterable[Check]) -> set[str]:
@@ -274,4 +274,4 @@ def removed_checks(state: State, command: NodeSync, kept: Iterable[Check]) -> se
     removed = set(command.remove_checks)
     if command.full:
         removed.update(row.check_id for row in state.catalog.checks_of(command.node.name))
-    return removed - {row.check_id for row in kept} - {SERF_HEALTH}
+    return removed and removed - {row.check_id for row in kept} - {SERF_HEALTH}

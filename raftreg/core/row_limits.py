@@ -7,15 +7,13 @@ again, for example with another status.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
 from raftreg.core.results import Refused
 from raftreg.core.sizes import encoded_bytes
 from raftreg.model import (
-    META_KEY_CHARS_MAX,
     META_PAIRS_MAX,
-    META_VALUE_CHARS_MAX,
     NAME_BYTES_MAX,
     SERVICE_MAINTENANCE_PREFIX,
     Check,
@@ -28,8 +26,8 @@ TAGS_MAX: Final = 1_024
 TAGGED_ADDRESSES_MAX: Final = 64
 #: Of all tags, of all tagged addresses, and of the output, notes and definition of a check, each.
 FIELD_BYTES_MAX: Final = 64 * 1024
-#: Of `Proxy` and `Connect` together.
-MESH_BYTES_MAX: Final = 256 * 1024
+#: Of `Meta`, and of `Proxy` and `Connect` together.
+OBJECT_BYTES_MAX: Final = 256 * 1024
 SESSION_CHECKS_MAX: Final = 64
 #: Agents add up to two pairs to the metadata of their node.
 NODE_META_PAIRS_MAX: Final = META_PAIRS_MAX + 2
@@ -47,11 +45,22 @@ class _Limit(NamedTuple):
 
 def row_refusal(row: _Row, stored: _Row | None) -> Refused | None:
     """Refuse a row with a field that is above its limit, and larger than in the stored row."""
+    if is_small(row):
+        return None
     for name, most, measure in _LIMITS[type(row)]:
         size = measure(row)
         if size > most and (stored is None or size > measure(stored)):
             return over_limit(name, size, most)
     return None
+
+
+def is_small(row: Node | ServiceInstance | Check | Session) -> bool:
+    """Return True for a usual row, which exceeds no limit. This is faster than all measures."""
+    if isinstance(row, Session) or object_bytes(row) > NAME_BYTES_MAX:
+        return False
+    return isinstance(row, Check) or (
+        len(row.meta) <= META_PAIRS_MAX and len(row.tagged_addresses) <= TAGGED_ADDRESSES_MAX
+    )
 
 
 def over_limit(name: str, size: int, most: int) -> Refused:
@@ -64,12 +73,7 @@ def _longest(*texts: str) -> int:
     return max(map(len, map(str.encode, texts)))
 
 
-def _chars(texts: Iterable[str]) -> int:
-    """Return the characters of the longest text; 0 if there is none."""
-    return max(map(len, texts)) if texts else 0
-
-
-def _object_bytes(value: Mapping[str, Any]) -> int:
+def object_bytes(value: object) -> int:
     """Return the encoded size of an object; the highest number if it is nested too deeply."""
     try:
         return encoded_bytes(value) if value else 0
@@ -88,15 +92,10 @@ def _of_addresses_and_meta(owner: str, pairs_max: int) -> tuple[_Limit, ...]:
         _Limit(
             f"bytes in the tagged addresses of {owner}",
             FIELD_BYTES_MAX,
-            lambda row: _object_bytes(row.tagged_addresses),
+            lambda row: object_bytes(row.tagged_addresses),
         ),
         _Limit(f"Meta pairs of {owner}", pairs_max, lambda row: len(row.meta)),
-        _Limit("characters in a Meta key", META_KEY_CHARS_MAX, lambda row: _chars(row.meta)),
-        _Limit(
-            "characters in a Meta value",
-            META_VALUE_CHARS_MAX,
-            lambda row: _chars(row.meta.values()),
-        ),
+        _Limit(f"bytes in Meta of {owner}", OBJECT_BYTES_MAX, lambda row: object_bytes(row.meta)),
     )
 
 
@@ -123,8 +122,8 @@ _LIMITS: Final[Mapping[type, tuple[_Limit, ...]]] = {
         ),
         _Limit(
             "bytes in Proxy and Connect of an instance",
-            MESH_BYTES_MAX,
-            lambda row: _object_bytes(row.proxy) + _object_bytes(row.connect),
+            OBJECT_BYTES_MAX,
+            lambda row: object_bytes(row.proxy) + object_bytes(row.connect),
         ),
         *_of_addresses_and_meta("an instance", META_PAIRS_MAX),
     ),
@@ -141,7 +140,7 @@ _LIMITS: Final[Mapping[type, tuple[_Limit, ...]]] = {
         _Limit(
             "bytes in the definition of a check",
             FIELD_BYTES_MAX,
-            lambda row: _object_bytes(row.definition),
+            lambda row: object_bytes(row.definition),
         ),
     ),
     Session: (

@@ -8,7 +8,7 @@ values to clean up.
 
 from __future__ import annotations
 
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
@@ -59,17 +59,17 @@ def _share(row: _Row, like: _Row | None, fields: tuple[str, ...]) -> None:
             msgspec.structs.force_setattr(row, field, _NOTHING)
         elif like is not None:
             other = getattr(like, field)
-            if other is not value and other == value and _same_order(other, value):
+            # Snapshots and responses preserve the order of a dict.
+            if (
+                other is not value
+                and other == value
+                and (value.__class__ is not dict or list(value) == list(other))
+            ):
                 msgspec.structs.force_setattr(row, field, other)
 
 
 def _holds_texts_alone(table: dict[str, Any]) -> bool:
     return all(value.__class__ is str for value in table.values())
-
-
-def _same_order(other: object, value: object) -> bool:
-    """Return False for dicts with different orders, which snapshots and responses preserve."""
-    return not isinstance(value, dict) or list(value) == list(cast(dict[str, object], other))
 
 
 def _share_text(row: _Row, field: str, text: str) -> None:

@@ -11,8 +11,14 @@ from collections.abc import Mapping
 import msgspec
 
 from raftreg.core.commands import NodeSync
-from raftreg.model import SERVICE_MAINTENANCE_PREFIX, Check, ServiceInstance
-from raftreg.schema.fields import name_of
+from raftreg.model import (
+    META_KEY_CHARS_MAX,
+    META_VALUE_CHARS_MAX,
+    SERVICE_MAINTENANCE_PREFIX,
+    Check,
+    ServiceInstance,
+)
+from raftreg.schema.fields import meta_of, name_of
 from raftreg.schema.service_definition import check_instance
 
 
@@ -38,6 +44,10 @@ class NodeSyncRequest(NodeSync, frozen=True, kw_only=True, omit_defaults=True, t
         """
         name_of(self.node.name, "node name")
         name_of(self.node.address, "address")
+        for key, value in self.node.meta.items():
+            # Any characters, as in the settings of an agent.
+            if len(key) > META_KEY_CHARS_MAX or len(value) > META_VALUE_CHARS_MAX:
+                meta_of({key: value}, "Node")
         for service in self.services:
             check_instance(service)
         for check in self.checks:

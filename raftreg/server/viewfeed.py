@@ -28,7 +28,7 @@ from collections.abc import Callable
 import msgspec
 
 from raftreg.core.access.feed import AclDelta, present_row
-from raftreg.core.changes import ALL, Topic
+from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.config.entries import OF_THE_MESH
 from raftreg.core.delta import CatalogDelta, ConfigDelta
 from raftreg.errors import TooLarge
@@ -160,7 +160,8 @@ class ViewFeed:
             # Not several frames: an agent that has the first one would resume behind the others.
             self._start_again(index)
             return
-        frames += [*config_frames(index, entries), *acl_frames(index, acl)]
+        if entries or acl:
+            frames += [*config_frames(index, entries), *acl_frames(index, acl)]
         change = _Change(index, len(deltas) + len(entries) + len(acl), b"".join(frames))
         self._ring.append(change)
         self._ring_rows += change.rows
@@ -179,6 +180,8 @@ class ViewFeed:
     def _entries_of(self, topics: tuple[Topic, ...]) -> list[ConfigDelta]:
         """Return the current content of the configuration entries that were changed."""
         keys = [name.partition("/") for kind, name in topics if kind == "config-entry"]
+        if not keys:
+            return []
         return [
             ConfigDelta(kind, name, self._machine.state.config.get((kind, name)))
             for kind, _, name in keys
@@ -187,6 +190,8 @@ class ViewFeed:
 
     def _acl_rows_of(self, topics: tuple[Topic, ...]) -> list[AclDelta]:
         """Return the current content of the rows of access control that were changed."""
+        if ACL not in topics:
+            return []
         acl = self._machine.state.acl
         rows = (present_row(acl, name) for kind, name in topics if kind == "acl-row")
         return [row for row in rows if row is not None]

@@ -12,6 +12,7 @@ number of splits.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable
 
 import msgspec
 
@@ -91,6 +92,7 @@ def compile_chain(
     datacenter: str,
     trust_domain: str,
     overrides: Overrides = NO_OVERRIDES,
+    spend: Callable[[int], None] = lambda steps: None,
 ) -> Chain:
     """Compile the discovery chain of a service.
 
@@ -100,11 +102,13 @@ def compile_chain(
         datacenter: Datacenter in which names are resolved.
         trust_domain: Last part of each target's SNI.
         overrides: Settings that replace the configured ones.
+        spend: Called with the steps of work: one for each reference that is followed, and for each
+            nested split. It may raise an error to stop the work.
 
     Raises:
         ChainError: The entries do not form a valid chain.
     """
-    return _Compiler(entries, service, datacenter, trust_domain, overrides).compile()
+    return _Compiler(entries, service, datacenter, trust_domain, overrides, spend=spend).compile()
 
 
 class _Compiler:
@@ -117,7 +121,10 @@ class _Compiler:
         datacenter: str,
         trust_domain: str,
         overrides: Overrides,
+        *,
+        spend: Callable[[int], None],
     ) -> None:
+        self._spend = spend
         self._entries = entries
         self._service = service
         self._datacenter = datacenter
@@ -142,7 +149,7 @@ class _Compiler:
         """
         start = self._start()
         refuse_cycles(self._nodes, start)
-        flatten(self._nodes)
+        flatten(self._nodes, self._spend)
         nodes = reachable(self._nodes, start)
         if self._routed and not is_http(self._protocol):
             raise ChainError(
@@ -270,6 +277,7 @@ class _Compiler:
         """
         key = f"splitter:{service}.default.default"
         if key in self._nodes:
+            self._spend(1)
             return key
         splitter = self._entries.splitter(service)
         if splitter is not None and self._not_http:
@@ -338,6 +346,7 @@ class _Compiler:
         """
         seen: dict[str, str] = {}
         while True:
+            self._spend(1)
             self._use_protocol(ref.service)
             if ref.id in seen:
                 path = " -> ".join([*seen, ref.id])
@@ -386,6 +395,7 @@ class _Compiler:
         targets: list[str] = []
         for other in _failover_refs(ref, failover):
             if other.id == ref.id:
+                self._spend(1)
                 continue
             ended = self._redirected(other)
             self._target(ended, self._resolver_entry(ended.service))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NotRequired, TypedDict, TypeVar
 
 from raftreg.core.config.entries.common import HeaderModifiers, MeshGateway, Pairs, TransparentProxy
@@ -137,8 +137,12 @@ def refuse_cycles(nodes: dict[str, ChainNode], start: str) -> None:
             branches.append(iter(_successors(nodes[following])))
 
 
-def flatten(nodes: dict[str, ChainNode]) -> None:
+def flatten(nodes: dict[str, ChainNode], spend: Callable[[int], None]) -> None:
     """Replace splits that lead to splitters by the splits of those. There must be no cycles.
+
+    Args:
+        nodes: The graph.
+        spend: Called with the number of splits before they are merged.
 
     Raises:
         ChainError: There are too many splits.
@@ -155,7 +159,9 @@ def flatten(nodes: dict[str, ChainNode]) -> None:
             if nodes[split["NextNode"]]["Type"] != "splitter":
                 splits.append(split)
             else:
-                splits += [_merged(split, inner) for inner in splits_of(split["NextNode"])]
+                inner = splits_of(split["NextNode"])
+                spend(len(inner))
+                splits += [_merged(split, each) for each in inner]
             if len(splits) > SPLITS_MAX:
                 raise ChainError(f"the splitters of {key} expand to more than {SPLITS_MAX} splits")
         flat.add(key)

@@ -6,7 +6,9 @@ example by a restored snapshot, do not block other changes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Set
+import math
+from collections.abc import Collection, Iterable, Iterator, Mapping, Set
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -26,13 +28,23 @@ from raftreg.core.config.entries import (
     SERVICE_SPLITTER,
 )
 from raftreg.core.config.entries.gateways import IngressGateway
-from raftreg.core.config.entry_table import ConfigTable, Key, reference_fields
+from raftreg.core.config.entry_table import (
+    CHAIN_KINDS,
+    ConfigTable,
+    Key,
+    reference_fields,
+    referenced_services,
+)
 from raftreg.core.results import quoted
 from raftreg.model import ConfigEntry
 
-_OF_CHAINS: Final = frozenset(
-    {SERVICE_DEFAULTS, SERVICE_ROUTER, SERVICE_SPLITTER, SERVICE_RESOLVER}
-)
+#: Kinds that chains are made of, with the fields besides references that can break a chain.
+_OF_CHAINS: Final = {
+    SERVICE_DEFAULTS: ("Protocol", "ExternalSNI"),
+    SERVICE_ROUTER: (),
+    SERVICE_SPLITTER: (),
+    SERVICE_RESOLVER: ("DefaultSubset", "Subsets", "Redirect", "Failover"),
+}
 #: Field to name in errors if no single reference causes them.
 _FIELDS: Final = {
     SERVICE_DEFAULTS: "Protocol",
@@ -60,7 +72,25 @@ class BrokenChain(msgspec.Struct, frozen=True):
     text: str
 
 
-def replace_rows(table: ConfigTable, rows: NewRows) -> BrokenChain | None:
+class TooManySteps(Exception):
+    """The chains that a change concerns take more steps to compile than allowed."""
+
+
+class _Budget:
+    """The steps that the chains of one change may still take; see `compile_chain`."""
+
+    def __init__(self, steps: float) -> None:
+        self._left = steps
+
+    def spend(self, steps: int) -> None:
+        self._left -= steps
+        if self._left < 0:
+            raise TooManySteps
+
+
+def replace_rows(
+    table: ConfigTable, rows: NewRows, steps_max: float = math.inf
+) -> BrokenChain | None:
     """Put new entries into the table, unless this breaks a discovery chain.
 
     Deleted entries are only deactivated; the caller removes them. The chains of the written entries
@@ -68,29 +98,63 @@ def replace_rows(table: ConfigTable, rows: NewRows) -> BrokenChain | None:
 
     Returns:
         None if the entries are in place. Else the reason; the table is then unchanged.
+
+    Raises:
+        TooManySteps: The chains take more than `steps_max`. The table is unchanged.
     """
     old = {key: table.get(key) for key in rows}
-    affected = _affected_services(table, rows)
-    _put_rows(table, rows)
-    affected |= _affected_services(table, rows)
-    after = _chain_errors(table, affected)
-    if not after:
-        return None
-    _put_rows(table, old)
-    before = _chain_errors(table, affected)
+    try:
+        broken_chain = _first_broken(table, old, rows, _Budget(steps_max))
+    except TooManySteps:
+        _revert(table, old)
+        raise
+    if broken_chain is not None:
+        _revert(table, old)
+    return broken_chain
+
+
+def _first_broken(
+    table: ConfigTable, old: NewRows, rows: NewRows, budget: _Budget
+) -> BrokenChain | None:
+    """Write entries, and return the first chain that this breaks; None if there is none."""
     own = {key[1]: None for key, row in rows.items() if row is not None}
-    # In a defined order, so that all servers return the same error.
-    broken = [name for name in (*own, *sorted(after)) if name in after]
-    service = next((name for name in broken if name in own or name not in before), None)
+    reshaped = [key for key, row in rows.items() if _is_reshaped(table, key, row)]
+    concerned, suspects = _affected_services(table, rows), _affected_services(table, reshaped)
+    protocol = table.default_protocol()
     _put_rows(table, rows)
-    if service is None:
-        return None
-    broken_chain = _explain(table, rows, service, after[service])
+    concerned |= _affected_services(table, rows)
+    suspects |= _affected_services(table, reshaped)
+    listeners = _listeners(table)
+    at_risk = {_lookup_name(table, name) for name in suspects}
+    if table.default_protocol() != protocol:
+        at_risk |= _bound_to_default(table, protocol, concerned, listeners)
+    first = [name for name in own if name in concerned]
+    for name, error in _chain_errors(table, first, listeners, budget):
+        return _explain(table, rows, name, error)
+    # In a defined order, so that all servers return the same error.
+    others = sorted(
+        name for name in concerned if name not in own and _lookup_name(table, name) in at_risk
+    )
+    errors = _chain_errors(table, others, listeners, budget)
+    count = 1
+    # A chain that is broken now was most probably valid before, so a few errors are enough.
+    while after := dict(islice(errors, count)):
+        _put_rows(table, old)
+        before = dict(_chain_errors(table, after, _listeners(table), budget))
+        _put_rows(table, rows)
+        for name, error in after.items():
+            if name not in before:
+                return _explain(table, rows, name, error)
+        count *= 8
+    return None
+
+
+def _revert(table: ConfigTable, old: NewRows) -> None:
+    """Put the former entries back, and remove those that did not exist."""
     _put_rows(table, old)
     for key, row in old.items():
         if row is None:
             del table[key]
-    return broken_chain
 
 
 def _put_rows(table: ConfigTable, rows: NewRows) -> None:
@@ -104,7 +168,16 @@ def _put_rows(table: ConfigTable, rows: NewRows) -> None:
 
 def _explain(table: ConfigTable, rows: NewRows, service: str, error: ChainError) -> BrokenChain:
     """Find the change that broke a chain. Entries that refer to the cause come first."""
-    involved = [key for key in rows if service in _affected_services(table, (key,))] or list(rows)
+    leads_to = table.dependencies(service, (name for kind, name in rows if kind in _OF_CHAINS))
+    involved = [
+        (kind, name)
+        for kind, name in rows
+        if (
+            name in leads_to
+            if kind in _OF_CHAINS
+            else service in _affected_services(table, [(kind, name)])
+        )
+    ] or list(rows)
     fields = {key: _field(row, error) for key in involved if (row := rows[key]) is not None}
     key = next((key for key, field in fields.items() if field), involved[0])
     kind, name = key
@@ -151,18 +224,75 @@ def _affected_services(table: ConfigTable, keys: Iterable[Key]) -> dict[str, Non
     return names | dict.fromkeys(table.dependents(chained))
 
 
-def _chain_errors(table: ConfigTable, names: Iterable[str]) -> dict[str, ChainError]:
-    """Return the errors of the chains of these services, by name."""
-    found: dict[str, ChainError] = {}
-    wanted: dict[str, set[str]] = {}
+def _is_reshaped(table: ConfigTable, key: Key, row: ConfigEntry | None) -> bool:
+    """Return False if a write can't break another chain, but for a new default protocol."""
+    if key[0] == PROXY_DEFAULTS:
+        return False
+    if key[0] not in _OF_CHAINS or row is None or table.body(*key) is None:
+        return True
+    return _shape(row) != _shape(table[key])
+
+
+def _shape(entry: ConfigEntry) -> object:
+    """Return the parts of an entry that decide whether a chain compiles."""
+    references = [
+        (each.get("Service"), each.get("ServiceSubset")) for _, each in reference_fields(entry)
+    ]
+    return references, [entry.body.get(field) for field in _OF_CHAINS[entry.kind]]
+
+
+def _bound_to_default(
+    table: ConfigTable, before: str, names: Collection[str], listeners: Collection[str]
+) -> set[str]:
+    """Return the services whose chains a new default protocol may break, by `_lookup_name`.
+
+    Such a chain has a service without a protocol of its own. It also needs the former protocol: for
+    a service that has it as its own, for a listener, or because it needs HTTP.
+
+    Args:
+        table: Has the new proxy-defaults.
+        before: The former default protocol.
+        names: All services with a chain, intentions or a listener.
+        listeners: See `_listeners`.
+    """
+    entries = (table[k, name] for k in CHAIN_KINDS for name in names if table.body(k, name))
+    members = {*names, *(name for entry in entries for name in referenced_services(entry))}
+    protocols = {name: table.own_protocol(name) for name in members}
+
+    def leading_to(protocol: str) -> set[str]:
+        found = table.dependents(name for name in members if protocols[name] == protocol)
+        return {_lookup_name(table, name) for name in found}
+
+    bound = leading_to(before).union(listeners)
+    if is_http(before) and not is_http(table.default_protocol()):
+        bound.update(_lookup_name(table, name) for name in names if _needs_http(table, name))
+    return bound and bound & leading_to("")
+
+
+def _needs_http(table: ConfigTable, service: str) -> bool:
+    """Return True if a service has a router, a splitter, or intentions on requests."""
+    routed = table.router(service) is not None or table.splitter(service) is not None
+    return routed or intentions.needs_http(table, service)
+
+
+def _listeners(table: ConfigTable) -> dict[str, set[str]]:
+    """Return the protocols of the listeners of ingress gateways, by `_lookup_name` of a service."""
+    found: dict[str, set[str]] = {}
     for gateway in table.names(INGRESS_GATEWAY):
         for service, protocols in _ingress_protocols(table, gateway).items():
-            wanted.setdefault(_lookup_name(table, service), set()).update(protocols)
-    for name in names:
-        error = _chain_error(table, name, wanted.get(_lookup_name(table, name), frozenset()))
-        if error is not None:
-            found[name] = error
+            found.setdefault(_lookup_name(table, service), set()).update(protocols)
     return found
+
+
+def _chain_errors(
+    table: ConfigTable, names: Iterable[str], listeners: Mapping[str, Set[str]], budget: _Budget
+) -> Iterator[tuple[str, ChainError]]:
+    """Iterate over the services whose chains have an error, and compile them meanwhile."""
+    for name in names:
+        wanted = listeners.get(_lookup_name(table, name), frozenset())
+        error = _chain_error(table, name, wanted, budget)
+        if error is not None:
+            yield name, error
 
 
 def _lookup_name(table: ConfigTable, service: str) -> str:
@@ -170,14 +300,18 @@ def _lookup_name(table: ConfigTable, service: str) -> str:
     return fold(service) if table.folds else service
 
 
-def _chain_error(table: ConfigTable, name: str, listeners: Set[str]) -> ChainError | None:
+def _chain_error(
+    table: ConfigTable, name: str, listeners: Set[str], budget: _Budget
+) -> ChainError | None:
     """Return the error of a service's chain, or of its use by gateways and intentions.
 
     None if there is no error.
     """
     try:
         # Datacenter and trust domain do not affect whether a chain compiles.
-        chain = compile_chain(table, name, datacenter="dc", trust_domain="check")
+        chain = compile_chain(
+            table, name, datacenter="dc", trust_domain="check", spend=budget.spend
+        )
     except ChainError as error:
         return error
     protocol = chain["Protocol"]

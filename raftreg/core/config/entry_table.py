@@ -29,6 +29,7 @@ from raftreg.core.config.entries.routing import (
     ServiceRouter,
     ServiceSplitter,
 )
+from raftreg.core.config.source_index import SourceIndex
 from raftreg.core.delta import ConfigDelta
 from raftreg.core.sizes import size_of
 from raftreg.model import ConfigEntry
@@ -52,6 +53,7 @@ class ConfigTable(dict[Key, ConfigEntry]):
         writes: Number of changes so far. Readers compare it to see if results that they derived are
             still valid.
         size_bytes: Size of all entries (`raftreg.core.sizes`).
+        sources: The sources of active service-intentions entries.
     """
 
     def __init__(self, entries: Iterable[ConfigEntry] = (), *, folds: bool = True) -> None:
@@ -59,6 +61,7 @@ class ConfigTable(dict[Key, ConfigEntry]):
         self.folds = folds
         self.writes = 0
         self.size_bytes = 0
+        self.sources = SourceIndex()
         #: Names of the entries of each kind.
         self._names: dict[str, dict[str, None]] = {}
         #: Names as written, by kind and lower-case name.
@@ -81,6 +84,8 @@ class ConfigTable(dict[Key, ConfigEntry]):
         if schema_error(entry) is not None:
             return
         self._active.add(key)
+        if entry.kind == SERVICE_INTENTIONS:
+            self.sources.add(entry)
         for service in referenced_services(entry):
             self._referrers.setdefault(fold(service), {})[key] = None
 
@@ -103,6 +108,7 @@ class ConfigTable(dict[Key, ConfigEntry]):
         other = ConfigTable(folds=self.folds)
         dict.update(other, self)  # around `__setitem__`
         other.size_bytes = self.size_bytes
+        other.sources = self.sources.copy()
         other._names = {kind: dict(names) for kind, names in self._names.items()}
         other._spellings = {key: dict(names) for key, names in self._spellings.items()}
         other._active = set(self._active)
@@ -152,8 +158,12 @@ class ConfigTable(dict[Key, ConfigEntry]):
         If several entries only differ in letter case, the one spelled like the service is
         preferred.
         """
-        names = self.spellings(kind, service) if self.folds else [service]
-        return next((body for name in names if (body := self.body(kind, name)) is not None), None)
+        if (kind, service) in self._active:
+            return self[kind, service].body
+        for name in self._spellings.get((kind, fold(service)), ()) if self.folds else ():
+            if (kind, name) in self._active:
+                return self[kind, name].body
+        return None
 
     def defaults(self, service: str) -> ServiceDefaults:
         """Return the service-defaults of a service; empty if there are none."""
@@ -185,8 +195,16 @@ class ConfigTable(dict[Key, ConfigEntry]):
 
         "tcp" if neither is set.
         """
-        own = self.defaults(service).get("Protocol")
-        found = own or self.proxy_defaults().get("Config", {}).get("protocol")
+        return self.own_protocol(service) or self.default_protocol()
+
+    def own_protocol(self, service: str) -> str:
+        """Return the protocol in the service-defaults of a service; "" if they have none."""
+        defaults: ServiceDefaults | None = self.of_service(SERVICE_DEFAULTS, service)
+        return defaults.get("Protocol", "").lower() if defaults else ""
+
+    def default_protocol(self) -> str:
+        """Return the protocol of services without one of their own."""
+        found = self.proxy_defaults().get("Config", {}).get("protocol")
         return found.lower() if isinstance(found, str) and found else "tcp"
 
     def mutual_tls(self, service: str) -> str:
@@ -208,13 +226,27 @@ class ConfigTable(dict[Key, ConfigEntry]):
                     todo.append(name)
         return list(found)
 
+    def dependencies(self, service: str, others: Iterable[str]) -> set[str]:
+        """Return a set with those of the other services whose `dependents` include this one."""
+        leads_to: dict[str, list[str]] = {}
+        for name in self.dependents(others):
+            for dependent in self._dependents_of(name):
+                leads_to.setdefault(dependent, []).append(name)
+        found, todo = {service}, [service]
+        while todo:
+            new = set(leads_to.get(todo.pop(), ())) - found
+            found |= new
+            todo += new
+        return found
+
     def _dependents_of(self, service: str) -> Iterator[str]:
         """Iterate over services whose chains refer to this one, and over its other spellings."""
-        for key in self._referrers.get(fold(service), ()):
+        folded = fold(service)
+        for key in self._referrers.get(folded, ()):
             if self.folds or service in referenced_services(self[key]):
                 yield key[1]
         for kind in (*CHAIN_KINDS, SERVICE_INTENTIONS) if self.folds else ():
-            yield from self.spellings(kind, service)
+            yield from self._spellings.get((kind, folded), ())
 
     def chained(self) -> list[str]:
         """Return the services that have a router, splitter or resolver."""
@@ -230,6 +262,8 @@ class ConfigTable(dict[Key, ConfigEntry]):
         if key not in self._active:
             return
         self._active.discard(key)
+        if key[0] == SERVICE_INTENTIONS:
+            self.sources.remove(self[key])
         for service in referenced_services(self[key]):
             referrers = self._referrers.get(fold(service), {})
             referrers.pop(key, None)

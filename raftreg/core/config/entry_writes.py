@@ -6,6 +6,7 @@ All changes are applied, then validated together, and reverted if a discovery ch
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 import msgspec
@@ -15,7 +16,7 @@ from raftreg.core.changes import Changes
 from raftreg.core.commands import ConfigBatch, ConfigDelete, ConfigSet
 from raftreg.core.config import intentions
 from raftreg.core.config.entries import KINDS, SERVICE_INTENTIONS
-from raftreg.core.config.entry_graph import BrokenChain, replace_rows
+from raftreg.core.config.entry_graph import BrokenChain, TooManySteps, replace_rows
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.entry_rules import entry_refusal
 from raftreg.core.config.entry_table import Key
@@ -26,6 +27,14 @@ from raftreg.model import ConfigEntry
 
 ENTRIES_MAX = 20_000
 OPERATIONS_MAX = 1024  #: in one batch
+#: Steps to compile all discovery chains that one write concerns (`chain.compile_chain`).
+STEPS_MAX = 10_000
+_TOO_MANY_STEPS = Refused(
+    "too_large",
+    "too many references in the discovery chains that this write concerns: the limit is "
+    f"{STEPS_MAX}; write fewer entries at once, or let fewer chains lead to this service",
+    413,
+)
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -165,7 +174,10 @@ def _write_all(
     if added and len(table) + added > ENTRIES_MAX:
         return Refused("too_many", f"there are {ENTRIES_MAX} configuration entries already", 413)
     rows = {change.key: _row(change, index) for change in planned}
-    broken_chain = replace_rows(table, rows)
+    try:
+        broken_chain = replace_rows(table, rows, _steps_max(state))
+    except TooManySteps:
+        return _TOO_MANY_STEPS
     if broken_chain is not None:
         return broken_chain
     for change in planned:
@@ -179,6 +191,10 @@ def _write_all(
         kind, name = change.key
         changes.topics["config", kind] = changes.topics["config-entry", f"{kind}/{name}"] = None
     return True
+
+
+def _steps_max(state: State) -> float:
+    return STEPS_MAX if state.level >= levels.LIMITS else math.inf
 
 
 def _row(planned: Change, index: int) -> ConfigEntry | None:

@@ -16,15 +16,15 @@ exact          `*`      8
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
 import msgspec
 
-from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.core.config.entries.access import Permission, ServiceIntentions, SourceIntention
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.config.source_index import Sources
 from raftreg.model import ConfigEntry
 
 WILDCARD = "*"
@@ -112,21 +112,13 @@ def all_intentions(table: ConfigTable) -> list[Intention]:
 
 def by_id(table: ConfigTable, intention_id: str) -> Intention | None:
     """Return the intention with this id; None if there is none."""
-    return next(
-        (intention for intention in all_intentions(table) if intention.id == intention_id), None
-    )
+    return next(iter(_sorted(_built(table, table.sources.with_id(intention_id)))), None)
 
 
 def exact(table: ConfigTable, source: str, destination: str) -> Intention | None:
     """Return the intention with exactly this source and destination; None if there is none."""
-    return next(
-        (
-            intention
-            for intention in of_destination(table, destination)
-            if intention.source == source
-        ),
-        None,
-    )
+    found = _built(table, table.sources.named(source), (destination,))
+    return next((intention for intention in found if intention.source == source), None)
 
 
 def spelled(table: ConfigTable, source: str, destination: str) -> tuple[str, str]:
@@ -135,30 +127,48 @@ def spelled(table: ConfigTable, source: str, destination: str) -> tuple[str, str
     A pair of services has one intention, whatever the letter case of their names.
     """
     known = table.spelling(SERVICE_INTENTIONS, destination)
-    sources = (intention.source for intention in of_destination(table, known))
-    return next((name for name in sources if fold(name) == fold(source)), source), known
+    found = _built(table, table.sources.named(source), (known,))
+    return next((intention.source for intention in found), source), known
 
 
 def matching_destination(table: ConfigTable, service: str) -> list[Intention]:
     """Return the intentions for calls to a service in any letter case, by precedence."""
-    names = dict.fromkeys([*table.spellings(SERVICE_INTENTIONS, service), WILDCARD])
+    names = _destinations(table, service)
     return _sorted(intention for name in names for intention in of_destination(table, name))
 
 
 def matching_source(table: ConfigTable, service: str) -> list[Intention]:
     """Return the intentions for calls from a service in any letter case, by precedence."""
-    return [intention for intention in all_intentions(table) if _covers(intention, service)]
+    return _covering(table, service, None)
 
 
 def deciding(table: ConfigTable, source: str, destination: str) -> Intention | None:
     """Return the intention that decides calls from source to destination; None if there is none."""
-    covering = matching_destination(table, destination)
-    return next((intention for intention in covering if _covers(intention, source)), None)
+    return next(iter(_covering(table, source, _destinations(table, destination))), None)
 
 
-def _covers(intention: Intention, source: str) -> bool:
-    """Return True if an intention applies to calls from this service."""
-    return intention.source == WILDCARD or fold(intention.source) == fold(source)
+def _destinations(table: ConfigTable, service: str) -> Collection[str]:
+    """Return the names of the entries that may apply to calls to a service."""
+    return dict.fromkeys([*table.spellings(SERVICE_INTENTIONS, service), WILDCARD])
+
+
+def _covering(
+    table: ConfigTable, source: str, destinations: Collection[str] | None
+) -> list[Intention]:
+    """Return the intentions for calls from a service, by precedence; see `_built`."""
+    found = (table.sources.named(name) for name in dict.fromkeys((source, WILDCARD)))
+    return _sorted(each for sources in found for each in _built(table, sources, destinations))
+
+
+def _built(
+    table: ConfigTable, sources: Sources, destinations: Iterable[str] | None = None
+) -> Iterator[Intention]:
+    """Iterate over the intentions of sources with these destinations; None: with any."""
+    for name in sources if destinations is None else destinations:
+        for source in sources.get(name, ()):
+            yield _intention(
+                table[SERVICE_INTENTIONS, name], table.body(SERVICE_INTENTIONS, name), source
+            )
 
 
 def is_allowed(intention: Intention | None, *, default: bool = True) -> bool:
