@@ -3,6 +3,9 @@
 Field names are Consul's in snake case; `raftreg.schema.catalog_json` makes the JSON for clients.
 `create_index` and `modify_index` are registry indexes (ADR 0004): the registry index grows by one
 with each applied command.
+
+Rows that exist in large numbers have `gc=False`, since they form no cycles. Otherwise each full
+collection would read all of them, and hold the event loop meanwhile.
 """
 
 from __future__ import annotations
@@ -45,7 +48,7 @@ class SessionBehavior(enum.Enum):
     DELETE = "delete"
 
 
-class KVEntry(msgspec.Struct, frozen=True, kw_only=True):
+class KVEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A key with its value.
 
     Attributes:
@@ -66,21 +69,21 @@ class KVEntry(msgspec.Struct, frozen=True, kw_only=True):
     ttl_ms: int = 0
 
 
-class Weights(msgspec.Struct, frozen=True):
+class Weights(msgspec.Struct, frozen=True, gc=False):
     """Weights of an instance in SRV records and load balancing, by its health."""
 
     passing: int = 1
     warning: int = 1
 
 
-class ServiceAddress(msgspec.Struct, frozen=True):
+class ServiceAddress(msgspec.Struct, frozen=True, gc=False):
     """An address with its port, as in `TaggedAddresses` of a service."""
 
     address: str
     port: int
 
 
-class Node(msgspec.Struct, frozen=True, kw_only=True):
+class Node(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A host.
 
     Attributes:
@@ -97,7 +100,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     modify_index: int = 0
 
 
-class ServiceInstance(msgspec.Struct, frozen=True, kw_only=True):
+class ServiceInstance(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """An instance of a service on a node. Its key is (`node`, `id`).
 
     Attributes:
@@ -121,7 +124,7 @@ class ServiceInstance(msgspec.Struct, frozen=True, kw_only=True):
     modify_index: int = 0
 
 
-class Check(msgspec.Struct, frozen=True, kw_only=True):
+class Check(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A health check of a node or of an instance. Its key is (`node`, `check_id`).
 
     Attributes:
@@ -144,7 +147,7 @@ class Check(msgspec.Struct, frozen=True, kw_only=True):
     modify_index: int = 0
 
 
-class Session(msgspec.Struct, frozen=True, kw_only=True):
+class Session(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A session: the holder of locks on keys.
 
     It ends when its node is removed, when one of its checks is removed or becomes critical, and,

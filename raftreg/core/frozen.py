@@ -1,4 +1,8 @@
-"""Copies of tables that later writes do not change, for responses that are made in slices."""
+"""Copies of the catalog that later writes do not change, for responses that are made in slices.
+
+Rows never change, so a copy needs only the tables. Most tables have thousands of small dicts in
+them. A write replaces such a dict (`writable`), so that copies can share it.
+"""
 
 from __future__ import annotations
 
@@ -6,26 +10,40 @@ from copy import copy
 from typing import Any, Final, TypeVar
 
 _T = TypeVar("_T")
-_CONTAINERS: Final = frozenset({dict, list, set})
+_K = TypeVar("_K")
+#: An inner dict with more rows is changed in place, and copied for each reader.
+SHARED_ROWS_MAX: Final = 16
 
 
-def frozen(tables: _T) -> _T:
-    """Return a copy of a catalog or a table of entries, for reading.
+def frozen(catalog: _T) -> _T:
+    """Return a copy of a catalog, for reading.
 
-    Rows never change, so only the tables and indexes are copied: about a millisecond for each
-    thousand instances. An object with a method `freeze` is a view for one response, and is changed
-    in place by that method.
+    An object with a method `freeze` is a view for one response, and is changed in place by it.
     """
-    if (freeze := getattr(tables, "freeze", None)) is not None:
+    if (freeze := getattr(catalog, "freeze", None)) is not None:
         freeze()
-        return tables
-    found = copy(tables)
-    vars(found).update({name: _copied(value) for name, value in vars(tables).items()})
+        return catalog
+    found = copy(catalog)
+    for name, table in vars(catalog).items():
+        if isinstance(table, dict):
+            setattr(found, name, table | _changeable(table))
     return found
 
 
-def _copied(value: Any) -> Any:
-    """Copy a container with the containers in it. Return other values as they are."""
-    if type(value) is dict and not _CONTAINERS.isdisjoint(map(type, value.values())):
-        return {key: v.copy() if type(v) in _CONTAINERS else v for key, v in value.items()}
-    return value.copy() if type(value) in _CONTAINERS else value
+def writable(table: dict[_K, Any], key: _K) -> dict[Any, Any]:
+    """Return the inner dict under a key for a change; a new one if there is none."""
+    rows: dict[Any, Any] | None = table.get(key)
+    if rows is None or len(rows) <= SHARED_ROWS_MAX:
+        rows = table[key] = {} if rows is None else rows.copy()
+    return rows
+
+
+def _changeable(table: dict[Any, Any]) -> dict[Any, Any]:
+    """Return copies of the values that writes change in place."""
+    if {dict, set}.isdisjoint(map(type, table.values())):
+        return {}
+    return {
+        key: inner.copy()
+        for key, inner in table.items()
+        if (len(inner) > SHARED_ROWS_MAX if type(inner) is dict else type(inner) is set)
+    }

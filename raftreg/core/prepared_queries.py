@@ -11,14 +11,15 @@ from collections.abc import Iterable
 import msgspec
 
 from raftreg.core.catalog import Catalog
-from raftreg.core.changes import Changes, Topic
+from raftreg.core.changes import Changes, Topic, fold
 from raftreg.core.commands import QueryDelete, QuerySet
 from raftreg.core.prepared_query_table import PreparedQueryTable
-from raftreg.core.reads import Found, ServiceEntry, has_meta, has_tags
+from raftreg.core.reads import Found, ServiceEntry, aggregate, has_meta, has_tags
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
 from raftreg.model import (
     Check,
+    Node,
     PreparedQuery,
     QueryFailover,
     QueryService,
@@ -176,17 +177,10 @@ def run(
             as a failed attempt.
         connect: Select mesh endpoints, even if the query does not.
     """
-    entries = select(catalog, service, connect=connect)
-    if entries:
-        return Selection(service.service, entries)
-    failovers = 0
-    for name in _failover_services(service, datacenter):
-        failovers += 1
-        if name is not None:
-            other = msgspec.structs.replace(service, service=name)
-            entries = select(catalog, other, connect=connect)
-        if entries:
-            return Selection(name or service.service, entries, failovers)
+    select = _Selector(catalog, service, connect=connect)
+    for failovers, name in enumerate((service.service, *_failover_services(service, datacenter))):
+        if name is not None and (entries := select(name)):
+            return Selection(name, entries, failovers)
     return Selection(service.service, [], failovers)
 
 
@@ -205,35 +199,44 @@ def _failover_services(service: QueryService, datacenter: str) -> list[str | Non
     return services
 
 
-def select(catalog: Catalog, service: QueryService, *, connect: bool = False) -> list[ServiceEntry]:
-    """Return the healthy instances that match a query, with the checks that decide their health."""
-    found = []
-    mesh = connect or service.connect
-    rows = catalog.connected(service.service) if mesh else catalog.instances(service.service)
-    for row in rows:
-        node = catalog.nodes.get(row.node)
-        if node is None or not has_meta(node.meta, service.node_meta.items()):
-            continue
-        if not has_meta(row.meta, service.service_meta.items()) or not _fits(row, service.tags):
-            continue
-        checks = catalog.health_checks(row)
-        if _is_healthy(checks, service):
-            found.append(ServiceEntry(node, row, checks))
-    return found
+class _Selector:
+    """Selects the healthy instances that match a query; see `run` for the arguments."""
 
+    def __init__(self, catalog: Catalog, query: QueryService, *, connect: bool) -> None:
+        self._catalog = catalog
+        self._query = query
+        self._rows = catalog.connected if connect or query.connect else catalog.instances
+        self._tags = frozenset(fold(tag) for tag in query.tags if not tag.startswith("!"))
+        self._not_tags = frozenset(fold(tag[1:]) for tag in query.tags if tag.startswith("!"))
+        self._ignored = frozenset(query.ignore_check_ids)
+        self._tried: set[str] = set()
 
-def _fits(row: ServiceInstance, tags: Iterable[str]) -> bool:
-    """Return True if an instance has all of these tags, and none of those with a leading `!`."""
-    return all(has_tags(row, (tag.removeprefix("!"),)) != tag.startswith("!") for tag in tags)
+    def __call__(self, service: str) -> list[ServiceEntry]:
+        """Return the instances of a service with their checks; none if it was tried before."""
+        if fold(service) in self._tried:
+            return []
+        self._tried.add(fold(service))
+        found = []
+        for row in self._rows(service):
+            node = self._catalog.nodes.get(row.node)
+            if node is not None and self._fits(node, row):
+                checks = self._catalog.health_checks(row)
+                if self._is_healthy(checks):
+                    found.append(ServiceEntry(node, row, checks))
+        return found
 
+    def _fits(self, node: Node, row: ServiceInstance) -> bool:
+        """Return True if an instance has the metadata and tags, and no tag with a leading `!`."""
+        query = self._query
+        return (
+            (not query.node_meta or has_meta(node.meta, query.node_meta.items()))
+            and (not query.service_meta or has_meta(row.meta, query.service_meta.items()))
+            and has_tags(row, self._tags)
+            and (not self._not_tags or self._not_tags.isdisjoint(map(fold, row.tags)))
+        )
 
-def _is_healthy(checks: Iterable[Check], service: QueryService) -> bool:
-    """Return True if an instance with these checks may be in the result of a query."""
-    for check in checks:
-        if check.check_id in service.ignore_check_ids:
-            continue
-        if check.status is Status.CRITICAL:
-            return False
-        if service.only_passing and check.status is not Status.PASSING:
-            return False
-    return True
+    def _is_healthy(self, checks: Iterable[Check]) -> bool:
+        status = aggregate(check for check in checks if check.check_id not in self._ignored)
+        return (
+            status is Status.PASSING if self._query.only_passing else status is not Status.CRITICAL
+        )

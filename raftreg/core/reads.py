@@ -212,10 +212,10 @@ def entries_of(
     node_meta: MetaFilter = (),
 ) -> list[ServiceEntry]:
     """Return instances with their nodes, without checks; only those that match all filters."""
-    found = []
+    found, wanted = [], frozenset(map(fold, tags))
     for row in instances:
         owner = catalog.nodes.get(row.node)
-        if owner is None or (tags and not has_tags(row, tags)):
+        if owner is None or (wanted and not has_tags(row, wanted)):
             continue
         if not node_meta or has_meta(owner.meta, node_meta):
             found.append(ServiceEntry(owner, row))
@@ -240,12 +240,9 @@ def with_checks(
     return found
 
 
-def has_tags(row: ServiceInstance, tags: Sequence[str]) -> bool:
-    """Return True if an instance has all of these tags; letter case is ignored, as in Consul."""
-    if all(tag in row.tags for tag in tags):
-        return True
-    lowered = {tag.lower() for tag in row.tags}
-    return all(tag.lower() in lowered for tag in tags)
+def has_tags(row: ServiceInstance, tags: frozenset[str]) -> bool:
+    """Return True if an instance has all of these lower-case tags in any case, as in Consul."""
+    return tags.issubset(row.tags) or tags.issubset(map(fold, row.tags))
 
 
 def health_service(

@@ -17,6 +17,7 @@ from typing import TypeVar
 import msgspec
 
 from raftreg.core.changes import fold
+from raftreg.core.frozen import writable
 from raftreg.core.sharing import share_check, share_instance, share_node
 from raftreg.core.sizes import size_of
 from raftreg.model import Check, Node, ServiceInstance, Status
@@ -306,7 +307,7 @@ class CatalogRows:
 
     def _count_tags(self, name: str, tags: Iterable[str], by: int) -> bool:
         """Add 1 or -1 to the number of instances with each tag; True if the set of tags changed."""
-        counts = self._tag_counts.setdefault(name, {})
+        counts = writable(self._tag_counts, name)
         changed = False
         for tag in dict.fromkeys(tags):
             count = counts.get(tag, 0) + by
@@ -333,10 +334,10 @@ class CatalogRows:
             if row is None or row.service_id != old.service_id:
                 self._unlink_check((node, old.service_id), check_id)
             if row is None or row.status is not old.status:
-                del self._by_status[old.status][node, check_id]
+                del writable(self._by_status, old.status)[node, check_id]
         if row is not None:
             self._link_check((node, row.service_id), row)
-            self._by_status[row.status][node, check_id] = row
+            writable(self._by_status, row.status)[node, check_id] = row
 
     def _link_check(self, key: tuple[str, str], row: Check) -> None:
         """Add or replace a check in the index by instance.
@@ -347,7 +348,7 @@ class CatalogRows:
         """
         held = self._checks_of.get(key)
         if isinstance(held, dict):
-            held[row.check_id] = row
+            writable(self._checks_of, key)[row.check_id] = row
         elif held is None or held.check_id == row.check_id:
             self._checks_of[key] = row
         else:
@@ -359,6 +360,7 @@ class CatalogRows:
         if not isinstance(held, dict):
             del self._checks_of[key]
             return
+        held = writable(self._checks_of, key)
         del held[check_id]
         if len(held) == 1:
             (self._checks_of[key],) = held.values()
@@ -420,10 +422,10 @@ def written_services(row: ServiceInstance) -> tuple[str, ...]:
 
 def _put(table: dict[_K, dict[_I, _V]], outer: _K, inner: _I, row: _V | None) -> None:
     """Write a row into a nested table; None deletes it, and the inner table if it is then empty."""
+    rows = writable(table, outer)
     if row is not None:
-        table.setdefault(outer, {})[inner] = row
+        rows[inner] = row
         return
-    rows = table[outer]
     del rows[inner]
     if not rows:
         del table[outer]

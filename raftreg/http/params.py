@@ -150,7 +150,7 @@ def _read_options(query: Query) -> ReadOptions:
         peer=query.get("peer", ""),
         tags=tuple(tag for tag in query.all("tag") if tag),
         passing=_passing(query),
-        node_meta=tuple(_pair(text) for text in query.all("node-meta")),
+        node_meta=tuple(dict.fromkeys(map(_pair, query.all("node-meta")))),
         near=query.get("near", ""),
         filter=query.get("filter", ""),
         pretty="pretty" in query,

@@ -19,6 +19,7 @@ from raftreg_agent.mesh.compile import Compiler, ProxyContext
 from tests.agent.entry_values import entries
 from tests.core.registry_rig import Registry
 from tests.support.properties import examples
+from tests.support.waiting import at_once
 
 NODE = Node(name="n1", address="10.0.0.1")
 SIDECAR = ServiceInstance(
@@ -57,7 +58,7 @@ def test_what_is_accepted_can_be_worked_by(bodies: list[dict[str, Any]]) -> None
     state = registry.state
     context = ProxyContext(state.catalog, state.config, NODE, "dc1")
     asked = ConfigRequest(service="a", upstreams=(Wanted(name="a"), Wanted(name="v1.b")))
-    compiled = Compiler().compile(context, asked, SIDECAR)
+    compiled = at_once(Compiler().compile(context, asked, SIDECAR))
     assert compiled.errors == {}
     engine = MeshEngine(ManualClock(), Random(1), lambda event: None, lambda event: None)
     engine.apply(compiled.config)

@@ -24,6 +24,7 @@ from raftreg.model import ConfigEntry, Node, ServiceInstance
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
 from raftreg_agent.mesh.ignored_settings import ignored_settings
 from tests.core.registry_rig import Registry
+from tests.support.waiting import at_once
 
 HERE = Node(name="here", address="10.0.0.9", datacenter="dc1", meta={"zone": "z9"})
 API = "api.default.default.dc1"
@@ -52,8 +53,8 @@ class Mesh(Registry):
         request = ConfigRequest(**{"service": "shop", "upstreams": upstreams, **asked})
         state = self.state
         context = ProxyContext(state.catalog, state.config, HERE, "dc1", "t.consul")
-        found = self.compiler.compile(context, request, sidecar)
-        assert found.config == Compiler().compile(context, request, sidecar).config
+        found = at_once(self.compiler.compile(context, request, sidecar))
+        assert found.config == at_once(Compiler().compile(context, request, sidecar)).config
         config = read_config.decode(found.json())
         assert config == read_config.decode(msgspec.json.encode(found.config))
         outbound_table(config)

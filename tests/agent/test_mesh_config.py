@@ -19,6 +19,7 @@ from raftreg.mesh.proxy_config import (
     read_config,
 )
 from raftreg.model import Check, ConfigEntry, Node, ServiceInstance, Status
+from raftreg_agent.mesh.compile import Compiler
 from tests.agent.mesh import Server, running, servers, settings_for
 from tests.agent.registry import registry
 
@@ -280,3 +281,25 @@ async def test_ignored_settings_are_logged_once_for_each_registration(http: Any)
                 await register(app, http, Port=port, Proxy=proxy)
     logged = [log["sidecar"] for log in logs if log["event"] == "sidecar_settings_ignored"]
     assert logged == ["shop-sidecar-proxy"] * 2
+
+
+async def test_a_change_during_a_compilation_is_not_missed(http: Any, monkeypatch) -> None:
+    """The compilation finds the configuration that the proxy has, so the request goes on."""
+    async with servers() as (server,), running(settings_for(server)) as app:
+        put(server, "api")
+        proxy = Proxy(app.http_address, http, Upstreams=[{"Name": "api"}])
+        while not (await proxy.ask()).endpoints["api.default.default.dc1"]:
+            pass
+        compile_it = Compiler.compile
+
+        def compile_and_change(self, context, *rest):
+            found = yield from compile_it(self, context, *rest)
+            monkeypatch.undo()
+            put(server, "api", status=Status.CRITICAL)
+            while context.catalog.check("far", "of-api").status is Status.PASSING:
+                yield
+            return found
+
+        monkeypatch.setattr(Compiler, "compile", compile_and_change)
+        (one,) = (await proxy.ask("10m")).endpoints["api.default.default.dc1"]
+        assert one.health is Health.CRITICAL

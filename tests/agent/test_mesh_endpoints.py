@@ -207,5 +207,8 @@ def test_how_far_services_are_in_the_mesh(mesh: Mesh) -> None:
     consul = instance(5, node="n2", name="consul")
     mesh.host("n2", second, consul, sidecar_of(instance(4, name="db")))
     mesh.configure("service-defaults", "db", MutualTLSMode="strict")
-    found = [tuple(each.values()) for each in coverage(mesh.state.catalog, mesh.state.config)]
+    found = [
+        tuple(each.values())
+        for each in filter(None, coverage(mesh.state.catalog, mesh.state.config))
+    ]
     assert found == [("api", 1, 1, ""), ("db", 1, 0, "strict")]

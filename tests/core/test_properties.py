@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from copy import deepcopy
 from functools import partial
 from hashlib import sha256
 from itertools import product
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftreg.core import coordinates, levels, prepared_queries, reads
+from raftreg.core import coordinates, frozen, levels, prepared_queries, reads
 from raftreg.core.apply import Applied, apply
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import ALL, Topic, covers
@@ -142,6 +144,19 @@ def test_the_same_commands_give_the_same_bytes(
     assert one.size_bytes == other.size_bytes == restore(snapshot(one)).size_bytes
     asked = [answers(catalog_watches(s.catalog) | state_watches(s)) for s in (one, other)]
     assert asked[0] == asked[1]
+
+
+@given(scripts, st.integers(0, 20), st.integers(0, 2))
+def test_no_command_changes_a_frozen_catalog(
+    script: list[tuple[int, Command]], cut: int, shared_max: int
+) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(frozen, "SHARED_ROWS_MAX", shared_max)
+        state = fresh(levels.NEWEST)
+        run(state, script[:cut])
+        kept, tables = frozen.frozen(state.catalog), deepcopy(vars(state.catalog))
+        run(state, script[cut:])
+    assert vars(kept) == tables
 
 
 # -- watches -------------------------------------------------------------------------------------

@@ -10,7 +10,6 @@ import pytest
 from raftreg import slices
 from raftreg.core.apply import apply
 from raftreg.core.commands import Deregister, KVOp, KVVerb, Register
-from raftreg.core.frozen import frozen
 from raftreg.http import reply
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.server.api import kv
@@ -104,20 +103,6 @@ async def test_a_change_between_slices_is_not_seen(
     assert turns
     for name in ("X-Consul-Index", "X-Consul-Results-Filtered-By-ACLs"):
         assert first.headers.get(name) == second.headers.get(name)
-
-
-async def test_a_frozen_catalog_shares_no_table(api):
-    def tables(value):
-        if isinstance(value, dict | set | list):
-            yield id(value)
-            for inner in value.values() if isinstance(value, dict) else value:
-                yield from tables(inner)
-
-    fill(api.machine.state)
-    catalog = api.machine.state.catalog
-    copy = frozen(catalog)
-    assert vars(copy) == vars(catalog)
-    assert set(tables(vars(copy))).isdisjoint(tables(vars(catalog)))
 
 
 async def test_a_long_response_keeps_its_connection_usable(api, in_small_parts):

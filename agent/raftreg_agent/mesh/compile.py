@@ -32,6 +32,7 @@ from raftreg.mesh.proxy_config import (
 from raftreg.mesh.route import compile_routes
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.model import Node, ServiceInstance
+from raftreg.slices import Steps
 from raftreg_agent.mesh.endpoints import STRICT, Endpoints, Instances, topics_endpoints, zone_of
 from raftreg_agent.mesh.inbound import inbound_of
 from raftreg_agent.mesh.parts import Part, PartCache, digest_of, encode, part_of
@@ -100,8 +101,11 @@ class Compiler:
 
     def compile(
         self, context: ProxyContext, request: ConfigRequest, sidecar: ServiceInstance | None
-    ) -> Compiled:
+    ) -> Steps[Compiled]:
         """Compile the configuration of a proxy.
+
+        The endpoints of each target are those of one moment. If the configuration entries change
+        between two steps, the result may have parts of both versions.
 
         Args:
             context: The registry and the host.
@@ -141,7 +145,7 @@ class _Compilation:
         self._errors: dict[str, str] = {}
         self._registered: dict[str, UpstreamConfig] = {}
 
-    def run(self) -> Compiled:
+    def run(self) -> Steps[Compiled]:
         """Compile all parts. Equal content has the same revision at every agent."""
         context, sidecar = self._context, self._sidecar
         for service, given in () if sidecar is None else registered_settings(sidecar):
@@ -149,8 +153,8 @@ class _Compilation:
                 self._errors[f"registered settings of {service}"] = given
             else:
                 self._registered[service] = given
-        self._add_all([] if sidecar is None else registered_upstreams(sidecar))
-        self._add_all(requested_upstreams(self._request, self._entries))
+        yield from self._add_all([] if sidecar is None else registered_upstreams(sidecar))
+        yield from self._add_all(requested_upstreams(self._request, self._entries))
         inbound = self._inbound()
         if inbound is not None:
             self._add_settings(inbound.value.service)
@@ -196,7 +200,7 @@ class _Compilation:
 
     # -- upstreams -----------------------------------------------------------------------------
 
-    def _add_all(self, upstreams: Iterable[Upstream]) -> None:
+    def _add_all(self, upstreams: Iterable[Upstream]) -> Steps[None]:
         """Add upstreams and their fallbacks.
 
         Record an error for each one that can't be compiled.
@@ -208,14 +212,15 @@ class _Compilation:
             if len(self._upstreams) + len(self._errors) >= UPSTREAMS_MAX:
                 raise InvalidRequest(f"a proxy has at most {UPSTREAMS_MAX} upstreams")
             try:
-                self._add(each)
+                yield from self._add(each)
             except (ChainError, InvalidRequest, MeshConfigError) as error:
                 self._errors[each.key] = str(error)
             else:
                 names = fallbacks(self._settings[each.service].value.blocks)
                 todo += [upstream_named(name, self._entries) for name in names]
+            yield
 
-    def _add(self, upstream: Upstream) -> None:
+    def _add(self, upstream: Upstream) -> Steps[None]:
         """Add an upstream with the settings and endpoints of all its targets.
 
         Raises:
@@ -224,7 +229,9 @@ class _Compilation:
         upstream = upstream.with_overrides(self._overrides(upstream.service))
         body = self._parts.get(upstream, self._stamp, lambda: part_of(self._body(upstream)))
         targets: Mapping[str, ChainTarget] = body.value.chain["Targets"]
-        endpoints = {id_: self._endpoints_of(target) for id_, target in targets.items()}
+        endpoints = {}
+        for id_, target in targets.items():
+            endpoints[id_] = yield from self._endpoints_of(target)
         self._upstreams[upstream.key] = body
         self._endpoints |= endpoints
         for service in (upstream.service, *(target["Service"] for target in targets.values())):
@@ -253,7 +260,7 @@ class _Compilation:
             protocol=proxy_protocol(found["Protocol"]),
         )
 
-    def _endpoints_of(self, target: ChainTarget) -> Part[tuple[Endpoint, ...]]:
+    def _endpoints_of(self, target: ChainTarget) -> Steps[Part[tuple[Endpoint, ...]]]:
         """Return the instances of a target. Those of other datacenters are unknown here."""
         if target["Datacenter"] != self._context.datacenter:
             return _NO_ENDPOINTS
@@ -266,10 +273,11 @@ class _Compilation:
         )
         readable = self._context.readable
         if readable is not None and readable is not catalog:
-            return part_of(Endpoints(wanted).read(readable))  # not shared with other proxies
+            return part_of((yield from Endpoints(wanted).read(readable)))  # not shared with others
         known = self._parts.get(("instances", wanted), None, lambda: Endpoints(wanted))
         index = catalog.last_change(topics_endpoints(wanted.service))
-        return self._parts.get(wanted, index, lambda: part_of(known.read(catalog)))
+        found = () if self._parts.has(wanted, index) else (yield from known.read(catalog))
+        return self._parts.get(wanted, index, lambda: part_of(found))
 
     # -- settings ------------------------------------------------------------------------------
 

@@ -1,6 +1,5 @@
 """`ProxyConfigService`: builds the configuration of each proxy and notifies proxies of changes.
 
-    service.config(request)            the present configuration
     await service.next(request, 60.0)  the next one that the proxy neither has nor has refused
 
 The HTTP routes for sidecars and the discovery service for Envoy both use it.
@@ -15,6 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
+from msgspec.structs import replace
 
 from raftreg import slices
 from raftreg.core.catalog import Catalog
@@ -27,6 +27,7 @@ from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfig
 from raftreg.model import Node, ServiceInstance
 from raftreg.schema.proxies import CONNECT_PROXY
+from raftreg.slices import finish
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
 from raftreg_agent.mesh.endpoints import CoverageJson, coverage
@@ -83,6 +84,8 @@ class ProxyConfigService:
         self.registry = registry
         self._roster = Roster()
         self._compiler = Compiler()
+        #: One compilation at a time, so that the next one finds its parts in the cache.
+        self._compiling = asyncio.Lock()
         self._errors: dict[str, str] = {}
         #: Registrations of sidecars from which their proxies' configurations were compiled.
         self._rows: dict[str, ServiceInstance] = {}
@@ -95,15 +98,6 @@ class ProxyConfigService:
     def node(self) -> Node:
         """Catalog entry of this host."""
         return self._local.node
-
-    def config(self, request: ConfigRequest) -> ProxyConfig:
-        """Return the present configuration of a proxy, whose caller may read the whole catalog.
-
-        Raises:
-            NotFound: The sidecar is not registered at this agent.
-            InvalidRequest: The request or the registration can't be used; the text says why.
-        """
-        return self._compile(request, UNCHECKED).config
 
     async def next(
         self, request: ConfigRequest, wait_s: float, caller: ProxyCaller | None = None
@@ -120,7 +114,8 @@ class ProxyConfigService:
             AclNotFound, PermissionDenied: The caller may no longer act for its service.
             NoLeader: This agent has not received the registry yet.
             TooManyWatches: Too many requests wait already.
-            NotFound, InvalidRequest: As `config`.
+            NotFound: The sidecar is not registered at this agent.
+            InvalidRequest: The request or the registration can't be used; the text says why.
         """
         return (await self.compiled(request, wait_s, caller)).config
 
@@ -145,14 +140,15 @@ class ProxyConfigService:
                 await self._fetch_trust_domain()
             while True:
                 await self._pause(min(rests_until_s, until_s))
-                found = self._compile(request, UNCHECKED if caller is None else caller.check())
+                found, is_current = await self._compile(request, caller)
                 now_s, revision = self._local.now(), found.config.revision
                 rests_until_s = now_s + _pause_s(found.config)
                 if revision not in (request.revision, request.refused) or now_s >= until_s:
                     return found
                 topics = (*found.topics, ROOTS, _sidecar_topic(request.proxy_id))
                 topics += () if caller is None else caller.topics
-                await self.registry.hub.wait(topics, until_s - now_s)
+                if is_current:
+                    await self.registry.hub.wait(topics, until_s - now_s)
         finally:
             self._roster.request_ended(request, revision, self._local.now(), rests_until_s)
 
@@ -195,10 +191,36 @@ class ProxyConfigService:
         if pause_s > 0:
             await asyncio.sleep(pause_s)
 
-    def _compile(self, request: ConfigRequest, access: Authorization) -> Compiled:
-        """Compile the present configuration; log new errors in its parts."""
+    async def _compile(
+        self, request: ConfigRequest, caller: ProxyCaller | None
+    ) -> tuple[Compiled, bool]:
+        """Compile the configuration in slices; log new errors in its parts.
+
+        Returns:
+            The configuration, and False if its sources have changed since it was begun.
+        """
+        async with self._compiling:
+            access = UNCHECKED if caller is None else caller.check()
+            context, sidecar = self._context(access), self._sidecar(request)
+            index, writes = context.catalog.index, context.entries.writes
+            compiled = await finish(self._compiler.compile(context, request, sidecar))
+            if context.entries.writes != writes:  # it may mix two versions of the entries
+                unchanging = replace(context, entries=context.entries.fork())
+                compiled = await finish(Compiler().compile(unchanging, request, sidecar))
+        self._log_errors(compiled.errors)
+        now = self._context(UNCHECKED)
+        return compiled, (
+            now.catalog is context.catalog
+            and now.entries.writes == writes
+            and now.catalog.last_change(compiled.topics) <= max(index, 1)
+            and now.trust_domain == context.trust_domain
+            and self._sidecar(request) == sidecar
+            and (caller is None or caller.check().rights is access.rights)
+        )
+
+    def _context(self, access: Authorization) -> ProxyContext:
         local, catalog = self._local, self.registry.catalog()
-        context = ProxyContext(
+        return ProxyContext(
             catalog=catalog,
             readable=access.visible(catalog),
             entries=self.registry.entries(),
@@ -206,9 +228,6 @@ class ProxyConfigService:
             datacenter=local.settings.datacenter,
             trust_domain=local.certificates.trust_domain(),
         )
-        compiled = self._compiler.compile(context, request, self._sidecar(request))
-        self._log_errors(compiled.errors)
-        return compiled
 
     def _sidecar(self, request: ConfigRequest) -> ServiceInstance | None:
         """Return the registration of the proxy; None for a program without one."""

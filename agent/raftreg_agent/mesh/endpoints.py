@@ -29,6 +29,7 @@ from raftreg.schema.catalog_json import health_entry_json
 from raftreg.schema.filter import stored_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 from raftreg.schema.proxies import CONNECT_PROXY, steps_aside
+from raftreg.slices import Steps
 
 #: Metadata of an instance or a node that names its zone.
 ZONE: Final = "zone"
@@ -83,16 +84,18 @@ class Endpoints:
         self._admits = stored_filter(expression, HEALTH_ENTRY) if expression else None
         self._known: dict[tuple[str, str], tuple[_Rows, Endpoint | None]] = {}
 
-    def read(self, catalog: Catalog) -> tuple[Endpoint, ...]:
-        """Return the present endpoints, sorted by node and id."""
-        before, self._known = self._known, {}
-        for rows in _called(catalog, self._wanted):
+    def read(self, catalog: Catalog) -> Steps[tuple[Endpoint, ...]]:
+        """Return the endpoints at the time of the first step, sorted by node and id."""
+        before, after = self._known, {}
+        for rows in list(_called(catalog, self._wanted)):
             key = (rows[1].node, rows[1].id)
             known = before.get(key)
             if known is None or known[0] != rows:
                 known = (rows, self._endpoint(*rows))
-            self._known[key] = known
-        return tuple(found for _, found in self._known.values() if found is not None)
+            after[key] = known
+            yield
+        self._known = after
+        return tuple(found for _, found in after.values() if found is not None)
 
     def _endpoint(
         self,
@@ -220,10 +223,17 @@ class CoverageJson(TypedDict):
     MutualTLSMode: str
 
 
-def coverage(catalog: Catalog, entries: ConfigTable) -> Iterator[CoverageJson]:
-    """Yield the TLS coverage of each service, sorted by name, without the servers' own service."""
-    rows = catalog.all_services()
-    names = {mesh_service(row) or ("" if row.kind else row.name) for row in rows}
+def coverage(catalog: Catalog, entries: ConfigTable) -> Iterator[CoverageJson | None]:
+    """Yield the TLS coverage of each service, sorted by name, without the servers' own service.
+
+    None marks a step of the search for the names.
+    """
+    names: set[str] = set()
+    for known in catalog.service_names():
+        names.update(
+            mesh_service(r) or ("" if r.kind else r.name) for r in catalog.instances(known)
+        )
+        yield None
     for name in sorted(names - {"", SERVER_SERVICE}):
         called = [speaks_tls(row) for row, _ in callable_instances(catalog, Instances(name))]
         yield CoverageJson(

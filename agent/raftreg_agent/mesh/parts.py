@@ -47,6 +47,10 @@ class PartCache:
     def __init__(self) -> None:
         self._made: OrderedDict[Hashable, tuple[object, Any]] = OrderedDict()
 
+    def has(self, key: Hashable, source: object) -> bool:
+        """Return whether `get` has a cached value."""
+        return key in self._made and self._made[key][0] == source
+
     def get(self, key: Hashable, source: object, make: Callable[[], T]) -> T:
         """Return the cached value for `key`, or make it.
 

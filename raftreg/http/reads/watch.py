@@ -132,6 +132,7 @@ class WatchHub:
         """Wake the waiters of these topics."""
         if not self._count:
             return
+        trees = []
         for topic in topics:
             kind, name = topic
             if kind == ALL:
@@ -140,9 +141,12 @@ class WatchHub:
                 self._wake(topic)
                 self._wake_prefixes_of(name)
             elif kind == KV_TREE:
-                self._wake_tree(name)
+                trees.append(name)
+                self._wake_prefixes_of(name)
             else:
                 self._wake(topic)
+        if trees:
+            self._wake_below(tuple(trees))
 
     def close(self, reason: RaftregError) -> None:
         """End all waits with an error, and refuse new ones: the server stops."""
@@ -184,19 +188,15 @@ class WatchHub:
 
     def _wake_prefixes_of(self, key: str) -> None:
         """Wake the waiters of all prefixes of a changed key."""
-        for length in self._prefix_lengths:
+        lengths = self._prefix_lengths
+        for length in lengths if len(lengths) <= len(key) else range(len(key) + 1):
             if length <= len(key):
                 self._wake((KV_PREFIX, key[:length]))
 
-    def _wake_tree(self, prefix: str) -> None:
-        """Wake the waiters of a deleted tree.
-
-        They wait for keys and prefixes in it, or for a prefix around it.
-        """
+    def _wake_below(self, prefixes: tuple[str, ...]) -> None:
+        """Wake the waiters of keys and prefixes in deleted trees."""
         for topic in self._waiters:
-            kind, name = topic
-            inside = kind in {KV, KV_PREFIX} and name.startswith(prefix)
-            if inside or (kind == KV_PREFIX and prefix.startswith(name)):
+            if topic[0] in {KV, KV_PREFIX} and topic[1].startswith(prefixes):
                 self._wake(topic)
 
     def _wake_all(self) -> None:
