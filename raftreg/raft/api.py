@@ -168,6 +168,7 @@ class ReplicaAPI(Protocol):
         timeout_s: float = 10.0,
         request_id: RequestId | None = None,
         in_term: int | None = None,
+        load: float = 0.0,
     ) -> Any:
         """Replicate a command and return the result of `apply` on this server.
 
@@ -177,6 +178,7 @@ class ReplicaAPI(Protocol):
             request_id: Id for retries by the caller; None to let the replica choose one.
             in_term: Append the command only if this server leads this term; never forward or retry
                 it.
+            load: Work of applying the command. Commands share a log entry up to a sum of 1.
 
         Raises:
             NoLeader: No leader was reachable, perhaps for less than `timeout_s`; nothing was

@@ -49,6 +49,8 @@ _NEVER = float("inf")
 #: Proposals that one tick applies (the last entry may exceed it), so that a long replay does not
 #: block the event loop.
 APPLY_PROPOSALS_MAX = 2_000
+#: The same as a time, for entries whose few proposals are much work.
+APPLY_S_MAX = 0.02
 #: Appends are ignored while this many bytes wait for the disk. The leader repeats them.
 UNSYNCED_BYTES_MAX = 64 * 1024 * 1024
 #: Size of the entries in one append. A single entry is always smaller (`COMMAND_BYTES_MAX`).
@@ -239,12 +241,14 @@ class Engine(SyncObj):
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
         """Apply committed entries, each one once. Return False: no appends follow from them."""
-        budget = APPLY_PROPOSALS_MAX
+        budget, until = APPLY_PROPOSALS_MAX, self._clock() + APPLY_S_MAX
         while budget > 0 and self.applied_index < self._commit:
             index = self.applied_index + 1
             entry = self._log[index - self._log[0][1]]
             self._SyncObj__raftLastApplied = index
             budget -= 1 + self._apply(index, entry[2], entry[0])
+            if self._clock() > until:
+                break
         return False
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802

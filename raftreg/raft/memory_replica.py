@@ -54,9 +54,10 @@ class InMemoryReplica:
         timeout_s: float = 10.0,
         request_id: RequestId | None = None,
         in_term: int | None = None,
+        load: float = 0.0,
     ) -> Any:
         """See `ReplicaAPI.propose`."""
-        del timeout_s
+        del timeout_s, load
         if len(command) > COMMAND_BYTES_MAX:
             raise TooLarge(f"a command holds at most {COMMAND_BYTES_MAX} bytes")
         if self._stopped or in_term not in (None, self.TERM):

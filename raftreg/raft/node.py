@@ -468,6 +468,7 @@ class RaftNode:
         *,
         request_id: RequestId | None = None,
         in_term: int | None = None,
+        load: float = 0.0,
     ) -> Key:
         """Queue a proposal and return its key for `abandon`.
 
@@ -476,6 +477,7 @@ class RaftNode:
             done: Called with the result or an error.
             request_id: Id for retries by the caller; None to choose one.
             in_term: Only propose if this server leads this term.
+            load: See `ReplicaAPI.propose`.
 
         Raises:
             TooLarge: The command is larger than `COMMAND_BYTES_MAX`.
@@ -485,7 +487,7 @@ class RaftNode:
             raise TooLarge(
                 f"a command of {len(command)} bytes; at most {COMMAND_BYTES_MAX} are allowed"
             )
-        return self._proposals.add(command, request_id, in_term, done)
+        return self._proposals.add(command, request_id, in_term, done, load)
 
     def abandon(self, key: Key, done: ProposalDone) -> bool:
         """Remove a caller that gave up; return True if its proposal may still commit."""

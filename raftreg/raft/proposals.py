@@ -43,19 +43,27 @@ class Pending:
         command: Bytes for `StateMachine.apply`; empty once all callers have given up.
         in_term: Term that this server must lead; None for any leader.
         done: Called with the result or an error.
+        load: See `ReplicaAPI.propose`.
 
     Attributes:
         done: All callbacks: a client may repeat a request while the first one waits.
         batch: Batch in flight; None while the proposal is in the queue.
     """
 
-    __slots__ = ("batch", "command", "done", "in_term", "key", "low", "proposed")
+    __slots__ = ("batch", "command", "done", "in_term", "key", "load", "low", "proposed")
 
     def __init__(
-        self, key: Key, low: int, command: bytes, in_term: int | None, done: ProposalDone
+        self,
+        key: Key,
+        low: int,
+        command: bytes,
+        in_term: int | None,
+        done: ProposalDone,
+        load: float,
     ) -> None:
         self.key = key
         self.low = low
+        self.load = load
         self.command = command
         self.in_term = in_term
         self.done: list[ProposalDone] = [done]
@@ -99,6 +107,7 @@ class ProposalQueue:
         request_id: RequestId | None,
         in_term: int | None,
         done: ProposalDone,
+        load: float = 0.0,
     ) -> Key:
         """Queue a proposal and return its key for `abandon`.
 
@@ -117,7 +126,7 @@ class ProposalQueue:
             if known is not None:
                 known.done.append(done)
                 return key
-        pending = Pending(key, low, command, in_term, done)
+        pending = Pending(key, low, command, in_term, done, load)
         self._by_key[key] = pending
         self._waiting.append(pending)
         self._waiting_bytes += len(command)
@@ -145,8 +154,10 @@ class ProposalQueue:
         batch = _Batch(0, now)
         proposals: list[Proposal] = []
         low = next(iter(self._own), 0)
-        size = 0
+        size, load = 0, 0.0
         while self._waiting and len(proposals) < BATCH_PROPOSALS_MAX and size < BATCH_BYTES_MAX:
+            if proposals and load + self._waiting[0].load > 1:
+                break
             pending = self._waiting.popleft()
             self._waiting_bytes -= len(pending.command)
             if self._by_key.get(pending.key) is not pending:
@@ -157,6 +168,7 @@ class ProposalQueue:
             own = pending.key[0] == self._proposer
             proposals.append(Proposal(*pending.key, low if own else pending.low, pending.command))
             size += len(pending.command)
+            load += pending.load
             pending.batch, pending.proposed = batch, True
         batch.remaining = len(proposals)
         if proposals:

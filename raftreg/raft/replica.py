@@ -324,6 +324,7 @@ class Replica:
         timeout_s: float = 10.0,
         request_id: RequestId | None = None,
         in_term: int | None = None,
+        load: float = 0.0,
     ) -> Any:
         """See `ReplicaAPI.propose`."""
         if len(command) > SMALL_COMMAND_BYTES_MAX and in_term is None:
@@ -340,7 +341,7 @@ class Replica:
             else:
                 future.set_result(result)
 
-        key = self.node.propose(command, done, request_id=request_id, in_term=in_term)
+        key = self.node.propose(command, done, request_id=request_id, in_term=in_term, load=load)
         self.runner.wake()
 
         timers = self._start_timeouts(key, done, timeout_s)
