@@ -265,7 +265,7 @@ def _locks_refusal(state: State, operations: Iterable[KVOp]) -> Refused | None:
             entry = state.kv.rows.get(op.key)
             added[session.node] += entry is None or entry.session is None
     for node, count in added.items():
-        held = sum(len(state.kv.held.get(each, ())) for each in state.sessions.of_node[node])
+        held = state.sessions.locks.get(node, 0)
         if refused := _growth_refusal("locks of a node's sessions", held, count, NODE_LOCKS_MAX):
             return refused
     return None

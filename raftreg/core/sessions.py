@@ -58,7 +58,7 @@ def end(state: State, session: Session, changes: Changes) -> None:
     if undo is not None:
         before = (state.sessions_changed, state.sessions_ended)
         undo.append(partial(_add, state, session, *before))
-    state.sessions.remove(session)
+    state.sessions.remove(session, len(state.kv.held.get(session.id, ())))
     state.sessions_changed = state.sessions_ended = state.index
     _publish(session, changes)
     # Sorted, because the order of tombstones is part of the replicated state.
@@ -134,7 +134,7 @@ def _health_refusal(state: State, session: Session) -> Refused | None:
 
 def _add(state: State, session: Session, changed: int, ended: int) -> None:
     """Add a session, and set the indexes of the last change and end."""
-    state.sessions.add(session)
+    state.sessions.add(session, len(state.kv.held.get(session.id, ())))
     state.sessions_changed = changed
     state.sessions_ended = ended
 

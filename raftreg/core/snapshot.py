@@ -443,7 +443,7 @@ def _build(header: Header, level: int, tables: dict[Table, _Rows]) -> State:
     for session in tables[Table.SESSIONS]:
         _require(session.node in catalog.nodes, f"session {session.id} has no node")
         _require(session.id not in state.sessions, f"session {session.id} exists twice")
-        state.sessions.add(session)
+        state.sessions.add(session, len(state.kv.held.get(session.id, ())))
     state.sessions_changed, state.sessions_ended = header.sessions_changed, header.sessions_ended
     for holder in state.kv.held:
         _require(holder in state.sessions, f"a key is locked by session {holder}, which is missing")

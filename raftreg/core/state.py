@@ -80,6 +80,7 @@ class State:
         self.lock_delays_kept = 0
         self.catalog = Catalog()
         self.sessions = SessionTable()
+        self.kv.on_hold = self.sessions.count_locks
         self.sessions_changed = 0
         self.sessions_ended = 0
         self.config = ConfigTable(folds=False)
@@ -96,7 +97,8 @@ class State:
     def size_bytes(self) -> int:
         """Approximate memory of the tables that clients can grow (`raftreg.core.sizes`)."""
         return (
-            self.catalog.size_bytes
+            self.kv.size_bytes
+            + self.catalog.size_bytes
             + self.sessions.size_bytes
             + self.config.size_bytes
             + self.config_history.size_bytes

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 from copy import deepcopy
 from functools import partial
@@ -141,6 +142,10 @@ def test_the_same_commands_give_the_same_bytes(
     run(other, [(ms, decode(encode(command))) for ms, command in script[cut:]])
     assert visible(one) == visible(other)
     assert list(snapshot(one)) == list(snapshot(other))
+    locked = (row.session for row in one.kv.rows.values() if row.session)
+    assert (
+        one.sessions.locks == other.sessions.locks == Counter(one.sessions[s].node for s in locked)
+    )
     assert one.size_bytes == other.size_bytes == restore(snapshot(one)).size_bytes
     asked = [answers(catalog_watches(s.catalog) | state_watches(s)) for s in (one, other)]
     assert asked[0] == asked[1]

@@ -7,8 +7,10 @@ from typing import Any, Required, TypedDict
 import msgspec
 
 from raftreg.core.commands import Deregister, Register
+from raftreg.core.limits import WRITTEN_ROWS_MAX
+from raftreg.core.row_limits import over_limit
 from raftreg.durations import format_duration
-from raftreg.errors import InvalidRequest
+from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.catalog_json import StatusName
 from raftreg.schema.checks import catalog_definition, type_of
@@ -79,6 +81,7 @@ def catalog_registration(obj: object, *, datacenter: str) -> Register:
 
     Raises:
         InvalidRequest: The body is invalid.
+        TooLarge: It has too many checks.
     """
     fields = Fields(obj)
     skip_node_update = fields.boolean("SkipNodeUpdate")
@@ -90,6 +93,8 @@ def catalog_registration(obj: object, *, datacenter: str) -> Register:
     checks = [item for item in fields.items("Checks") if item is not None]
     if "Check" in fields:
         checks.append(fields.get("Check"))
+    if len(checks) > WRITTEN_ROWS_MAX:  # before they are read, which takes long
+        raise TooLarge(over_limit("checks at once", len(checks), WRITTEN_ROWS_MAX).message)
     return Register(
         node=node,
         service=service,

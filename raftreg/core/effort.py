@@ -1,0 +1,114 @@
+"""Estimate of the work of `apply` for a command, so that a log entry gets only few heavy ones.
+
+The unit is the write of one catalog row. A small command can be heavy: the removal of a node
+deletes all its rows and ends its sessions. No result depends on the estimate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from raftreg.core.commands import (
+    CheckOp,
+    Command,
+    ConfigBatch,
+    ConfigDelete,
+    ConfigSet,
+    Deregister,
+    IntentionDelete,
+    IntentionSet,
+    KVExpire,
+    KVOp,
+    KVVerb,
+    NodeOp,
+    NodeSync,
+    Register,
+    ServiceOp,
+    SessionDestroy,
+    SetLiveness,
+    Txn,
+)
+from raftreg.core.state import State
+from raftreg.model import Check, Node
+
+#: Effort of all commands in one log entry, unless there is only one.
+ENTRY_MAX: Final = 2_000
+#: For commands whose work only `apply` finds out: chains to compile, keys under a prefix.
+_UNKNOWN: Final = ENTRY_MAX // 4
+_OF_UNKNOWN_EFFORT: Final = frozenset(
+    {ConfigSet, ConfigDelete, ConfigBatch, IntentionSet, IntentionDelete, KVExpire}
+)
+_TREE_VERBS: Final = (KVVerb.DELETE_TREE, KVVerb.GET_TREE)
+#: Locks that are released in the time of one row.
+_LOCKS_OF_ROW: Final = 4
+
+
+def effort(state: State, command: Command | NodeOp | ServiceOp | CheckOp) -> int:
+    """Return the estimated work of a command, or of an operation of a transaction; at least 1."""
+    if isinstance(command, KVOp):
+        return _UNKNOWN if command.verb in _TREE_VERBS else 1
+    if isinstance(command, Txn):
+        return 1 + sum(effort(state, operation) for operation in command.operations)
+    if isinstance(command, SessionDestroy):
+        return 1 + len(state.kv.held.get(command.id, ())) // _LOCKS_OF_ROW
+    return _UNKNOWN if type(command) in _OF_UNKNOWN_EFFORT else 1 + _of_catalog(state, command)
+
+
+def _of_catalog(state: State, command: object) -> int:
+    """Return the effort of a change of the catalog; 0 for other commands."""
+    match command:
+        case NodeSync(node=node):
+            ids = [*(row.id or row.name for row in command.services), *command.remove_services]
+            rows = _of_rows(state, node.name, ids, command.checks, command.remove_checks)
+            return rows + (_of_host(state, node.name) if command.full else _of_node(state, node))
+        case Register(node=node, service=service):
+            ids = [] if service is None else [service.id or service.name]
+            return _of_node(state, node) + _of_rows(state, node.name, ids, command.checks)
+        case ServiceOp(service=service):
+            return _of_rows(state, service.node, [service.id or service.name])
+        case CheckOp(check=check):
+            return _of_rows(state, check.node, [], [check])
+        case Deregister() if command.service_id or command.check_id:
+            ids = [command.service_id] if command.service_id else []
+            return _of_rows(state, command.node, ids, (), [command.check_id])
+        case Deregister(node=name) | SetLiveness(node=name) | NodeOp(node=Node(name=name)):
+            return _of_host(state, name)
+        case _:
+            return 0
+
+
+def _of_rows(
+    state: State,
+    node: str,
+    service_ids: Iterable[str],
+    checks: Iterable[Check] = (),
+    gone_checks: Iterable[str] = (),
+) -> int:
+    """Return the effort of writing or deleting instances and checks.
+
+    A check of the node concerns all its instances, and a check with sessions may end them.
+    """
+    catalog = state.catalog
+    total = sum(1 + catalog.check_count(node, service_id) for service_id in service_ids)
+    rows = [*checks, *filter(None, (catalog.check(node, check_id) for check_id in gone_checks))]
+    bound = state.sessions.of_check
+    is_wide = any(not row.service_id or (node, row.check_id) in bound for row in rows)
+    return total + len(rows) + (_of_host(state, node) if is_wide else 0)
+
+
+def _of_node(state: State, row: Node) -> int:
+    """Return the effort of writing a node. It replaces another one that has its id."""
+    old = state.catalog.node_by_id(row.id) or state.catalog.nodes.get(row.name)
+    return 0 if old is None or _content(old) == _content(row) else _of_host(state, old.name)
+
+
+def _content(row: Node) -> object:
+    return row.name, row.id, row.address, row.datacenter, row.tagged_addresses, row.meta
+
+
+def _of_host(state: State, node: str) -> int:
+    """Return the effort of deleting a node, which is the most that a change of it can take."""
+    sessions = len(state.sessions.of_node.get(node, ()))
+    locks = state.sessions.locks.get(node, 0)
+    return sum(state.catalog.row_counts(node)) + sessions + locks // _LOCKS_OF_ROW
