@@ -332,7 +332,8 @@ class Compaction:
             created_at=self._clock(),
         )
         self._writing, self._peak_bytes = True, state_bytes
-        is_large = state_bytes > self._space.room_bytes * STATE_SHARE / 2  # for three snapshots
+        # Three snapshots of a large state, two kept and one being written, might not fit.
+        is_large = state_bytes > self._space.room_bytes * STATE_SHARE / 2
         frees = has_shrunk or is_large or self._lacks_space or self._space.is_short
         time_ms, rows, machine_chunks = self._capture()
         chunks = _snapshot_chunks(time_ms, rows, machine_chunks)

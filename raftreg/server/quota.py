@@ -35,17 +35,16 @@ class Quota:
         self._machine = machine
         self._setting_bytes = quota_bytes
         self._reserved_bytes = 0
-        #: Size of the store when it was found full, or the least one since; None while it is not.
-        self._full_at_bytes: int | None = None
+        #: While the store is above its quota: `State.index_floor`, which a restore changes, and
+        #: the least size since it was found so.
+        self._above: tuple[int, int] | None = None
         self.disk_bytes: int | None = None
 
     @property
     def quota_bytes(self) -> int:
         """The quota in force."""
-        disk_bytes, setting_bytes = self.disk_bytes, self._setting_bytes
-        return (
-            disk_bytes if disk_bytes is not None and disk_bytes < setting_bytes else setting_bytes
-        )
+        disk_bytes = self.disk_bytes
+        return self._setting_bytes if disk_bytes is None else min(disk_bytes, self._setting_bytes)
 
     def usage(self) -> StoreUsage:
         """Return the present size and quota."""
@@ -67,6 +66,8 @@ class Quota:
         """
         state, quota_bytes = self._machine.state, self.quota_bytes
         size_bytes = state.size_bytes + self._reserved_bytes
+        if size_bytes < quota_bytes:
+            self._above = None
         # The usual case needs no estimate: a whole queue of small commands would fit.
         if (
             encoded_bytes <= SMALL_COMMAND_BYTES_MAX
@@ -75,15 +76,13 @@ class Quota:
             return 0
         rows, outputs = growth(state, command)
         more_bytes = max(rows + outputs, 0)
-        if more_bytes and size_bytes + more_bytes > quota_bytes:
-            if rows > 0 or size_bytes + more_bytes > self._outputs_limit_bytes():
-                usage = self.usage()
-                raise StoreFull(
-                    f"the store is full: it holds {usage}, and has no room for {more_bytes} more "
-                    f"bytes; {usage.remedy}"
-                )
-        elif more_bytes:
-            self._full_at_bytes = None
+        limit_bytes = quota_bytes if rows > 0 else self._outputs_limit_bytes()
+        if more_bytes and size_bytes + more_bytes > limit_bytes:
+            usage = self.usage()
+            raise StoreFull(
+                f"the store is full: it holds {usage}, and has no room for {more_bytes} more "
+                f"bytes; {usage.remedy}"
+            )
         self._reserved_bytes += more_bytes
         return more_bytes
 
@@ -93,6 +92,8 @@ class Quota:
 
     def _outputs_limit_bytes(self) -> float:
         """Return the size up to which outputs may grow, also in a store far above its quota."""
-        size_bytes = self._machine.state.size_bytes
-        self._full_at_bytes = min(self._full_at_bytes or size_bytes, size_bytes)
-        return (1 + OUTPUTS_SHARE) * max(self._full_at_bytes, self.quota_bytes)
+        state = self._machine.state
+        found = (state.index_floor, state.size_bytes)
+        if self._above is None or self._above[0] != found[0] or found < self._above:
+            self._above = found
+        return (1 + OUTPUTS_SHARE) * max(self._above[1], self.quota_bytes)
