@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from raftreg.core import commands, levels, limits
 from raftreg.core.commands import Command
 from raftreg.core.compatibility import level_of
+from raftreg.core.effort import ENTRY_MAX, effort
 from raftreg.core.results import Outcome, Refused
 from raftreg.errors import InvalidRequest, RaftregError, Rejected, UnknownOutcome
 from raftreg.http.access import authorization_of
@@ -98,20 +99,21 @@ class Writes:
         Raises:
             Rejected: Some server of the cluster is too old for this command; nothing was proposed.
         """
-        needed, level = level_of(command), self._machine.state.level
+        state = self._machine.state
+        needed, level = level_of(command), state.level
         if needed > level:
             raise Rejected(
                 f"this request needs feature level {needed}, but the cluster is at {level} until "
                 "all servers run the newer version"
             )
-        refused = limits.refusal(self._machine.state, command)
+        refused = limits.refusal(state, command)
         if refused is not None:
             raise RefusedByRules(refused)
-        data = commands.encode(command)
+        data, load = commands.encode(command), effort(state, command) / ENTRY_MAX
         reserved_bytes = self._quota.reserve(command, len(data))
         try:
             outcome = await self._replica.propose(
-                data, timeout_s=self._timeout_s, request_id=request_id
+                data, timeout_s=self._timeout_s, request_id=request_id, load=load
             )
         finally:
             self._quota.release(reserved_bytes)
@@ -125,16 +127,18 @@ class Writes:
         return outcome
 
 
-async def propose_in_term(replica: ReplicaAPI, command: Command, term: int) -> Outcome:
+async def propose_in_term(
+    replica: ReplicaAPI, command: Command, term: int, work: int = 1
+) -> Outcome:
     """Propose a change that a leader makes by itself. It only takes effect in the leader's term.
 
-    A refusal by the state machine is a result, not an error.
+    A refusal by the state machine is a result, not an error. `work` is the command's `effort`.
 
     Raises:
         RaftregError: The command was perhaps not applied.
     """
     outcome: Outcome = await replica.propose(
-        commands.encode(command), timeout_s=PROPOSAL_TIMEOUT_S, in_term=term
+        commands.encode(command), timeout_s=PROPOSAL_TIMEOUT_S, in_term=term, load=work / ENTRY_MAX
     )
     return outcome
 

@@ -75,3 +75,19 @@ async def test_a_repeated_request_carries_the_index_of_its_one_effect(api: Runni
     first = await _written(api, "PUT", "/v1/kv/a", data=b"1", headers=name)
     await api.json("PUT", "/v1/kv/b", data=b"2")
     assert await _written(api, "PUT", "/v1/kv/a", data=b"1", headers=name) == first
+
+
+async def test_a_heavy_command_is_proposed_with_its_load(
+    api: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Few deletions of a prefix share a log entry, but many writes of a key."""
+    propose, loads = api.replica.propose, []
+
+    async def noting(command: bytes, **options: Any) -> Any:
+        loads.extend([options["load"]] if options.get("in_term") is None else [])
+        return await propose(command, **options)
+
+    monkeypatch.setattr(api.replica, "propose", noting)
+    await api.json("PUT", "/v1/kv/k", data=b"1")
+    await api.json("DELETE", "/v1/kv/?recurse")
+    assert loads[0] < 1 / 1_024 < 0.1 < loads[1]

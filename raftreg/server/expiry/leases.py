@@ -22,6 +22,7 @@ from raftreg.clock import Clock
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import Command, Deregister, SessionDestroy, SetLiveness
 from raftreg.core.digest import node_digest
+from raftreg.core.effort import effort
 from raftreg.core.lease import LeaseTable
 from raftreg.core.state import State
 from raftreg.errors import NoLeader, RaftregError, UnknownOutcome
@@ -348,7 +349,7 @@ class Leases:
 
     async def _propose(self, command: Command, term: int) -> None:
         """Propose a command, but only as the leader of this term."""
-        await propose_in_term(self._replica, command, term)
+        await propose_in_term(self._replica, command, term, effort(self._machine.state, command))
 
 
 def _pending_keys(renewal: Renewal) -> Iterator[str]:

@@ -103,7 +103,7 @@ class Server:
     def on_traffic(self, listener):
         """See `CallRecords`."""
 
-    async def propose(self, command, *, timeout_s, in_term):
+    async def propose(self, command, *, timeout_s, in_term, load):
         """Commit a command of the present term. Some are lost, and some responses."""
         del timeout_s
         if self is not self.cluster.leader or in_term != self.cluster.term:
