@@ -18,13 +18,12 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench.generator.dns_queries import query_of
-
 #: Pause between two rounds of queries. A hold is too long by at most this time and a kernel tick.
 PAUSE_S = 0.002
 #: Time after which a query counts as lost and is sent again.
 LOST_AFTER_S = 1.0
-_QUERY = query_of("probe.invalid", "A", 1)
+#: A header with the opcode STATUS (RFC 1035, 4.1.1). It gets NOTIMP, without any lookup.
+_QUERY = b"\x00\x01\x10" + bytes(9)
 
 
 class Probe:
@@ -77,7 +76,8 @@ class Probe:
 
 
 def main(targets: Sequence[str]) -> None:
-    """Probe until the input is closed."""
+    """Probe from the first line of the input until its end."""
+    select.select([sys.stdin], [], [])
     probes = [Probe(target) for target in targets]
     awaited: dict[Probe, int] = {}
     while True:

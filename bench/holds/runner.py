@@ -34,10 +34,11 @@ MEMORY_BYTES_MAX = 2 << 30
 RESPONSE_S_MAX = 120.0
 #: Status of a request without a response.
 NO_RESPONSE = -1
-_CONNECTIONS = 8
+_CONNECTIONS = 32
 #: Attempts of a request that prepares, since an election may interrupt it.
 _ATTEMPTS = 4
 _AGENT = "agent-1"
+_HEALTH = "/v1/operator/autopilot/health"
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
@@ -104,7 +105,7 @@ class Runner:
             if any(faults):
                 raise BenchFailure(f"filling the cluster: {max(faults)}")
         await self._settle()
-        await self._holds_ms()
+        await self._holds_ms()  # the prober begins
 
     async def measure(self, request: Request) -> Outcome:
         """Send an input with the requests around it."""
@@ -165,9 +166,9 @@ class Runner:
         servers = self._servers
         self._leader = await servers.ready()
         await servers.until_rows(servers.host(_AGENT), "/v1/health/service/none", 0)
-        status, body, _ = await servers.get(servers.host(self._leader), "/v1/agent/self")
-        if status == 200:
-            self._term = int(orjson.loads(body)["Stats"]["raft"]["term"])
+        status, body, _ = await servers.get(servers.host(self._leader), _HEALTH)
+        if status in {200, 429}:
+            self._term = max(each["LastTerm"] for each in orjson.loads(body)["Servers"])
 
     async def _holds_ms(self) -> dict[str, float]:
         """Return the longest hold of each process since the last call."""
@@ -249,8 +250,6 @@ async def filled(parent: Path | None, size: Size) -> AsyncIterator[Runner]:
         await servers.start(list(servers.processes))
         for process in servers.processes.values():
             psutil.Process(process.pid).rlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX,) * 2)
-        await servers.ready()
-        await servers.until_rows(servers.host(_AGENT), "/v1/health/service/none", 0)
         async with _prober(servers) as prober:
             runner = Runner(servers, session, prober)
             await runner.fill(size)

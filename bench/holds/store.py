@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
@@ -73,18 +73,18 @@ def transactions(operations: Iterable[Any]) -> list[Request]:
     return [Request("PUT /v1/txn", batch) for batch in batches(operations, txn.OPERATIONS_MAX)]
 
 
-def locks(keys: Iterable[str], session: str) -> list[Request]:
-    """Return transactions that lock keys for the session whose id is kept under a name."""
+def locks(sessions: Mapping[str, str]) -> list[Request]:
+    """Return transactions that lock keys, given the kept name of each key's session."""
 
-    def locking(batch: Sequence[str]) -> Request:
+    def locking(keys: Sequence[str]) -> Request:
         return Request(
             "PUT /v1/txn",
             lambda kept: [
-                {"KV": {"Verb": "lock", "Key": key, "Session": kept[session]}} for key in batch
+                {"KV": {"Verb": "lock", "Key": key, "Session": kept[sessions[key]]}} for key in keys
             ],
         )
 
-    return [locking(batch) for batch in batches(keys, txn.OPERATIONS_MAX)]
+    return [locking(batch) for batch in batches(sessions, txn.OPERATIONS_MAX)]
 
 
 def new_session(node: str, name: str) -> Request:
@@ -105,7 +105,7 @@ def stages(size: Size) -> Iterator[list[Request]]:
         {"KV": {"Verb": "set", "Key": f"app/{n:07}", "Value": VALUE}} for n in range(size.keys)
     )
     yield [new_session("locker", f"session-{n}") for n in range(size.sessions)]
-    yield [lock for n in range(size.sessions) for lock in locks([f"lock/{n}"], f"session-{n}")]
+    yield locks({f"lock/{n}": f"session-{n}" for n in range(size.sessions)})
     yield from _mesh(size)
     yield [
         Request(

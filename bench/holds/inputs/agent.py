@@ -11,6 +11,7 @@ from bench.holds.request import BODY_BYTES_MAX, Kept, Request, Token, filling
 from bench.holds.store import Size
 from raftreg.core.limits import OWN_CHECKS_MAX
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX
+from raftreg.mesh.stats.report import PROXY_REPORT_BYTES_MAX
 from raftreg_agent.api.envoy import NAMES_MAX
 from raftreg_agent.xds.resources.messages import LEAF, outbound
 
@@ -54,7 +55,7 @@ def _writes() -> Iterator[Request]:
         ("checks", {"Checks": filling(lambda _: {"TTL": "1h"})}),
         ("tags", {"Tags": filling(str)}),
     ):
-        full = Request(register, web | fields, f"a body full of {about}", (*TOO_MUCH, 500))
+        full = Request(register, web | fields, f"a body full of {about}", TOO_MUCH)
         yield from also_refused(full.but(token=Token.NARROW, after=[remove]))
     checks = [{"TTL": "1h"}] * OWN_CHECKS_MAX
     largest = Request(register, web | {"Tags": most_tags("a"), "Checks": checks})
@@ -85,8 +86,8 @@ def _proxies(size: Size) -> Iterator[Request]:
         body = {"Service": "web", "Upstreams": [{"Name": name} for name in wanted]}
         yield from also_refused(Request("POST /v1/agent/mesh/config", body, about))
     yield from _envoy(names)
-    report = Request("POST /v1/agent/mesh/report", full_report("web"), token=Token.NARROW)
-    yield from also_refused(report.but(expect=(200, 413)))
+    report = full_report("web", PROXY_REPORT_BYTES_MAX)
+    yield from also_refused(Request("POST /v1/agent/mesh/report", report, token=Token.NARROW))
     question = {"Target": "web", "ClientCertURI": "spiffe://x.consul/ns/default/dc/dc1/svc/big"}
     yield Request("POST /v1/agent/connect/authorize", question)
 

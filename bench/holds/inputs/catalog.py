@@ -6,7 +6,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from bench.holds.inputs.variants import (
+    SHORT_PATTERN_INSTRUCTIONS,
     TOO_MUCH,
+    VIEW,
     also_refused,
     costly_pattern,
     filtered,
@@ -16,8 +18,8 @@ from bench.holds.inputs.variants import (
 from bench.holds.request import Request, Token, filling, uuid_of
 from bench.holds.store import Size
 from raftreg.core import txn
+from raftreg.core.patterns import INSTRUCTIONS_MAX
 from raftreg.http.reads.service_pages import PAGE_SIZE_MAX
-from raftreg.http.reply import AGENT_HEADER
 
 #: Reads that servers and agents answer, with a field for a filter.
 _LISTS = {
@@ -74,7 +76,10 @@ def _reads(*, agent: bool) -> Iterator[Request]:
     nodes = Request("GET /v1/catalog/nodes", token=Token.NONE, agent=agent)
     for count in (1, 50, 480):
         clause = f"Node matches `{costly_pattern('%d')}`"
-        yield filtered(nodes, clause, count, "patterns", expect=(200, *TOO_MUCH))
+        yield filtered(nodes, clause, count, "costly patterns", expect=TOO_MUCH)
+    checks = Request("GET /v1/health/state/any", agent=agent)
+    count = INSTRUCTIONS_MAX // SHORT_PATTERN_INSTRUCTIONS
+    yield filtered(checks, "Node matches `[a-z]+%d!`", count, "short patterns")
     tags = "&".join(["tag=v1"] * 250)
     yield Request(f"GET /v1/health/service/big?{tags}", token=Token.WIDE, agent=agent)
     yield Request("GET /v1/catalog/datacenters", agent=agent)
@@ -135,8 +140,7 @@ def _large_proxy() -> dict[str, Any]:
 
 
 def _of_agents() -> Iterator[Request]:
-    edge = {AGENT_HEADER: "edge"}
-    yield Request("GET /v1/internal/view?acl", token=Token.NARROW, headers=edge, until=b"\xa4beat")
+    yield VIEW
     yield Request("GET /v1/internal/view-index", about="without a node's name")
     node = {"name": "spare", "address": "10.1.0.3"}
     drop = Request("PUT /v1/catalog/deregister", {"Node": "spare"})

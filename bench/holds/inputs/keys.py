@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Iterator
 
-from bench.holds.inputs.variants import also_refused, listing, streamed
+from bench.holds.inputs.variants import TOO_MUCH, also_refused, listing, streamed
 from bench.holds.request import BODY_BYTES_MAX, Request, Token, filling, uuid_of
 from bench.holds.store import Size, locks, new_session
 from raftreg.core import events, txn
@@ -75,13 +75,13 @@ def _sessions(size: Size) -> Iterator[Request]:
     yield Request("GET /v1/session/info/{session-0}")
     yield Request("PUT /v1/session/renew/{session-0}")
     body = {"Node": "edge", "NodeChecks": filling(lambda _: "web")}
-    yield from also_refused(Request("PUT /v1/session/create", body, expect=(200, 400)))
+    yield from also_refused(Request("PUT /v1/session/create", body, expect=TOO_MUCH))
     yield Request(
         "PUT /v1/session/destroy/{holder}",
         about=f"{size.locks} locks",
         before=[
             new_session("edge", "holder"),
-            *locks((f"held/{n}" for n in range(size.locks)), "holder"),
+            *locks({f"held/{n}": "holder" for n in range(size.locks)}),
         ],
         after=[Request("DELETE /v1/kv/held/?recurse")],
     )

@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from bench.holds.inputs.variants import TOO_MUCH, streamed
+from bench.holds.inputs.variants import TOO_MUCH, VIEW, streamed
 from bench.holds.request import BODY_BYTES_MAX, Request, Token, filling
 from bench.holds.store import Size, batches, locks, new_session
 from raftreg.core import limits, row_limits, txn
-from raftreg.http.reply import AGENT_HEADER
 
 _REMOVE = Request("PUT /v1/catalog/deregister", {"Node": "full"})
-_VIEW = Request("GET /v1/internal/view?acl", headers={AGENT_HEADER: "edge"}, until=b"\xa4beat")
 
 
 def inputs(size: Size) -> Iterator[Request]:
@@ -37,7 +35,7 @@ def _instance(number: int, **fields: Any) -> dict[str, Any]:
     return {"node": "full", "id": str(number), "name": "large", **fields}
 
 
-def _checks(instances: int, each: int) -> list[dict[str, str]]:
+def _checks(instances: int, each: int) -> list[dict[str, Any]]:
     return [
         {"node": "full", "check_id": f"{n}-{m}", "service_id": str(n)}
         for n in range(instances)
@@ -56,7 +54,7 @@ def _large_rows() -> Iterator[Request]:
     about = f"{count} instances with most tags and checks"
     yield checks.but(about=about, before=[tagged("a")], after=[_REMOVE])
     yield tagged("b").but(about=f"new tags of {about}", before=[tagged("a"), checks])
-    yield _VIEW.but(about=about)
+    yield VIEW.but(about=about)
     yield _REMOVE.but(about=about)
     one = _sync(
         services=[_instance(0, tags=most_tags("a"))], checks=_checks(1, limits.OWN_CHECKS_MAX)
@@ -79,16 +77,19 @@ def _large_rows() -> Iterator[Request]:
 
 def _full_node(percent: int) -> Iterator[Request]:
     """Yield requests for a node with a share of the most instances, checks and locks."""
-    instances = limits.NODE_INSTANCES_MAX * percent // 100
+    instances = limits.NODE_INSTANCES_MAX * percent // 100 - 1  # the lease is a check, too
     each = limits.NODE_CHECKS_MAX // limits.NODE_INSTANCES_MAX
     held = limits.NODE_LOCKS_MAX * percent // 100
-    rows = {"services": map(_instance, range(instances)), "checks": _checks(instances, each)}
+    rows = {
+        "services": [_instance(n) for n in range(instances)],
+        "checks": _checks(instances, each),
+    }
     fill = [
         _sync(**{kind: batch})
         for kind, found in rows.items()
         for batch in batches(found, limits.WRITTEN_ROWS_MAX)
     ]
-    fill += [new_session("full", "full"), *locks((f"full/{n}" for n in range(held)), "full")]
+    fill += [new_session("full", "full"), *locks({f"full/{n}": "full" for n in range(held)})]
     about = f"node of {instances} instances"
     most = [_instance(n) for n in range(limits.WRITTEN_ROWS_MAX)]
     yield _sync(f"{len(most)} instances", services=most).but(after=[_REMOVE])

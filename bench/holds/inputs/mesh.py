@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from bench.holds.inputs.variants import TOO_MUCH, also_refused, costly_pattern, listing
+from bench.holds.inputs.variants import (
+    SHORT_PATTERN_INSTRUCTIONS,
+    TOO_MUCH,
+    also_refused,
+    costly_pattern,
+    listing,
+)
 from bench.holds.request import BODY_BYTES_MAX, Kept, Request, Token, filling
 from bench.holds.store import Size, write_entry
 from raftreg.core.config.entry_writes import OPERATIONS_MAX
 from raftreg.core.config.intention_writes import SOURCES_MAX
+from raftreg.core.patterns import ENTRY_INSTRUCTIONS_MAX
 from raftreg.http.reply import AGENT_HEADER
+from raftreg.mesh.rollout import legs
 from raftreg.mesh.stats import breaker_rows, instance_calls, report, traffic
 from raftreg.server.api.intention import NAMES_MAX
 
@@ -78,15 +86,18 @@ def _patterns() -> Iterator[Request]:
         return write_entry("service-resolver", "web", Subsets=subsets).but(about=about)
 
     costly = [costly_pattern(n) for n in range(250)]
+    matches = [f"Node.Node matches `{each}`" for each in costly[:200]]
+    yield from also_refused(router("router with 250 costly patterns", costly).but(expect=TOO_MUCH))
+    yield from also_refused(resolver("resolver with 200 patterns", matches).but(expect=TOO_MUCH))
+    short = [f"/{n}/[a-z]+" for n in range(ENTRY_INSTRUCTIONS_MAX // SHORT_PATTERN_INSTRUCTIONS)]
     clauses = " or ".join(f"Node.Node == {n}" for n in range(45))
+    filters = [f"{clauses}{n}" for n in range(_SUBSETS_MAX)]
     for write in (
-        router("router with 250 costly patterns", costly),
-        router(f"router with {_ROUTES_MAX} patterns", [f"/{n}/.*" for n in range(_ROUTES_MAX)]),
-        resolver("resolver with 200 patterns", [f"Node.Node matches `{p}`" for p in costly[:200]]),
-        resolver("resolver full of filters", [f"{clauses}{n}" for n in range(_SUBSETS_MAX)]),
+        router(f"router with {len(short)} short patterns", short),
+        resolver("resolver full of filters", filters).but(expect=(200, *TOO_MUCH)),
     ):
         after = [_delete(write.body["Kind"], "web")]
-        yield from also_refused(write.but(token=Token.NARROW, expect=(200, *TOO_MUCH), after=after))
+        yield from also_refused(write.but(token=Token.NARROW, after=after))
 
 
 def _intentions() -> Iterator[Request]:
@@ -146,36 +157,32 @@ def _authority() -> Iterator[Request]:
     yield Request("PUT /v1/connect/ca/configuration", {"Rotate": True})
 
 
-def full_report(reporter: str) -> dict[str, Any]:
-    """Return a report of the proxy of `web` with many rows of every kind, in a full body."""
+def full_report(reporter: str, size_bytes: int = BODY_BYTES_MAX) -> dict[str, Any]:
+    """Return a report of the proxy of `web` of up to this size, with rows of every kind."""
     latency = [1, 20_000_000, 1_000_000, [1, 1] * 20]
-    rows = [[["web", f"svc-{n}", "", "2xx"], 20, 0, 0, latency] for n in range(traffic.KEYS_MAX)]
-    services = [f"svc-{n}" for n in range(report.SERVICES_MAX)]
+
+    def rows(sixteenths: int, count_max: int, row: Callable[[str], Any]) -> list[Any]:
+        return filling(lambda n: row(f"svc-{n}"), size_bytes * sixteenths // 16)[:count_max]
+
+    calls = rows(2, traffic.KEYS_MAX, lambda to: [["web", to, "", "2xx"], 20, 0, 0, latency])
+    failures = [1, [[0, n, 1.0] for n in range(8)]]
+    recoveries = dict(rows(2, report.SERVICES_MAX, lambda to: (to, failures)))
+    state = ["open", 1.0, 0, 0, 1, 1, 0]
     return {
         "Reporter": reporter,
         "Service": "web",
-        "Traffic": [1, 1, 2.0, rows],
-        "Recoveries": {name: [1, [[0, n, 1.0] for n in range(8)]] for name in services},
-        "Wanted": services,
-        "Legs": filling(
-            lambda n: ["web", f"svc-{n}", "", "new", 20, 0, 0, 0, latency], BODY_BYTES_MAX * 5 // 8
-        ),
-        "Breakers": [
-            ["web", f"svc-{n}", f"svc-{n}", "open", 1.0, 0, 0, 1, 1, 0]
-            for n in range(breaker_rows.AGENT_ROWS_MAX)
-        ],
-        "Instances": [
-            ["big", "big", f"big-{n}/big", 1, 0, 1] for n in range(instance_calls.ROWS_MAX)
-        ],
+        "Traffic": [1, 1, 2.0, calls],
+        "Recoveries": recoveries,
+        "Wanted": list(recoveries),
+        "Legs": rows(9, legs.ROWS_MAX, lambda to: ["web", to, "", "new", 20, 0, 0, 0, latency]),
+        "Breakers": rows(1, breaker_rows.AGENT_ROWS_MAX, lambda to: ["web", to, to, *state]),
+        "Instances": rows(1, instance_calls.ROWS_MAX, lambda to: [to, to, f"node/{to}", 1, 0, 1]),
     }
 
 
 def _calls() -> Iterator[Request]:
-    def sent_by(node: str) -> Request:
-        line = "PUT /v1/internal/mesh/report"
-        return Request(line, full_report(node), headers={AGENT_HEADER: node})
-
-    yield from also_refused(sent_by("agent-1"))
+    sent = Request("PUT /v1/internal/mesh/report", full_report("agent"))
+    yield from also_refused(sent.but(headers={AGENT_HEADER: "agent-1"}))
     for target in ("traffic?pretty", "breakers?pretty", "retries/svc-0"):
         yield Request(f"GET /v1/mesh/{target}", token=Token.WIDE)
     rollout = "/v1/mesh/rollouts/big"

@@ -6,10 +6,15 @@ from collections.abc import Iterator
 from urllib.parse import quote_plus
 
 from bench.holds.request import Request, Token
-from raftreg.schema.filter import EXPRESSION_CHARS_MAX
+from raftreg.http.reply import AGENT_HEADER
+from raftreg.schema.filter import EXPRESSION_CHARS_MAX, MATCHES_MAX
 
 #: Statuses of a refusal by a limit.
 TOO_MUCH = (400, 413)
+#: The feed for an agent, up to the first beat after its whole content.
+VIEW = Request("GET /v1/internal/view?acl", headers={AGENT_HEADER: "edge"}, until=b"\xa4beat")
+#: Instructions for which a short pattern counts in the budget of a request.
+SHORT_PATTERN_INSTRUCTIONS = 100
 _GZIP = {"Accept-Encoding": "gzip"}
 
 
@@ -28,7 +33,7 @@ def listing(line: str, field: str = "", *, agent: bool = False) -> Iterator[Requ
     yield plain.but(token=Token.NARROW, expect=(200, 403, 404))
     yield plain.but(token=Token.NONE, expect=(200, 403, 404))
     if field:
-        yield filtered(plain, f"{field} == x%d", 500, "clauses", expect=(200, *TOO_MUCH))
+        yield filtered(plain, f"{field} == x%d", MATCHES_MAX, "clauses")
 
 
 def filtered(request: Request, clause: str, count: int, about: str, **changes: object) -> Request:
