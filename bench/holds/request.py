@@ -15,7 +15,7 @@ from raftreg.config.http import HttpLimits
 BODY_BYTES_MAX = HttpLimits().body_bytes_max
 _SHOWN_CHARS_MAX = 70
 
-#: Values from earlier responses, by the names in `Request.keep`.
+#: Values from earlier responses, by the names in `Request.keep`; `server` is a server's address.
 Kept = Mapping[str, Any]
 
 
@@ -53,7 +53,8 @@ class Request(msgspec.Struct, frozen=True):
         agent: Send it to the agent.
         until: For a stream: read the response only up to these bytes.
         keep: Name under which a field of the response is kept, and that field; "" is the body.
-        before, after: Requests that prepare and clean up. They are not measured.
+        before, after: Requests that prepare and clean up. They are not measured, and streams
+            among them stay open until the input has been measured.
     """
 
     line: str

@@ -88,7 +88,8 @@ class Runner:
         self._servers = servers
         self._session = session
         self._prober = prober
-        self._kept: dict[str, Any] = {}
+        self._kept: dict[str, Any] = {"server": servers.layout.servers[0].http}
+        self._open = contextlib.ExitStack()  # closes the open streams
         self._leader = ""
         self._term = 0
 
@@ -111,15 +112,18 @@ class Runner:
         """Send an input with the requests around it."""
         outcome, term = Outcome(request=request), self._term
         try:
-            if wrong := await self._prepare_and_settle(request.before):
-                return Outcome(request=request, wrong=wrong, terms=self._term - term)
-            outcome = await self._measure(request)
+            with self._open:
+                if wrong := await self._prepare_and_settle(request.before):
+                    outcome = Outcome(request=request, wrong=wrong)
+                else:
+                    outcome = await self._measure(request)
             wrong = await self._prepare_and_settle(request.after)
         except BenchFailure as error:
             return msgspec.structs.replace(outcome, failure=error.message.partition("\n")[0])
-        return msgspec.structs.replace(
-            outcome, wrong=outcome.wrong or wrong, terms=self._term - term
-        )
+        terms = self._term - term
+        if terms and outcome.status >= 500:  # the election is the result, not the status
+            outcome = msgspec.structs.replace(outcome, wrong="")
+        return msgspec.structs.replace(outcome, wrong=outcome.wrong or wrong, terms=terms)
 
     async def _measure(self, request: Request) -> Outcome:
         leader = self._leader
@@ -197,18 +201,19 @@ class Runner:
         method, target = request.line.format_map(self._kept).split(" ", 1)
         token = {TOKEN_HEADER: request.token.secret} if request.token.secret else {}
         data = request.encoded(self._kept)
-        async with self._session.request(
+        response = await self._session.request(
             method,
             URL(f"http://{host.http}{target}", encoded=True),
             data=None if data is None else io.BytesIO(data),
             headers={**token, **request.headers},
-        ) as response:
-            if request.until is None:
-                return response.status, await response.read()
-            seen = b""
-            while request.until not in seen and (chunk := await response.content.readany()):
-                seen = seen[-len(request.until) :] + chunk
-            return response.status, seen
+        )
+        if request.until is None:
+            return response.status, await response.read()
+        self._open.callback(response.close)
+        seen = b""
+        while request.until not in seen and (chunk := await response.content.readany()):
+            seen = seen[-len(request.until) :] + chunk
+        return response.status, seen
 
 
 async def _ask_dns(host: Host, request: Request) -> int:

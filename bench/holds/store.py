@@ -39,7 +39,7 @@ class Size(msgspec.Struct, frozen=True):
         locks: Locks of one session.
         tokens: Tokens. There is a policy and a role for every ten of them.
         entries: Resolvers, splitters, intentions and prepared queries, this many of each.
-        percent: Share of its limits up to which some inputs fill one node.
+        percent: Share of its limits up to which some inputs fill one node or one token.
     """
 
     keys: int = 20_000

@@ -150,3 +150,17 @@ async def test_changes_reach_callers(data: Path) -> None:
     assert code == 0, err
     assert "| split written to the first answer of the other version |" in out
     assert "calls that failed |" in out
+
+
+async def test_every_input_of_holds_gets_its_status(tmp_path: Path, data: Path) -> None:
+    """A mistake in an input would give a cheap refusal, and hide what its route costs."""
+    file = tmp_path / "figures.json"
+    code, out, err = await _bench(
+        "--quick", "--only", "holds", "--markdown", "--json", str(file), "--dir", str(data)
+    )
+    assert code == 0, err
+    rows = {row.name: row for row in msgspec.json.decode(file.read_bytes(), type=Report).rows}
+    assert rows["small size: inputs with an unexpected status"].samples == [0], err
+    assert rows["small size: inputs that broke the cluster"].samples == [0], err
+    assert rows["small size: longest hold of a request"].median > 0
+    assert "| agent: GET /v1/agent/self | 200 |" in out

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bench.holds.inputs import access, agent, catalog, keys, limits, mesh, operator
+from bench.holds.inputs.variants import streamed
 from bench.holds.request import Request
 from bench.holds.store import Size
 
@@ -15,9 +16,10 @@ def inputs(size: Size) -> list[Request]:
 
 def _removals(size: Size) -> list[Request]:
     deregister = "PUT /v1/catalog/deregister"
+    watched = streamed("GET /v1/kv/app/?recurse")
     return [
         Request(deregister, {"Node": "locker"}, f"{size.sessions} sessions with a lock"),
-        Request("DELETE /v1/kv/app/?recurse"),
+        Request("DELETE /v1/kv/app/?recurse", about="with an event stream", before=[watched]),
         Request("DELETE /v1/acl/role/{role-0}", about="of all tokens"),
         Request("DELETE /v1/acl/policy/{policy-0}"),
         Request(deregister, {"Node": "agent-1"}, "the agent's node"),

@@ -27,15 +27,13 @@ _CONSTANT = (
     *("mode", "replication", "auth-methods", "binding-rules", "templated-policies"),
     "templated-policy/name/builtin/service",
 )
-#: Policies of the largest size that one token gets.
-_LARGE_POLICIES = 16
 
 
 def inputs(size: Size) -> Iterator[Request]:
     """Yield the inputs."""
     for kind in ("tokens", "tokens?role={role-0}", "policies", "roles"):
         yield from listing(f"GET /v1/acl/{kind}")
-    yield from _policies()
+    yield from _policies(max(1, LINKS_MAX * size.percent // 100))
     yield from _tokens(size)
     yield from _denials()
     for target in _CONSTANT:
@@ -52,13 +50,13 @@ def _large_policy(name: str) -> dict[str, str]:
     return {"Name": name, "Rules": "\n".join(rules).replace("'", '"')}
 
 
-def _policies() -> Iterator[Request]:
+def _policies(count: int) -> Iterator[Request]:
     create = Request("PUT /v1/acl/policy", _large_policy("large"))
     yield from also_refused(create)
     yield Request("PUT /v1/acl/policy/{policy-0}", _large_policy("policy-0"), "of all tokens")
     yield Request("GET /v1/acl/policy/{policy-0}")
     yield Request("GET /v1/acl/policy/name/policy-0")
-    names = [f"p{n}" for n in range(_LARGE_POLICIES)]
+    names = [f"p{n}" for n in range(count)]
     secret = uuid_of("large")
     token = {"SecretID": secret, "Policies": [{"Name": name} for name in names]}
     yield Request(

@@ -8,7 +8,8 @@ from bench.holds.inputs.limits import most_tags
 from bench.holds.inputs.mesh import full_report
 from bench.holds.inputs.variants import TOO_MUCH, also_refused, listing
 from bench.holds.request import BODY_BYTES_MAX, Kept, Request, Token, filling
-from bench.holds.store import Size
+from bench.holds.store import Size, write_entry
+from raftreg.core.config.intention_writes import SOURCES_MAX
 from raftreg.core.limits import OWN_CHECKS_MAX
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX
 from raftreg.mesh.stats.report import PROXY_REPORT_BYTES_MAX
@@ -67,7 +68,7 @@ def _writes() -> Iterator[Request]:
     output = {"Status": "warning", "Output": "x" * (BODY_BYTES_MAX - 100)}
     yield from also_refused(Request("PUT /v1/agent/check/update/service:local-0", output))
     yield Request("PUT /v1/agent/check/pass/service:local-0")
-    yield Request(f"PUT /v1/agent/check/pass/{'local-' * 150}", expect=(404, 500), token=Token.NONE)
+    yield Request(f"PUT /v1/agent/check/pass/{'local-' * 150}", expect=(404, 500))
     yield Request("PUT /v1/agent/check/deregister/large")
     for enable in ("true", "false"):
         yield Request(f"PUT /v1/agent/service/maintenance/local-0?enable={enable}")
@@ -75,9 +76,8 @@ def _writes() -> Iterator[Request]:
     yield Request("PUT /v1/agent/reload")
     yield Request("PUT /v1/agent/token/dns", {"Token": Token.WIDE.secret})
     yield Request("PUT /v1/agent/force-leave/server-1")
-    # With a token, these would end the agent, and connect to another address.
-    for target in ("leave", "join/127.0.0.1"):
-        yield Request(f"PUT /v1/agent/{target}", token=Token.NONE, expect=(403,))
+    yield Request("PUT /v1/agent/join/{server}")
+    yield Request("PUT /v1/agent/leave", token=Token.NONE, expect=(403,))  # a token would end it
 
 
 def _proxies(size: Size) -> Iterator[Request]:
@@ -86,10 +86,17 @@ def _proxies(size: Size) -> Iterator[Request]:
         body = {"Service": "web", "Upstreams": [{"Name": name} for name in wanted]}
         yield from also_refused(Request("POST /v1/agent/mesh/config", body, about))
     yield from _envoy(names)
+    sources = [{"Name": f"svc-{n}", "Action": "allow"} for n in range(SOURCES_MAX)]
+    yield write_entry("service-intentions", "web", Sources=sources).but(
+        about=f"{len(sources)} intentions of a service with proxies"
+    )
+    node = {"id": "web-sidecar-proxy", "cluster": "web"}
+    yield Request("POST /v3/discovery:listeners", {"node": node}, f"{len(sources)} intentions")
     report = full_report("web", PROXY_REPORT_BYTES_MAX)
     yield from also_refused(Request("POST /v1/agent/mesh/report", report, token=Token.NARROW))
     question = {"Target": "web", "ClientCertURI": "spiffe://x.consul/ns/default/dc/dc1/svc/big"}
     yield Request("POST /v1/agent/connect/authorize", question)
+    yield Request("DELETE /v1/config/service-intentions/web")
 
 
 def _envoy(upstreams: list[str]) -> Iterator[Request]:

@@ -35,7 +35,7 @@ _LISTS = {
     "health/checks/big": "Node",
     "health/node/agent-1": "Node",
     "health/state/any": "Node",
-    f"health/services?page-size={PAGE_SIZE_MAX}&instances": "Checks.Status",
+    f"health/services?page-size={PAGE_SIZE_MAX}&instances": "",
 }
 _STREAMS = ("health/service/big", "catalog/service/big", "catalog/services", "health/services")
 _PAGES = {
@@ -103,7 +103,8 @@ def _registrations() -> Iterator[Request]:
     yield Request(
         "PUT /v1/catalog/register",
         {"Node": "big-0", "Address": "10.1.0.2", "Service": {"Service": "big", "Port": 81}},
-        "an instance of the large service",
+        "an instance of the large service, with event streams",
+        before=[streamed(f"GET /v1/{each}", agent=at) for each in _STREAMS for at in (False, True)],
     )
     for about, tags, count in (
         ("a tag of 900 kB", ["x" * 900_000], 3000),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import gzip
 from collections.abc import Iterator
 
 from bench.holds.inputs.variants import TOO_MUCH, also_refused, listing, streamed
@@ -11,6 +12,8 @@ from bench.holds.store import Size, locks, new_session
 from raftreg.core import events, txn
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from raftreg.server.expiry.renewals import BATCH_MAX
+
+_LARGE_VALUES = 32
 
 
 def inputs(size: Size) -> Iterator[Request]:
@@ -34,6 +37,27 @@ def _keys() -> Iterator[Request]:
     yield from also_refused(Request(f"PUT {key}", b"x" * KV_VALUE_BYTES_MAX, token=Token.NARROW))
     yield Request(f"GET {key}?pretty", token=Token.NARROW)
     yield Request(f"DELETE {key}", token=Token.NARROW)
+    yield Request(f"PUT {'/v1/kv/web'.ljust(KV_KEY_BYTES_MAX, '/')}x", token=Token.NARROW)
+    large = [
+        Request(f"PUT /v1/kv/web/{n}", b"x" * KV_VALUE_BYTES_MAX) for n in range(_LARGE_VALUES)
+    ]
+    gets = [{"KV": {"Verb": "get", "Key": "web/0"}}] * (
+        txn.ANSWER_BYTES_MAX // KV_VALUE_BYTES_MAX - 1
+    )
+    for read in (
+        Request("GET /v1/kv/web/?recurse&pretty"),
+        streamed("GET /v1/kv/web/?recurse"),
+        Request("PUT /v1/txn?pretty", gets),
+    ):
+        yield read.but(
+            about=f"{read.about} largest values".strip(),
+            before=large,
+            after=[Request("DELETE /v1/kv/web/?recurse")],
+        )
+    bomb = gzip.compress(bytes(100 * BODY_BYTES_MAX))
+    yield Request(
+        "PUT /v1/txn", bomb, "100 MiB in gzip", TOO_MUCH, Token.NONE, {"Content-Encoding": "gzip"}
+    )
     shared = "/v1/internal/shared-keys"
     yield Request(f"GET {shared}")
     yield Request(f"GET {shared}/copies")
@@ -66,6 +90,8 @@ def _transactions() -> Iterator[Request]:
     yield Request("PUT /v1/txn", removal, "delete-tree that is rolled back", (409,))
     value = base64.b64encode(b"x" * (BODY_BYTES_MAX // txn.OPERATIONS_MAX // 2)).decode()
     yield of("set", "web/{}", Value=value).but(token=Token.NARROW)
+    long = of("set", "web/{}".ljust(KV_KEY_BYTES_MAX - 200, "k"))
+    yield long.but(about="longest keys", token=Token.NARROW)
     yield of("delete-tree", "web/").but(token=Token.NARROW)
 
 

@@ -67,6 +67,8 @@ def _large_rows() -> Iterator[Request]:
         yield read.but(
             about=f"{read.about} most tags and checks".strip(), before=[one], after=[_REMOVE]
         )
+    gets = [{"Check": {"Verb": "get", "Check": {"Node": "full", "CheckID": "0-0"}}}] * 100
+    yield Request("PUT /v1/txn", gets, "checks with most tags", before=[one], after=[_REMOVE])
     settings = {"list": filling(lambda _: {}, row_limits.MESH_BYTES_MAX)}
     proxy = {"DestinationServiceName": "web", "Config": settings}
     proxies = [_instance(n, kind="connect-proxy", port=1, proxy=proxy) for n in range(3)]
@@ -85,7 +87,7 @@ def _full_node(percent: int) -> Iterator[Request]:
         "checks": _checks(instances, each),
     }
     fill = [
-        _sync(**{kind: batch})
+        _sync("", **{kind: batch})
         for kind, found in rows.items()
         for batch in batches(found, limits.WRITTEN_ROWS_MAX)
     ]

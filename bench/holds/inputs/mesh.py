@@ -28,6 +28,8 @@ from raftreg.server.api.intention import NAMES_MAX
 
 _ROUTES_MAX = 1024
 _SUBSETS_MAX = 256
+#: Agents that have sent a full report when the calls are read.
+_REPORTERS = 10
 
 
 def inputs(size: Size) -> Iterator[Request]:
@@ -116,6 +118,7 @@ def _intentions() -> Iterator[Request]:
     yield Request(f"GET {path}/exact?{pair}")
     yield Request(f"GET {path}/check?{pair}")
     yield Request(f"DELETE {path}/exact?{pair}")
+    yield _delete("service-intentions", "web")
     body = {"SourceName": "big", "DestinationName": "local", "Action": "allow"}
     yield Request(f"POST {path}", body, keep=("intention", "ID"))
     yield Request(f"GET {path}/{{intention}}")
@@ -134,7 +137,7 @@ def _gateways() -> Iterator[Request]:
     yield from listing("GET /v1/internal/ui/gateway-services-nodes/gate")
     yield from listing("GET /v1/internal/ui/gateway-intentions/gate")
     yield from listing("GET /v1/health/ingress/big")
-    yield Request("DNS A big.ingress.consul", expect=(0, 3))
+    yield Request("DNS A big.ingress.consul", expect=(0,))
     yield _delete("ingress-gateway", "gate")
 
 
@@ -183,8 +186,12 @@ def full_report(reporter: str, size_bytes: int = BODY_BYTES_MAX) -> dict[str, An
 def _calls() -> Iterator[Request]:
     sent = Request("PUT /v1/internal/mesh/report", full_report("agent"))
     yield from also_refused(sent.but(headers={AGENT_HEADER: "agent-1"}))
+    reports = [
+        sent.but(body=sent.body | {"Reporter": f"{n}"}, headers={AGENT_HEADER: f"node-{n}"})
+        for n in range(_REPORTERS)
+    ]
     for target in ("traffic?pretty", "breakers?pretty", "retries/svc-0"):
-        yield Request(f"GET /v1/mesh/{target}", token=Token.WIDE)
+        yield Request(f"GET /v1/mesh/{target}", token=Token.WIDE, before=reports)
     rollout = "/v1/mesh/rollouts/big"
     start = {"New": "v2", "Filter": "Service.Meta.version == v2"}
     yield Request(f"PUT {rollout}", start)

@@ -13,8 +13,8 @@ from raftreg.schema.filter import EXPRESSION_CHARS_MAX, MATCHES_MAX
 TOO_MUCH = (400, 413)
 #: The feed for an agent, up to the first beat after its whole content.
 VIEW = Request("GET /v1/internal/view?acl", headers={AGENT_HEADER: "edge"}, until=b"\xa4beat")
-#: Instructions for which a short pattern counts in the budget of a request.
-SHORT_PATTERN_INSTRUCTIONS = 100
+#: Upper bound of what a short pattern takes from the budget of a request.
+SHORT_PATTERN_INSTRUCTIONS = 110
 _GZIP = {"Accept-Encoding": "gzip"}
 
 
