@@ -14,6 +14,7 @@ from raftreg.model import Check, ConfigEntry, Node, ServiceInstance
 #: Largest tags that the delta of a check repeats. Only agents of version 0.2 and before read them
 #: there; later ones take them from the instance.
 COPY_CHARS_MAX = 1024
+COPY_TAGS_MAX = 64
 
 DeltaKind = Literal["node", "service", "check"]
 Row = Node | ServiceInstance | Check
@@ -76,7 +77,7 @@ def encode_deltas(deltas: Iterable[CatalogDelta]) -> bytes:
 
 
 def encode_row(delta: CatalogDelta) -> msgspec.Raw:
-    """Encode one catalog delta; a check without its tags if they are above `COPY_CHARS_MAX`."""
+    """Encode one catalog delta; a check without its tags if they are many or long."""
     row = delta.row
     if isinstance(row, Check) and _are_large(row.service_tags):
         row = without_tags(row)
@@ -84,7 +85,7 @@ def encode_row(delta: CatalogDelta) -> msgspec.Raw:
 
 
 def _are_large(tags: tuple[str, ...]) -> bool:
-    return len(tags) > COPY_CHARS_MAX or len(tags) + sum(map(len, tags)) > COPY_CHARS_MAX
+    return len(tags) > COPY_TAGS_MAX or sum(map(len, tags)) > COPY_CHARS_MAX
 
 
 def encode_config(delta: ConfigDelta) -> msgspec.Raw:

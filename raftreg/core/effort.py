@@ -18,7 +18,6 @@ from raftreg.core.commands import (
     Deregister,
     IntentionDelete,
     IntentionSet,
-    KVExpire,
     KVOp,
     KVVerb,
     NodeOp,
@@ -37,7 +36,7 @@ ENTRY_MAX: Final = 2_000
 #: For commands whose work only `apply` finds out: chains to compile, keys under a prefix.
 _UNKNOWN: Final = ENTRY_MAX // 4
 _OF_UNKNOWN_EFFORT: Final = frozenset(
-    {ConfigSet, ConfigDelete, ConfigBatch, IntentionSet, IntentionDelete, KVExpire}
+    {ConfigSet, ConfigDelete, ConfigBatch, IntentionSet, IntentionDelete}
 )
 _TREE_VERBS: Final = (KVVerb.DELETE_TREE, KVVerb.GET_TREE)
 #: Locks that are released in the time of one row.

@@ -9,10 +9,11 @@ The counts bound the work of one command: a node is removed with all its rows, s
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence, Set
 from typing import Any, Final, Protocol
 
+from raftreg.core.catalog import Catalog
 from raftreg.core.commands import (
     CatalogVerb,
     CheckOp,
@@ -54,8 +55,8 @@ NODE_INSTANCES_MAX: Final = 10_000
 NODE_CHECKS_MAX: Final = 20_000
 #: Checks of one instance, and checks of a node itself.
 OWN_CHECKS_MAX: Final = 256
-#: Instances and checks that one command writes on a node. A new name or new tags of an instance
-#: write all its checks.
+#: Instances and checks that one command writes, or one transaction changes. A new name or new
+#: tags of an instance write all its checks.
 WRITTEN_ROWS_MAX: Final = 4_096
 SESSIONS_MAX: Final = 100_000
 NODE_SESSIONS_MAX: Final = 20_000
@@ -113,7 +114,7 @@ def rows_refusal(
     """
     written = len(services) + len(checks)
     if written <= WRITTEN_ROWS_MAX:
-        written += sum(copies_written(stored, node, service) for service in services)
+        written += sum(_copies_written(stored, node, service) for service in services)
     return (
         _growth_refusal("instances and checks written at once", 0, written, WRITTEN_ROWS_MAX)
         or _services_refusal(stored, node, services, gone_services)
@@ -121,7 +122,7 @@ def rows_refusal(
     )
 
 
-def copies_written(stored: StoredRows, node: str, service: ServiceInstance) -> int:
+def _copies_written(stored: StoredRows, node: str, service: ServiceInstance) -> int:
     """Return the number of checks to which a write of an instance copies its name and tags."""
     old = stored.service(node, service.id)
     if old is None or (old.name, old.tags) == (service.name, service.tags):
@@ -230,27 +231,42 @@ def _is_usual(
 
 def _txn(state: State, command: Txn) -> Refused | None:
     """Check the writes of a transaction together. Its deletions make no room for them."""
-    keys: list[KVOp] = []
-    rows: dict[str, tuple[list[ServiceInstance], list[Check]]] = {}
-    for op in command.operations:
-        if isinstance(op, KVOp):
-            keys.append(op)
-        elif op.verb not in _WRITES:
-            continue
-        elif isinstance(op, ServiceOp):
-            node = op.service.node
-            rows.setdefault(node, ([], []))[0].append(service_on_node(node, op.service))
+    keys = [op for op in command.operations if isinstance(op, KVOp)]
+    refused = _locks_refusal(state, keys)
+    if refused is not None or len(keys) == len(command.operations):
+        return refused
+    catalog = state.catalog
+    changes = [op for op in command.operations if not isinstance(op, KVOp)]
+    writes = [op for op in changes if op.verb in _WRITES]
+    nodes = [op.node for op in writes if isinstance(op, NodeOp)]
+    rows: dict[str, tuple[list[ServiceInstance], list[Check]]] = defaultdict(lambda: ([], []))
+    for op in writes:
+        if isinstance(op, ServiceOp):
+            rows[op.service.node][0].append(service_on_node(op.service.node, op.service))
         elif isinstance(op, CheckOp):
-            node = op.check.node
-            rows.setdefault(node, ([], []))[1].append(check_on_node(node, op.check))
-        elif refused := _node_op(state, op):
-            return refused
-    refusals = (rows_refusal(state.catalog, node, *written) for node, written in rows.items())
-    return _locks_refusal(state, keys) or next(filter(None, refusals), None)
+            rows[op.check.node][1].append(check_on_node(op.check.node, op.check))
+    # Over all nodes, and with deletions: a failed transaction can be repeated without end.
+    reached = sum(_rows_reached(catalog, op) for op in changes if op.verb is not CatalogVerb.GET)
+    refusals = [
+        _growth_refusal("rows changed by a transaction", 0, reached, WRITTEN_ROWS_MAX),
+        *(row_refusal(node, catalog.nodes.get(node.name)) for node in nodes),
+        *(rows_refusal(catalog, name, *written) for name, written in rows.items()),
+    ]
+    return next(filter(None, refusals), None)
 
 
-def _node_op(state: State, op: NodeOp) -> Refused | None:
-    return row_refusal(op.node, state.catalog.nodes.get(op.node.name))
+def _rows_reached(catalog: Catalog, op: NodeOp | ServiceOp | CheckOp) -> int:
+    """Return the number of rows that a write or a deletion changes at most."""
+    if isinstance(op, CheckOp):
+        return 1
+    if isinstance(op, ServiceOp):
+        return 1 + catalog.check_count(op.service.node, op.service.id or op.service.name)
+    if op.verb not in _WRITES:
+        return 1 + sum(catalog.row_counts(op.node.name))
+    replaced = catalog.node_by_id(op.node.id)
+    if replaced is None or replaced.name == op.node.name:
+        return 1
+    return 1 + sum(catalog.row_counts(replaced.name))
 
 
 def _kv(state: State, op: KVOp) -> Refused | None:

@@ -26,8 +26,10 @@ TAGS_MAX: Final = 1_024
 TAGGED_ADDRESSES_MAX: Final = 64
 #: Of all tags, of all tagged addresses, and of the output, notes and definition of a check, each.
 FIELD_BYTES_MAX: Final = 64 * 1024
-#: Of `Meta`, and of `Proxy` and `Connect` together.
-OBJECT_BYTES_MAX: Final = 256 * 1024
+#: Of `Proxy` and `Connect` together.
+MESH_BYTES_MAX: Final = 256 * 1024
+#: More than valid pairs can have.
+META_BYTES_MAX: Final = 256 * 1024
 SESSION_CHECKS_MAX: Final = 64
 #: Agents add up to two pairs to the metadata of their node.
 NODE_META_PAIRS_MAX: Final = META_PAIRS_MAX + 2
@@ -95,7 +97,7 @@ def _of_addresses_and_meta(owner: str, pairs_max: int) -> tuple[_Limit, ...]:
             lambda row: object_bytes(row.tagged_addresses),
         ),
         _Limit(f"Meta pairs of {owner}", pairs_max, lambda row: len(row.meta)),
-        _Limit(f"bytes in Meta of {owner}", OBJECT_BYTES_MAX, lambda row: object_bytes(row.meta)),
+        _Limit(f"bytes in Meta of {owner}", META_BYTES_MAX, lambda row: object_bytes(row.meta)),
     )
 
 
@@ -122,7 +124,7 @@ _LIMITS: Final[Mapping[type, tuple[_Limit, ...]]] = {
         ),
         _Limit(
             "bytes in Proxy and Connect of an instance",
-            OBJECT_BYTES_MAX,
+            MESH_BYTES_MAX,
             lambda row: object_bytes(row.proxy) + object_bytes(row.connect),
         ),
         *_of_addresses_and_meta("an instance", META_PAIRS_MAX),

@@ -12,8 +12,10 @@ from uuid import UUID
 
 from msgspec import Meta as Limit
 
+from raftreg.core.limits import WRITTEN_ROWS_MAX
+from raftreg.core.row_limits import over_limit
 from raftreg.durations import parse_duration
-from raftreg.errors import InvalidRequest
+from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.model import (
     KV_TTL_MS_MAX,
     KV_TTL_MS_MIN,
@@ -384,10 +386,21 @@ def checked_weights(weights: Weights) -> Weights:
     return weights
 
 
+def refuse_long_list(name: str, count: int) -> None:
+    """Refuse a list that no write may have, before its items are read, which takes long.
+
+    Raises:
+        TooLarge: It has more than `WRITTEN_ROWS_MAX` items.
+    """
+    if count > WRITTEN_ROWS_MAX:
+        raise TooLarge(over_limit(f"{name} in one request", count, WRITTEN_ROWS_MAX).message)
+
+
 def tagged_addresses_of(fields: Fields) -> dict[str, ServiceAddress]:
     """Return the `TaggedAddresses` of an instance. Raise InvalidRequest if one is invalid."""
-    addresses = {}
-    for tag, value in fields.mapping("TaggedAddresses").items():
+    addresses, given = {}, fields.mapping("TaggedAddresses")
+    refuse_long_list("tagged addresses", len(given))
+    for tag, value in given.items():
         item = Fields(value, f"TaggedAddresses.{tag}")
         addresses[tag] = ServiceAddress(
             service_address_of(item.text("Address")), port_of(item.integer("Port"))

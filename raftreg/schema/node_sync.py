@@ -18,7 +18,7 @@ from raftreg.model import (
     Check,
     ServiceInstance,
 )
-from raftreg.schema.fields import meta_of, name_of
+from raftreg.schema.fields import meta_of, name_of, refuse_long_list
 from raftreg.schema.service_definition import check_instance
 
 
@@ -41,7 +41,9 @@ class NodeSyncRequest(NodeSync, frozen=True, kw_only=True, omit_defaults=True, t
 
         Raises:
             InvalidRequest: A row has a form that `/v1/catalog/register` refuses.
+            TooLarge: There are too many rows.
         """
+        refuse_long_list("instances and checks", len(self.services) + len(self.checks))
         name_of(self.node.name, "node name")
         name_of(self.node.address, "address")
         for key, value in self.node.meta.items():

@@ -32,6 +32,7 @@ from raftreg.schema.fields import (
     name_of,
     names,
     port_of,
+    refuse_long_list,
     service_address_of,
     service_port_of,
     tagged_addresses_of,
@@ -175,6 +176,7 @@ def check_instance(row: ServiceInstance) -> None:
     port_of(row.port)
     meta_of(row.meta, "Service")
     checked_weights(row.weights)
+    refuse_long_list("tagged addresses", len(row.tagged_addresses))
     for tagged in row.tagged_addresses.values():
         service_address_of(tagged.address)
         port_of(tagged.port)
@@ -234,6 +236,7 @@ def _service_checks(
     Default ids are numbered if there are several checks, beginning with `Check`, as in Consul.
     """
     given = [item for item in (fields.mapping("Check"), *fields.items("Checks")) if item]
+    refuse_long_list("checks", len(given))
     checks = []
     for number, item in enumerate(given, start=1):
         suffix = f":{number}" if len(given) > 1 else ""

@@ -157,7 +157,19 @@ def test_a_command_may_not_write_the_checks_of_an_instance_again_and_again() -> 
     versions = tuple(web(tags=(str(number),)) for number in range(100))
     operations = tuple(ServiceOp(verb=SET, service=row) for row in versions)
     for command in (NodeSync(node=NODE, services=versions), Txn(operations=operations)):
-        assert "written at once: 25700, the limit is 4096" in registry.refusal(command)
+        assert ": 25700, the limit is 4096" in registry.refusal(command)
+
+
+def test_a_large_node_is_removed_by_itself_and_not_in_a_transaction(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A transaction that fails afterwards would take as long, and could be repeated."""
+    registry = with_web(checks=checks(10))
+    monkeypatch.setattr(limits, "WRITTEN_ROWS_MAX", 10)
+    renamed = NodeOp(verb=SET, node=replace(NODE, name="n2"))
+    for operation in (NodeOp(verb=CatalogVerb.DELETE, node=NODE), renamed):
+        assert "changed by a transaction: 13" in registry.refusal(Txn(operations=(operation,)))
+    assert registry.apply(Deregister(node="n1")).deltas
 
 
 def test_sessions_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:

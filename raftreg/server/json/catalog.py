@@ -7,10 +7,8 @@ from typing import Any, Required, TypedDict
 import msgspec
 
 from raftreg.core.commands import Deregister, Register
-from raftreg.core.limits import WRITTEN_ROWS_MAX
-from raftreg.core.row_limits import over_limit
 from raftreg.durations import format_duration
-from raftreg.errors import InvalidRequest, TooLarge
+from raftreg.errors import InvalidRequest
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.catalog_json import StatusName
 from raftreg.schema.checks import catalog_definition, type_of
@@ -23,6 +21,7 @@ from raftreg.schema.fields import (
     meta_of,
     name_of,
     node_id_of,
+    refuse_long_list,
     status_of,
 )
 from raftreg.schema.proxies import check_mesh_parts
@@ -93,8 +92,7 @@ def catalog_registration(obj: object, *, datacenter: str) -> Register:
     checks = [item for item in fields.items("Checks") if item is not None]
     if "Check" in fields:
         checks.append(fields.get("Check"))
-    if len(checks) > WRITTEN_ROWS_MAX:  # before they are read, which takes long
-        raise TooLarge(over_limit("checks at once", len(checks), WRITTEN_ROWS_MAX).message)
+    refuse_long_list("checks", len(checks))
     return Register(
         node=node,
         service=service,
