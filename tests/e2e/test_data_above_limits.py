@@ -1,0 +1,90 @@
+"""Logs and agents of version 0.2 with registrations that are above the limits of this version."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import resource
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.api import Api
+from tests.e2e.cluster import Cluster, Member
+from tests.e2e.conftest import NewCluster
+from tests.e2e.released import WITHOUT_LIMITS, unpack_released
+from tests.support.waiting import until
+
+REGISTER = "/v1/catalog/register"
+HOST = {"Node": "far", "Address": "10.0.0.1"}
+TAG = "x" * 900_000
+MEMORY_BYTES_MAX = 1_500_000_000
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Sources of version 0.2."""
+    return unpack_released(tmp_path_factory.mktemp("released"), WITHOUT_LIMITS)
+
+
+def start_capped(cluster: Cluster, *members: Member) -> None:
+    """Start processes with a limit on their address space, and without core dumps."""
+    cluster.start(members)
+    for member in members:
+        resource.prlimit(member.pid, resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+        resource.prlimit(member.pid, resource.RLIMIT_CORE, (0, 0))
+
+
+async def test_a_log_that_ended_its_server_is_served(
+    api: Api, new_cluster: NewCluster, released: Path
+) -> None:
+    """Version 0.2 copies one tag to 3,000 checks, and runs out of memory in `apply`."""
+    cluster = new_cluster(servers=1, agents=2)
+    (server,), (older, _) = cluster.servers, cluster.agents
+    server.sources = older.sources = released
+    start_capped(cluster, server)
+    await api.leader(cluster)
+    await api.put(server, REGISTER, {**HOST, "Service": {"Service": "web", "Tags": [TAG]}})
+    checks = [{"Name": f"c{n}", "ServiceID": "web", "Status": "passing"} for n in range(3000)]
+    with contextlib.suppress(OSError):
+        await api.request("PUT", server, REGISTER, body={**HOST, "Checks": checks})
+    server.kill()
+
+    server.sources = None
+    start_capped(cluster, *cluster.members)
+    await api.leader(cluster)
+    failed = {"Name": "c2999", "ServiceID": "web", "Status": "critical"}
+    await api.put(server, REGISTER, {**HOST, "Check": failed})
+    more = await api.request(
+        "PUT", server, REGISTER, body={**HOST, "Check": checks[0] | {"ID": "x"}}
+    )
+    assert (more.status, "checks of an instance: 3001" in more.text) == (413, True)
+
+    async def is_critical_at(member: Member) -> bool:
+        found = await api.get(member, "/v1/health/state/critical?cached")
+        return found.status == 200 and "c2999" in [row["CheckID"] for row in found.json()]
+
+    for member in cluster.members:
+        await until(f"the check at {member.name}", lambda at=member: is_critical_at(at))
+    assert (await api.get(server, "/v1/snapshot")).status == 200
+    await api.put(server, "/v1/catalog/deregister", {"Node": "far", "ServiceID": "web"})
+    assert (await api.get(server, "/v1/health/node/far")).json() == []
+
+
+async def test_an_older_agent_with_a_large_registration_syncs_all_others(
+    api: Api, new_cluster: NewCluster, released: Path
+) -> None:
+    cluster = new_cluster(servers=1, agents=1)
+    (server,), (agent,) = cluster.servers, cluster.agents
+    agent.sources = released
+    agent.definitions.mkdir(parents=True)
+    check = {"ttl": "1h", "status": "passing"}
+    services = [{"name": "web", "tags": [TAG], "check": check}, {"name": "db", "check": check}]
+    (agent.definitions / "all.json").write_text(json.dumps({"services": services}))
+    cluster.start()
+    await api.leader(cluster)
+    await until("db in the catalog", lambda: api.statuses(server, "db"))
+    await api.put(agent, "/v1/agent/check/fail/service:db")
+    assert await api.statuses(server, "db") == {"service:db": "critical"}
+    assert await api.passing(server, "web") == set()
+    assert "too many bytes in the tags of an instance" in agent.log.read_text()
