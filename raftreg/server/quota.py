@@ -35,9 +35,8 @@ class Quota:
         self._machine = machine
         self._setting_bytes = quota_bytes
         self._reserved_bytes = 0
-        #: While the store is above its quota: `State.index_floor`, which a restore changes, and
-        #: the least size since it was found so.
-        self._above: tuple[int, int] | None = None
+        #: Part of the size above the quota that this server has admitted for outputs of checks.
+        self._outputs_bytes = 0
         self.disk_bytes: int | None = None
 
     @property
@@ -66,8 +65,6 @@ class Quota:
         """
         state, quota_bytes = self._machine.state, self.quota_bytes
         size_bytes = state.size_bytes + self._reserved_bytes
-        if size_bytes < quota_bytes:
-            self._above = None
         # The usual case needs no estimate: a whole queue of small commands would fit.
         if (
             encoded_bytes <= SMALL_COMMAND_BYTES_MAX
@@ -76,8 +73,9 @@ class Quota:
             return 0
         rows, outputs = growth(state, command)
         more_bytes = max(rows + outputs, 0)
-        limit_bytes = quota_bytes if rows > 0 else self._outputs_limit_bytes()
-        if more_bytes and size_bytes + more_bytes > limit_bytes:
+        size_bytes += more_bytes
+        exceeds = more_bytes > 0 and size_bytes > quota_bytes
+        if exceeds and (rows > 0 or not self._admit_outputs(more_bytes, size_bytes)):
             usage = self.usage()
             raise StoreFull(
                 f"the store is full: it holds {usage}, and has no room for {more_bytes} more "
@@ -90,10 +88,17 @@ class Quota:
         """End a reservation."""
         self._reserved_bytes -= reserved_bytes
 
-    def _outputs_limit_bytes(self) -> float:
-        """Return the size up to which outputs may grow, also in a store far above its quota."""
-        state = self._machine.state
-        found = (state.index_floor, state.size_bytes)
-        if self._above is None or self._above[0] != found[0] or found < self._above:
-            self._above = found
-        return (1 + OUTPUTS_SHARE) * max(self._above[1], self.quota_bytes)
+    def _admit_outputs(self, more_bytes: int, size_bytes: int) -> bool:
+        """Count a growth of outputs beyond the quota; return False if there was too much of it.
+
+        The size alone can't tell this: a store may be far above its quota for other reasons.
+
+        Args:
+            more_bytes: The growth.
+            size_bytes: Size of the store with it.
+        """
+        outputs_bytes = min(self._outputs_bytes + more_bytes, size_bytes - self.quota_bytes)
+        if outputs_bytes > OUTPUTS_SHARE * (size_bytes - outputs_bytes):
+            return False
+        self._outputs_bytes = outputs_bytes
+        return True

@@ -167,7 +167,7 @@ async def test_outputs_of_checks_grow_a_full_store_by_a_quarter(small):
 
 
 async def test_health_goes_on_after_the_restore_of_a_larger_store(full):
-    """The quarter is then one of the restored store."""
+    """A server also meets such a store while it applies its log after a start."""
     async with full.http.get(full.url + "/v1/snapshot") as answer:
         archive = await answer.read()
     await full.json("DELETE", "/v1/kv/old/1?recurse")
