@@ -10,6 +10,7 @@ UNSET = dict.fromkeys(
 HEALTH = {
     "body.Servers.0.Last*": "each cluster has its own log, and durations have a unit",
     "body.Servers.0.StableSince": "not kept",
+    **dict.fromkeys(("body.Servers.0.QuotaBytes", "body.Servers.0.StoreBytes"), "in addition"),
     "body.Servers.0.Version": "the version of the API",
 }
 #: `DebugConfig` has no stable form. It has the fields that programs read, and no others.
