@@ -277,4 +277,6 @@ async def _prober(servers: Cluster) -> AsyncIterator[asyncio.subprocess.Process]
     try:
         yield prober
     finally:
-        await prober.communicate(b"")
+        if prober.returncode is None:
+            prober.kill()
+        await prober.communicate()

@@ -69,7 +69,7 @@ def _large_rows() -> Iterator[Request]:
         )
     gets = [{"Check": {"Verb": "get", "Check": {"Node": "full", "CheckID": "0-0"}}}] * 100
     yield Request("PUT /v1/txn", gets, "checks with most tags", before=[one], after=[_REMOVE])
-    settings = {"list": filling(lambda _: {}, row_limits.OBJECT_BYTES_MAX)}
+    settings = {"list": filling(lambda _: {}, row_limits.MESH_BYTES_MAX)}
     proxy = {"DestinationServiceName": "web", "Config": settings}
     proxies = [_instance(n, kind="connect-proxy", port=1, proxy=proxy) for n in range(3)]
     yield _sync("largest settings of proxies", services=proxies).but(after=[_REMOVE])
