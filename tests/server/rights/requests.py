@@ -44,16 +44,15 @@ class Draw:
 
     def name(self, resource: str = "service", known: tuple[str, ...] = SERVICES) -> str:
         own = [name for name in known if self._rules.writes(resource, name)]
-        return self.spelled(
-            self.one(*(own if own and self.rng.random() < 0.6 else (*known, "new")))
-        )
+        names = own if own and self.rng.random() < 0.6 else known
+        return self.spelled("new" if self.rng.random() < 0.1 else self.one(*names))
 
     def node(self, resource: str = "node") -> str:
         """Draw a node without an agent: an agent would undo changes of its rows in the catalog."""
         return self.name(resource, NODES)
 
     def node_id(self) -> str:
-        return uuid_of(self.one(*NODES, "new"))
+        return uuid_of(self.one(*NODES, *NODES, "new"))
 
     def instance_id(self) -> str:
         return self.spelled(self.one("web", "db", "i1", "i2"))
@@ -99,12 +98,14 @@ class Draw:
 
     def transaction(self) -> list[Json]:
         """Draw operations that often name the same instance id, on any node."""
-        verbs = self.one(("get",), ("set",), ("set", "set", "get", "delete", "cas"))
-        service_id = self.instance_id()
-        kinds = self.one(
-            ("Service", "Check"), self.rng.choices(("KV", "Node", "Service", "Check"), k=2)
+        service_id, kinds = self.instance_id(), ("KV", "Node", "Service", "Check")
+        verbs = ("set", "set", "get", "delete", "cas")
+        steps = self.one(
+            [("Service", "set"), ("Check", "set")],
+            [(self.one(*kinds), "get")],
+            [(self.one(*kinds), self.one(*verbs)) for _ in range(self.one(1, 2, 3))],
         )
-        return [self._operation(kind, self.one(*verbs), service_id) for kind in kinds]
+        return [self._operation(kind, verb, service_id) for kind, verb in steps]
 
     def _operation(self, kind: str, verb: str, service_id: str) -> Json:
         if kind == "KV":
@@ -112,7 +113,8 @@ class Draw:
             more = {"Verb": self.one(verb, *others), "Key": self.key(), "Session": self.session()}
             return {kind: more}
         if kind == "Node":
-            row = self.one(self.node_row(), self.node_row(), {"ID": self.node_id()})
+            named = {"ID": self.node_id()}
+            row = self.one(self.node_row(), self.node_row(), {}) | self.one({}, named, named)
             return {kind: {"Verb": verb, "Node": row}}
         row = self.instance() | {"ID": service_id} if kind == "Service" else self.check(service_id)
         return {kind: {"Verb": verb, "Node": self.node(), kind: row}}
@@ -125,7 +127,7 @@ class Draw:
         row = self.instance("Name")
         if "Kind" not in row and self.rng.random() < 0.3:
             row["Connect"] = {"SidecarService": {"Port": 82, "Check": self.local_check()}}
-        return row | {"Checks": self.some(self.local_check, 1)}
+        return row | {"Checks": self.some(lambda: self.local_check(self.instance_id()))}
 
     def node_sync(self) -> Json:
         node, row = self.node(), self.instance()
@@ -313,9 +315,11 @@ _QUERIES: dict[str, Callable[[Draw], str]] = {
 }
 #: Requests of a round for the routes whose bodies have most combinations.
 _COUNTS = {
-    "PUT /v1/txn": 50,
+    "PUT /v1/txn": 120,
+    "PUT /v1/mesh/rollouts/{service}/resume": 3,
+    "PUT /v1/mesh/rollouts/{service}": 3,
     "PUT /v1/catalog/register": 20,
-    "PUT /v1/agent/service/register": 20,
+    "PUT /v1/agent/service/register": 40,
     "PUT /v1/agent/check/register": 8,
     "PUT /v1/internal/node-sync": 4,
     "PUT /v1/config": 4,

@@ -52,7 +52,7 @@ async def test_every_write_has_a_generator():
 async def test_a_token_changes_only_rows_that_it_may_write():
     """A refused request is no log entry, and no response has the content of a hidden row."""
     done, refused = set(), set()
-    for seed in range(max(examples(24), 12)):
+    for seed in range(max(examples(20), 12)):
         rules = Rules.random(Random(seed))
         async with world(rules) as made:
             state, before = made.registry.machine.state, tables(made)
@@ -190,7 +190,7 @@ def normalised(request: Request, response: Response) -> tuple[int, Any]:
 
 async def test_responses_are_those_of_a_registry_without_the_hidden_rows():
     done, refused = set(), set()
-    for seed in range(max(examples(16), 5)):
+    for seed in range(max(examples(12), 5)):
         rules = Rules.random(Random(seed))
         async with world(rules) as made, world(rules, with_hidden=False) as bare:
             for request in requests(draw_for(seed, rules, made), made.routes()):
