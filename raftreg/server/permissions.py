@@ -25,7 +25,7 @@ from raftreg.core.config.entries import (
 )
 from raftreg.core.config.entry_rules import ONLY_NAMES
 from raftreg.core.config.entry_table import referenced_services
-from raftreg.http.access import UNCHECKED, Authorization
+from raftreg.http.access import UNCHECKED, Authorization, authorization_of
 from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.early_refusal import refuse_early
 from raftreg.http.params import DEFAULT_READ, ReadOptions
@@ -47,6 +47,8 @@ async def require_by_state(
     request: web.Request,
     require: Callable[[Authorization], None],
     options: ReadOptions = DEFAULT_READ,
+    *,
+    is_likely: bool = False,
 ) -> None:
     """Check a write whose permission depends on the present rows.
 
@@ -58,19 +60,20 @@ async def require_by_state(
         request: The request.
         require: Checks the permissions of a caller against the present state.
         options: How new the state must be.
+        is_likely: The caller has the permission for the names in the request. It is then checked
+            only after the wait.
 
     Raises:
         AclNotFound, PermissionDenied: The request is refused.
         NoLeader: No majority confirmed the state in time.
     """
-    caller = WaitingCaller(request)
-    access = caller.check()
+    access = authorization_of(request)
     if access is UNCHECKED:
         return
-    if access.rights is not EVERYTHING:  # audit mode counts each denial once
+    if access.rights is not EVERYTHING and not is_likely:  # audit mode counts each denial once
         require(access)
     await reads.ready(options)
-    require(caller.check())
+    require(WaitingCaller(request).check())
 
 
 def unwritten_head(reads: Reads) -> bytes:

@@ -15,7 +15,6 @@ from raftreg.errors import NotFound
 from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
 from raftreg.http.early_refusal import refuse_early, writes_on_node
 from raftreg.http.operation import DATACENTER, Param, operation
-from raftreg.http.params import DEFAULT_READ, Consistency, ReadOptions
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TRUE, Reply
 from raftreg.model import Status
@@ -29,13 +28,11 @@ from raftreg.server.json.catalog import (
     CatalogRegistrationBody,
     catalog_deregistration,
     catalog_registration,
-    datacenter_of,
 )
 from raftreg.server.permissions import require_by_state, unwritten_head
-from raftreg.server.spelling import as_stored
+from raftreg.server.spelling import as_stored, respelled
 from raftreg.server.writes import write_head
 
-_OWN_STATE = ReadOptions(consistency=Consistency.STALE)
 _STATUSES = {"pass": Status.PASSING, "warn": Status.WARNING, "fail": Status.CRITICAL}
 
 
@@ -70,18 +67,26 @@ class Catalog(Endpoints):
     )
     async def register(self, request: web.Request) -> Reply:
         """Write a node, and the instance and checks in the body."""
-        body, access = await self._body(request), authorization_of(request)
+        body, access = await self._json_body(request), authorization_of(request)
+        fields = self._own_fields(request, body)
         if access is not UNCHECKED:
-            _refuse_early(access, Fields(body))
+            _refuse_early(access, fields)
         command = catalog_registration(body, datacenter=self._datacenter)
-        await self._require(request, lambda rows: rows.require_registration(command))
+        await self._require(
+            request,
+            lambda rows: rows.require_registration(command),
+            is_likely=command.service is not None,
+        )
         is_bare = command.service is None and not command.checks
         if is_bare and not access.rights.allows(Resource.NODE, command.node.name, Level.WRITE):
             # It only repeats the data of the node.
             return Reply(TRUE, head=unwritten_head(self._context.reads))
+        reads = self._context.reads
         # New nodes are common, and a certain leader knows all nodes without a confirmation.
-        lags = access is UNCHECKED and self._context.authorizer.lags()
-        stored = await as_stored(self._context.reads, command, DEFAULT_READ if lags else _OWN_STATE)
+        if access is UNCHECKED and self._context.authorizer.lags():
+            stored = await as_stored(reads, command)
+        else:
+            stored = respelled(reads.catalog(), command)
         outcome = await self._context.writes.run(request, stored)
         if command.service is not None:
             self._name_warnings.look_at(command.service.name)
@@ -97,31 +102,43 @@ class Catalog(Endpoints):
     )
     async def deregister(self, request: web.Request) -> Reply:
         """Delete an instance, a check, or a node with everything on it. It need not exist."""
-        command = catalog_deregistration(await self._body(request))
+        body = await self._json_body(request)
+        self._own_fields(request, body)
+        command = catalog_deregistration(body)
         await self._require(request, lambda rows: rows.require_deregistration(command))
-        options = DEFAULT_READ if authorization_of(request) is UNCHECKED else _OWN_STATE
-        stored = await as_stored(self._context.reads, command, options)
+        reads = self._context.reads
+        if authorization_of(request) is UNCHECKED:
+            stored = await as_stored(reads, command)
+        else:
+            stored = respelled(reads.catalog(), command)
         outcome = await self._context.writes.run(request, stored)
         return Reply(TRUE, head=write_head(outcome))
 
     async def _require(
-        self, request: web.Request, require: Callable[[CatalogPermissions], None]
+        self,
+        request: web.Request,
+        require: Callable[[CatalogPermissions], None],
+        *,
+        is_likely: bool = False,
     ) -> None:
         """Check permissions by the present catalog; see `require_by_state`."""
         reads = self._context.reads
         await require_by_state(
-            reads, request, lambda access: require(CatalogPermissions(access, reads.catalog()))
+            reads,
+            request,
+            lambda access: require(CatalogPermissions(access, reads.catalog())),
+            is_likely=is_likely,
         )
 
-    async def _body(self, request: web.Request) -> object:
-        """Return the parsed body of a write.
+    def _own_fields(self, request: web.Request, body: object) -> Fields:
+        """Return the fields of a write.
 
         Its datacenter and that of the query string must be this one.
         """
-        body = await self._json_body(request)
-        check_datacenter(datacenter_of(body), self._datacenter)
+        fields = Fields(body)
+        check_datacenter(fields.text("Datacenter"), self._datacenter)
         self._check_datacenter(request)
-        return body
+        return fields
 
     @operation(
         "Reports the status of a TTL check of a node without an agent",
@@ -154,10 +171,11 @@ class Catalog(Endpoints):
 
 def _refuse_early(access: Authorization, body: Fields) -> None:
     """Refuse a registration by the names in its body; see `refuse_early`."""
-    node, service = body.text("Node"), body.fields("Service")
+    service = body.fields("Service")
     if service is not None and (name := service.text("Service")):
         refuse_early(access, Resource.SERVICE, name)
-    checks = body.get("Check") or body.get("Checks")
+        return
+    node, checks = body.text("Node"), body.get("Check") or body.get("Checks")
     if node and checks and not writes_on_node(access, node):
         first = Fields(checks[0] if isinstance(checks, list) else checks, "Check")
         service_id = first.text("ServiceID")

@@ -33,7 +33,6 @@ from raftreg.http.access import (
     PermissionDenied,
     authorization_of,
 )
-from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import read_head_bytes
@@ -199,7 +198,7 @@ class Transactions(Endpoints):
         options = options_of(request, self._datacenter)
         body = await self._json_body(request)
         count_max = txn.operations_max(self._context.machine.state)
-        access = WaitingCaller(request).check()
+        access = authorization_of(request)
         operations = operations_of(body, self._datacenter, count_max, access.rights)
         if isinstance(operations, TxnResult):
             return _answer(request, operations, b"", pretty=options.pretty)

@@ -313,16 +313,13 @@ _QUERIES: dict[str, Callable[[Draw], str]] = {
     r"/ping": lambda d: f"node={d.node()}",
     r"GET /v1/(catalog|health)/.*": lambda d: d.one("", "cached", "stale"),
 }
-#: Requests of a round for the routes whose bodies have most combinations.
-_COUNTS = {
+#: Requests of a round: more for writes, and most for the bodies with most combinations.
+_COUNTS = dict.fromkeys(BODIES, 3) | {
     "PUT /v1/txn": 120,
-    "PUT /v1/mesh/rollouts/{service}/resume": 3,
-    "PUT /v1/mesh/rollouts/{service}": 3,
+    "PUT /v1/connect/intentions/{id}": 6,
     "PUT /v1/catalog/register": 20,
     "PUT /v1/agent/service/register": 40,
     "PUT /v1/agent/check/register": 8,
-    "PUT /v1/internal/node-sync": 4,
-    "PUT /v1/config": 4,
     "PUT /v1/health/external/{verb}/{node}/{check}": 6,
 }
 

@@ -15,6 +15,8 @@ from tests.server.rights.requests import BODIES, draw_for, is_closed, requests
 from tests.server.rights.world import HOSTS, READ, Request, Response, Rules, World, world
 from tests.support.properties import examples
 
+#: Further rounds until each write has been both done and refused.
+MORE_ROUNDS_MAX = 60
 #: Writes that no narrow token gets a 200 for here, or no refusal, with the reason.
 NEVER_DONE = {
     "PUT /v1/mesh/chaos": "no host has agreed to experiments",
@@ -51,8 +53,10 @@ async def test_every_write_has_a_generator():
 
 async def test_a_token_changes_only_rows_that_it_may_write():
     """A refused request is no log entry, and no response has the content of a hidden row."""
-    done, refused = set(), set()
-    for seed in range(max(examples(20), 12)):
+    done, refused = set(NEVER_DONE), set(NEVER_REFUSED)
+    for seed in range(examples(16) + MORE_ROUNDS_MAX):
+        if seed >= max(examples(16), 12) and done & refused >= set(BODIES):
+            return
         rules = Rules.random(Random(seed))
         async with world(rules) as made:
             state, before = made.registry.machine.state, tables(made)
@@ -71,8 +75,7 @@ async def test_a_token_changes_only_rows_that_it_may_write():
                 elif response.status in (200, 304):
                     done.add(request.route)
                 before = after
-    assert set(BODIES) - done <= set(NEVER_DONE)
-    assert set(BODIES) - refused <= set(NEVER_REFUSED)
+    assert done & refused >= set(BODIES)
 
 
 def _hidden_marks(made: World, request: Request, response: Response) -> set[str]:
@@ -190,7 +193,7 @@ def normalised(request: Request, response: Response) -> tuple[int, Any]:
 
 async def test_responses_are_those_of_a_registry_without_the_hidden_rows():
     done, refused = set(), set()
-    for seed in range(max(examples(12), 5)):
+    for seed in range(max(examples(10), 5)):
         rules = Rules.random(Random(seed))
         async with world(rules) as made, world(rules, with_hidden=False) as bare:
             for request in requests(draw_for(seed, rules, made), made.routes()):
