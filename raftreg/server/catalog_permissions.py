@@ -104,7 +104,7 @@ class _Rows:
         return node, self._catalog.stored_check_id(node, check_id)
 
     def _stored(self, node: str) -> str:
-        found = self._catalog.node_named(node)
+        found = None if node in self._catalog.nodes else self._catalog.node_named(node)
         return node if found is None else found.name
 
 

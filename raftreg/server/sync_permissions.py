@@ -15,6 +15,7 @@ import msgspec
 from raftreg.core.catalog import Catalog
 from raftreg.core.commands import NodeSync
 from raftreg.core.rows import written_services
+from raftreg.core.sizes import without_tags
 from raftreg.model import Check, ServiceInstance
 from raftreg.schema.node_sync import RefusedRow, check_key, service_key
 
@@ -104,6 +105,7 @@ class _Checks:
             if not why:
                 self.allowed.append(row)
                 continue
+            held = None if held is None else without_tags(held)
             self.refused.append(RefusedRow(key=key, reason=why, rule=_rule(name), check=held))
             if held is not None and command.full:
                 self.allowed.append(held)

@@ -19,7 +19,7 @@ from raftreg.clock import SystemClock
 from raftreg.config import ConsulSettings
 from raftreg.core.commands import SharedKeysSet
 from raftreg.core.shared_keys import SharedKeys
-from raftreg.server.api.shared_keys import PATH
+from raftreg.server.api.shared_keys import COPIES_MAX, PATH
 from tests.server.access_rig import by, token, turn_on
 from tests.server.conftest import Running, running
 from tests.server.test_delta_streams import EVENTS, stream
@@ -356,3 +356,9 @@ async def test_a_server_without_consuls_address_says_so(both: Both) -> None:
         client = RegistryClient([raftreg.url, both.raftreg.url], token="")
         async with client:
             assert await client.kv.put("a", b"1")
+
+
+async def test_a_request_copies_a_limited_number_of_keys(both: Both) -> None:
+    """All of them are written by one log entry."""
+    body = {"Deleted": ["k"] * (COPIES_MAX + 1)}
+    assert (await both.raftreg.ask("PUT", f"{PATH}/copies?cas=1", json=body))[0] == 413

@@ -91,3 +91,19 @@ def test_a_check_can_not_move_to_a_service_without_permission() -> None:
     found = permitted(sync, held, only("web"))  # type: ignore[arg-type]
     assert found.command.checks == ()
     assert [row.key for row in found.refused] == ["check c"]
+
+
+def test_a_refused_service_gives_no_right_to_the_instance_that_stays() -> None:
+    """The registry keeps `db` under this id, so a new check of it needs the permission for `db`."""
+    proxy = {"kind": "connect-proxy", "proxy": {"DestinationServiceName": "api"}}
+    row = replace(service("web"), id="db", **proxy)
+    sync = NodeSync(node=NODE, services=(row,), checks=(check("new", "db"),))
+    assert permitted(sync, catalog(service("db")), only("web")).command.checks == ()
+
+
+def test_a_refused_check_comes_back_without_the_tags_of_its_instance() -> None:
+    """They would be repeated for each check."""
+    held = catalog(replace(service("db"), tags=("large",)), service("api"), check("c", "db"))
+    sync = NodeSync(node=NODE, checks=(check("c", "api"),))
+    (refused,) = permitted(sync, held, only()).refused
+    assert (refused.check.service_id, refused.check.service_tags) == ("db", ())

@@ -37,6 +37,8 @@ PATH: Final = "/v1/internal/shared-keys"
 _COPIES: Final = f"{PATH}/copies"
 _BRIDGE_KEYS: Final = f"{RESERVED}bridge/"
 _PREFIXES_MAX: Final = 64
+#: Keys in one request to write or delete copies. A bridge sends far fewer.
+COPIES_MAX: Final = 1_024
 _INDEX_MAX: Final = 1 << 53  #: JavaScript's numbers are exact up to here
 
 
@@ -102,6 +104,8 @@ class SharedKeyRoutes(Endpoints):
         """Write copies of Consul's keys; false if the owners have changed since `?cas`."""
         _require_all(request)
         copies = await self._decoded(request, KeyCopies)
+        if len(copies.written) + len(copies.deleted) > COPIES_MAX:
+            raise TooLarge(f"a request may copy or delete at most {COPIES_MAX} keys")
         if any(len(row.value) > KV_VALUE_BYTES_MAX for row in copies.written):
             raise TooLarge(f"a value may have at most {KV_VALUE_BYTES_MAX} bytes")
         command = KeysCopy(copies=copies, **_indexes(request))

@@ -95,7 +95,7 @@ class Observations:
 
     def places(self, wanted: Experiment) -> list[Place]:
         """Return the instances that the fault may hit now, in order."""
-        places = []
+        victims = []
         for entry in instances(self._machine.state, wanted.service):
             row = entry.service
             each = msgspec.structs.replace(wanted, node=row.node, instance=row.id)
@@ -105,11 +105,13 @@ class Observations:
                 and host is not None
                 and wanted.fault.kind.value in host.faults
                 and is_able(each, host)
-                and spare(self._machine.state, each) >= 0
             )
             if may_be_hit:
-                places.append((row.node, row.id))
-        return sorted(places)
+                victims.append(each)
+        # Each of them is healthy, so each leaves the same number of healthy instances.
+        if not victims or spare(self._machine.state, victims[0]) < 0:
+            return []
+        return sorted((each.node, each.instance) for each in victims)
 
     def _heard(self, report: Report) -> None:
         """Keep the rows about followed services. Runs in the thread of `records`."""

@@ -589,3 +589,13 @@ async def test_all_experiments_end_by_one_request_with_an_id(timed):
 async def test_a_permission_for_another_spelling_hits_nothing(stage):
     """Reads find services in any letter case; permissions are for one name."""
     await stage.start(404, Service="API")
+
+
+async def test_choosing_an_instance_counts_the_healthy_ones_once(stage, monkeypatch):
+    """Counting them for each instance takes seconds for a large service."""
+    counted = []
+    monkeypatch.setattr(
+        "raftreg.server.chaos.observations.spare", lambda *asked: counted.append(asked) or 0
+    )
+    await stage.start()
+    assert len(counted) == 1
