@@ -68,6 +68,16 @@ def start(steps: Steps[_T]) -> _T | asyncio.Future[_T]:
     return _add(steps)
 
 
+def at_once(steps: Steps[_T]) -> _T:
+    """Run all steps of a job that is known to be short."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        result: _T = end.value
+        return result
+
+
 async def finish(steps: Steps[_T]) -> _T:
     """Run a job to its end; see `start` for the errors."""
     return await awaited(start(steps))

@@ -27,12 +27,14 @@ from raftreg.core.catalog import Catalog
 from raftreg.dns.collect import Collector, Draft, Zone
 from raftreg.dns.external_data import NO_EXTERNAL_DATA, ExternalData, NeedsData, QueryKey
 from raftreg.dns.fit import fit
+from raftreg.slices import Steps, at_once
 
 HEADER_BYTES = 12
 _QR, _OPCODE, _RD = 0x80, 0x78, 0x01  # bits of the third byte
 EDNS_PAYLOAD_BYTES = 4096  #: largest datagram that this server accepts, sent in OPT
 PLAIN_BYTES_MAX = 512  #: a UDP answer to a client without EDNS0 (RFC 1035, 4.2.1)
 STREAM_BYTES_MAX = 65_535
+_RECORD_BYTES_MIN = 16  #: an A record
 
 
 class Transport(enum.Enum):
@@ -47,6 +49,12 @@ class Forward(msgspec.Struct, frozen=True):
 
     query: bytes
     servfail: bytes
+
+
+class LongAnswer(msgspec.Struct, frozen=True):
+    """An answer with many records, which is made in slices."""
+
+    steps: Steps[bytes | NeedsData]
 
 
 class Answerer:
@@ -78,7 +86,7 @@ class Answerer:
         view: Catalog,
         transport: Transport,
         external: ExternalData = NO_EXTERNAL_DATA,
-    ) -> bytes | Forward | NeedsData | None:
+    ) -> bytes | Forward | NeedsData | LongAnswer | None:
         """Answer one query.
 
         Args:
@@ -89,8 +97,8 @@ class Answerer:
 
         Returns:
             The whole reply; `Forward` for a query of another domain; `NeedsData` when external
-                lookups are needed first (never if `external.final`); None when the query deserves
-                no reply.
+                lookups are needed first (never if `external.final`); `LongAnswer` for a large
+                service; None when the query deserves no reply.
         """
         message = read_query(query)
         if not isinstance(message, dns.message.Message):
@@ -115,8 +123,7 @@ class Answerer:
         message = read_query(query)
         if not isinstance(message, dns.message.Message):
             return reply
-        client_bytes_max = message.payload if message.edns >= 0 else None
-        bytes_max, _ = limits(self._settings, transport, client_bytes_max)
+        bytes_max, _ = self._limits(message, transport)
         if len(reply) <= bytes_max:
             return reply
         short = self._bare(message, dns.rcode.NOERROR)
@@ -152,20 +159,28 @@ class Answerer:
         view: Catalog,
         transport: Transport,
         external: ExternalData,
-    ) -> bytes | Forward | NeedsData:
+    ) -> bytes | Forward | NeedsData | LongAnswer:
         """Answer a well-formed query. See `answer` for the result."""
         question = message.question[0]
         if question.rdtype in (dns.rdatatype.AXFR, dns.rdatatype.IXFR):
             return self._bare(message, dns.rcode.NOTIMP).to_wire()
         recursive = self._recursive and bool(message.flags & dns.flags.RD)
+        bytes_max, answers_max = self._limits(message, transport)
         draft = self._collector.collect(
-            question.name, question.rdtype, view, external, recursive=recursive
+            question.name,
+            question.rdtype,
+            view,
+            external,
+            recursive=recursive,
+            answers_max=min(answers_max, bytes_max // _RECORD_BYTES_MIN),
         )
         if draft is None:
             return self._other_domain(query, message, recursive=recursive)
-        if draft.missing and not external.final:
-            return NeedsData(tuple(draft.missing), _subnet_address(message))
-        return self._fitted(message, draft, transport, external)
+        steps = self._fitted(message, draft, transport, external)
+        return at_once(steps) if draft.rest is None else LongAnswer(steps)
+
+    def _limits(self, message: dns.message.Message, transport: Transport) -> tuple[int, int]:
+        return limits(self._settings, transport, message.payload if message.edns >= 0 else None)
 
     def _fitted(
         self,
@@ -173,11 +188,14 @@ class Answerer:
         draft: Draft,
         transport: Transport,
         external: ExternalData,
-    ) -> bytes:
-        """Render a draft within the limits of the transport.
+    ) -> Steps[bytes | NeedsData]:
+        """Complete a draft, and render it within the limits of the transport.
 
         A UDP reply that leaves out answers gets the TC flag, if the settings ask for it.
         """
+        yield from draft.rest or ()
+        if draft.missing and not external.final:
+            return NeedsData(tuple(draft.missing), _subnet_address(message))
         tailored = any(isinstance(ask, QueryKey) for ask in external.queries)
         if draft.failed:
             return self._bare(message, dns.rcode.SERVFAIL).to_wire()
@@ -187,9 +205,8 @@ class Answerer:
         reply.authority = draft.authority
         if not draft.answers:
             reply.authority.append(self.soa(message.question[0].name))
-        client_bytes_max = message.payload if message.edns >= 0 else None
-        bytes_max, answers_max = limits(self._settings, transport, client_bytes_max)
-        fitted = fit(
+        bytes_max, answers_max = self._limits(message, transport)
+        fitted = yield from fit(
             reply,
             draft.answers,
             draft.extras,

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import islice
 from random import Random
 from typing import assert_never
 
@@ -26,7 +28,7 @@ from raftreg.dns.external_data import (
     QueryKey,
     host_key,
 )
-from raftreg.dns.lookup import CatalogLookup, Row, is_served
+from raftreg.dns.lookup import CatalogLookup, Row, canonical, is_served
 from raftreg.dns.question import (
     AddressName,
     Apex,
@@ -48,6 +50,11 @@ from raftreg.model import SERVER_SERVICE, Node
 
 NAME_SERVERS_MAX = 3
 CNAME_CHAIN_MAX = 3
+#: Records that are made at once. The others are left to `Draft.rest`.
+AT_ONCE_MAX = 96
+#: Instances that are looked up in the time of one record.
+_ROWS_OF_RECORD = 16
+REVERSE_NAMES_MAX = 64
 
 A, AAAA, ANY = dns.rdatatype.A, dns.rdatatype.AAAA, dns.rdatatype.ANY
 SRV, TXT, NS, SOA, PTR = (
@@ -74,6 +81,8 @@ class Draft:
         topics: The records stay the same while none of these topics changes; None: they also depend
             on external data, or are not worth caching.
         shuffles: The order of the answers is random.
+        work: Work so far, in records.
+        rest: Steps that complete a long draft (`raftreg.slices`); None if it is complete.
     """
 
     def __init__(self, aliases: int = 0) -> None:
@@ -87,11 +96,14 @@ class Draft:
         self.missing: dict[LookupKey, None] = {}
         self.topics: tuple[Topic, ...] | None = None
         self.shuffles = False
+        self.work = 0
+        self.rest: Iterator[None] | None = None
 
     def add(self, answer: dns.rrset.RRset, *extras: dns.rrset.RRset) -> None:
         """Add an answer with its additional records."""
         self.answers.append(answer)
         self.extras.append(list(extras))
+        self.work += 1 + len(extras) // 2
 
 
 class ServiceTtls:
@@ -140,6 +152,7 @@ class Question(msgspec.Struct, frozen=True):
         external: Results of external lookups.
         zone: The zone of the name; names in the answer are in the same zone.
         recursive: Recursors may be asked for the addresses of host names in other domains.
+        answers_max: No more answers than these can be sent, so one more is enough.
     """
 
     name: dns.name.Name
@@ -148,6 +161,7 @@ class Question(msgspec.Struct, frozen=True):
     external: ExternalData
     zone: Zone
     recursive: bool
+    answers_max: int
 
     def of(self, name: dns.name.Name, rdtype: dns.rdatatype.RdataType) -> Question:
         """Return the same question for another name and type."""
@@ -199,12 +213,13 @@ class Collector:
         external: ExternalData,
         *,
         recursive: bool,
+        answers_max: int = sys.maxsize,
     ) -> Draft | None:
         """Collect the records for a question; None when it belongs to another domain.
 
         A draft without answers still needs the SOA record of its zone.
         """
-        question = Question(name, rdtype, view, external, self.zone(name), recursive)
+        question = Question(name, rdtype, view, external, self.zone(name), recursive, answers_max)
         draft = Draft()
         return draft if self._collect(draft, question) else None
 
@@ -290,17 +305,51 @@ class Collector:
     def _add_instances(self, draft: Draft, question: Question, rows: list[Row], ttl_s: int) -> None:
         """Answer with these instances, in this order. Without any, the name does not exist."""
         draft.exists = bool(rows)
-        if question.rdtype == SRV:
-            for row, target in _srv_targets(question, rows):
+        draft.work += len(rows) // _ROWS_OF_RECORD
+        add = self._add_srvs if question.rdtype == SRV else self._add_addresses
+        steps = add(draft, question, rows, ttl_s)
+        for count, _ in enumerate(steps):
+            if max(draft.work, count // 2) > AT_ONCE_MAX:
+                draft.rest = steps
+                return
+
+    def _add_srvs(
+        self, draft: Draft, question: Question, rows: list[Row], ttl_s: int
+    ) -> Iterator[None]:
+        """Add an SRV record for each instance, in steps.
+
+        Of those with the same node, address and port, only the one with the highest weight counts.
+        """
+        found: dict[object, Row] = {}
+        for row in rows:
+            instance, node, _ = row
+            key = (canonical(instance.address or node.address), instance.port, node.name)
+            if key not in found or _weight(row) > _weight(found[key]):
+                found[key] = row
+        for row in found.values():
+            target = question.zone.namer.target(row[0], row[1], question.name)
+            if target is not None:
                 self._add_srv(draft, question, row, target, ttl_s)
-            return
+            if len(draft.answers) > question.answers_max:
+                return
+            yield
+
+    def _add_addresses(
+        self, draft: Draft, question: Question, rows: list[Row], ttl_s: int
+    ) -> Iterator[None]:
+        """Add each address of the instances once, in steps; without any, one host name."""
         aliases: list[dns.name.Name] = []
-        for target in _targets(question, rows):
-            if target.address is None:
+        seen: set[IPAddress] = set()
+        for instance, node, _ in rows:
+            yield
+            target = question.zone.namer.target(instance, node, question.name)
+            if target is not None and target.address is None:
                 aliases.append(target.name)
-            else:
+            elif target is not None and target.address and target.address not in seen:
+                seen.add(target.address)
                 self._add_address(draft, question, target.address, ttl_s)
-                if 0 < self._settings.a_record_limit <= len(draft.answers):
+                count = len(draft.answers)
+                if count > question.answers_max or 0 < self._settings.a_record_limit <= count:
                     return
         if aliases and not draft.answers and question.rdtype in (A, AAAA, ANY):
             # A name has one CNAME or none (RFC 1034, 3.6.2); addresses are the better answer.
@@ -319,7 +368,7 @@ class Collector:
 
         A name that was looked up already is preferred, or each round would need another lookup.
         """
-        for alias in aliases:
+        for alias in aliases if question.external.hosts else ():
             for rdtype in (A, AAAA):
                 if question.external.hosts.get(host_key(alias, rdtype)):
                     return alias
@@ -384,7 +433,8 @@ class Collector:
                     inner = msgspec.structs.replace(question.of(name, rdtype), zone=zone)
                     self._collect(nested, inner)
                     draft.missing.update(nested.missing)
-                    found.extend(nested.answers)
+                    draft.work += nested.work
+                    found.extend(nested.answers)  # of a large service only the first ones
             return _without_duplicates(found)
         for rdtype in rdtypes:
             key = host_key(name, rdtype)
@@ -440,10 +490,10 @@ class Collector:
         namer = self._main.namer
         nodes = self._catalog_lookup.nodes_at(question.view, address)
         if nodes:
-            targets = [namer.of_node(one) for one in nodes]
+            targets = [namer.of_node(one) for one in islice(nodes, REVERSE_NAMES_MAX)]
         else:
             services = self._catalog_lookup.services_at(question.view, address)
-            targets = [namer.of_service(one) for one in services]
+            targets = [namer.of_service(one) for one in islice(services, REVERSE_NAMES_MAX)]
         names = [target for target in targets if target is not None]
         if question.rdtype in (PTR, ANY):
             for target in names:
@@ -492,32 +542,6 @@ def _without_duplicates(found: Iterable[dns.rrset.RRset]) -> list[dns.rrset.RRse
 def _query_key(lookup: QueryName | IngressName) -> QueryKey:
     kind = LookupKind.QUERY if isinstance(lookup, QueryName) else LookupKind.INGRESS
     return QueryKey(lookup.name, kind)
-
-
-def _targets(question: Question, rows: Iterable[Row]) -> Iterator[records.Target]:
-    """Yield the locations of the instances, each address or host name once."""
-    seen: set[object] = set()
-    for instance, node, _ in rows:
-        target = question.zone.namer.target(instance, node, question.name)
-        if target is not None and (where := target.address or target.name) not in seen:
-            seen.add(where)
-            yield target
-
-
-def _srv_targets(question: Question, rows: Iterable[Row]) -> Iterable[tuple[Row, records.Target]]:
-    """Return the instances with their locations.
-
-    Of those with the same node, address and port, only the one with the highest weight counts.
-    """
-    found: dict[object, tuple[Row, records.Target]] = {}
-    for row in rows:
-        instance, node, _ = row
-        target = question.zone.namer.target(instance, node, question.name)
-        if target is not None:
-            key = (target.address or target.name, instance.port, node.name)
-            if key not in found or _weight(row) > _weight(found[key][0]):
-                found[key] = (row, target)
-    return found.values()
 
 
 def _weight(row: Row) -> int:

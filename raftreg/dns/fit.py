@@ -6,7 +6,8 @@ Additional records are dropped first, then answers from the end.
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import Any
 
 import dns.exception
@@ -17,6 +18,8 @@ import dns.rdatatype
 import dns.renderer
 import dns.rrset
 import msgspec
+
+from raftreg.slices import Steps
 
 
 class Fitted(msgspec.Struct, frozen=True):
@@ -40,8 +43,8 @@ def fit(
     answers_max: int,
     *,
     compress: bool = True,
-) -> Fitted:
-    """Render as many answers as fit.
+) -> Steps[Fitted]:
+    """Render as many answers as fit, a record in each step.
 
     Args:
         reply: Reply with its question, authority and OPT; the other sections are set here.
@@ -55,41 +58,45 @@ def fit(
     """
     total = min(len(answers), answers_max)
 
-    def rendered(count: int, *, with_txt: bool, with_extras: bool = True) -> bytes | None:
+    def rendered(count: int, *, with_txt: bool, with_extras: bool = True) -> Steps[bytes | None]:
         """Render the first `count` answers; None if the message is too large."""
         reply.answer = list(answers[:count])
-        more = (
-            [*additional, *(one for part in extras[:count] for one in part)] if with_extras else []
-        )
-        reply.additional = list(
-            {
-                (one.name, one.rdtype, one[0]): one
-                for one in more
-                if with_txt or one.rdtype != dns.rdatatype.TXT
-            }.values()
-        )
-        return _rendered(reply, bytes_max, compress=compress)
+        more = chain(additional, *extras[:count]) if with_extras else ()
+        reply.additional = yield from _unique(more, with_txt=with_txt)
+        return (yield from _rendered(reply, bytes_max, compress=compress))
 
-    packet = rendered(total, with_txt=True) or rendered(total, with_txt=False)
+    packet = (yield from rendered(total, with_txt=True)) or (
+        yield from rendered(total, with_txt=False)
+    )
     if packet is not None:
         return Fitted(packet, total < len(answers))
     low, best = 0, None
     high = total
     while low < high:  # binary search: `low` answers fit
         middle = (low + high + 1) // 2
-        found = rendered(middle, with_txt=False)
+        found = yield from rendered(middle, with_txt=False)
         if found is None:
             high = middle - 1
         else:
             low, best = middle, found
     if best is None:  # no answer fits with its additional records
-        best = rendered(min(total, 1), with_txt=False, with_extras=False)
-        best = best or rendered(0, with_txt=False, with_extras=False)
+        best = yield from rendered(min(total, 1), with_txt=False, with_extras=False)
+        best = best or (yield from rendered(0, with_txt=False, with_extras=False))
     if best is None:
         reply.authority = []
-        best = rendered(0, with_txt=False, with_extras=False)
+        best = yield from rendered(0, with_txt=False, with_extras=False)
     assert best is not None  # a question has 271 bytes at most, and 512 always fit
     return Fitted(best, True)
+
+
+def _unique(records: Iterable[dns.rrset.RRset], *, with_txt: bool) -> Steps[list[dns.rrset.RRset]]:
+    """Return each record once."""
+    found = {}
+    for one in records:
+        if with_txt or one.rdtype != dns.rdatatype.TXT:
+            found[one.name, one.rdtype, one[0]] = one
+        yield
+    return list(found.values())
 
 
 _Renderer: Any = dns.renderer.Renderer  # its methods carry no types
@@ -102,7 +109,7 @@ class _NoNames(dict[dns.name.Name, int]):
         del name, offset
 
 
-def _rendered(reply: dns.message.Message, bytes_max: int, *, compress: bool) -> bytes | None:
+def _rendered(reply: dns.message.Message, bytes_max: int, *, compress: bool) -> Steps[bytes | None]:
     """Render the message; None when it is too large."""
     renderer: Any = _Renderer(reply.id, reply.flags, bytes_max)
     if not compress:
@@ -113,6 +120,7 @@ def _rendered(reply: dns.message.Message, bytes_max: int, *, compress: bool) -> 
         for number, section in enumerate((reply.answer, reply.authority, reply.additional), 1):
             for rrset in section:
                 renderer.add_rrset(number, rrset)
+                yield
         if reply.opt is not None:
             renderer.add_opt(reply.opt)
     except dns.exception.TooBig:

@@ -6,7 +6,7 @@ The tables by address are computed on first use after a change of nodes or insta
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Generic, TypeVar
 
 from raftreg.core.catalog import Catalog
@@ -16,6 +16,7 @@ from raftreg.dns.question import IPAddress
 from raftreg.model import Node, ServiceInstance, Status
 
 T = TypeVar("T")
+_NamesByAddress = dict[str, dict[str, None]]
 
 #: Consul's names for the tagged addresses that hold a virtual address.
 VIRTUAL_TAGS = frozenset({"virtual", "consul-virtual"})
@@ -81,13 +82,13 @@ class CatalogLookup:
         found = [one for one in map(as_ip, sorted(texts)) if one is not None]
         return found if rows else None
 
-    def nodes_at(self, view: Catalog, address: IPAddress) -> list[str]:
+    def nodes_at(self, view: Catalog, address: IPAddress) -> Collection[str]:
         """Return the names of the nodes with this address."""
-        return self._node_of.get(view).get(address, [])
+        return self._node_of.get(view).get(str(address), ())
 
-    def services_at(self, view: Catalog, address: IPAddress) -> list[str]:
+    def services_at(self, view: Catalog, address: IPAddress) -> Collection[str]:
         """Return the names of the services that have an instance with this address of its own."""
-        return self._service_of.get(view).get(address, [])
+        return self._service_of.get(view).get(str(address), ())
 
 
 def is_served(status: Status, *, only_passing: bool) -> bool:
@@ -128,23 +129,22 @@ def as_ip(text: str) -> IPAddress | None:
         return None
 
 
-def _nodes_by_address(view: Catalog) -> dict[IPAddress, list[str]]:
-    """Return the names of nodes by IP address. Nodes with a host name as address are left out."""
-    found: dict[IPAddress, list[str]] = {}
-    for node in view.nodes.values():
-        address = as_ip(node.address)
-        if address is not None:
-            found.setdefault(address, []).append(node.name)
-    return found
+def canonical(address: str) -> str:
+    """Return the same text for all forms of an address or a host name."""
+    return str(as_ip(address) or address) if ":" in address else address.lower().rstrip(".")
 
 
-def _services_by_address(view: Catalog) -> dict[IPAddress, list[str]]:
-    """Return the names of services by the IP addresses that their instances have of their own."""
-    found: dict[IPAddress, list[str]] = {}
-    for instance in view.all_services():
-        address = as_ip(instance.address)
-        if address is not None:
-            names = found.setdefault(address, [])
-            if instance.name not in names:
-                names.append(instance.name)
+def _nodes_by_address(view: Catalog) -> _NamesByAddress:
+    return _by_address((node.address, node.name) for node in view.nodes.values())
+
+
+def _services_by_address(view: Catalog) -> _NamesByAddress:
+    """Return the names of services by the addresses that their instances have of their own."""
+    return _by_address((row.address, row.name) for row in view.all_services() if row.address)
+
+
+def _by_address(pairs: Iterable[tuple[str, str]]) -> _NamesByAddress:
+    found: _NamesByAddress = {}
+    for address, name in pairs:
+        found.setdefault(canonical(address), {})[name] = None
     return found

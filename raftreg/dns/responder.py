@@ -20,7 +20,7 @@ from prometheus_client.registry import Collector
 from raftreg.clock import Clock
 from raftreg.config import DnsSettings
 from raftreg.core.catalog import Catalog
-from raftreg.dns.answer import HEADER_BYTES, Answerer, Forward, Transport
+from raftreg.dns.answer import HEADER_BYTES, Answerer, Forward, LongAnswer, Transport
 from raftreg.dns.backends import Backends, QueryAnswer
 from raftreg.dns.external_data import (
     FAILED,
@@ -32,9 +32,10 @@ from raftreg.dns.external_data import (
     NeedsData,
     QueryKey,
 )
-from raftreg.dns.fastpath.packets import PacketCache
+from raftreg.dns.fastpath.packets import NotReady, PacketCache
 from raftreg.dns.recursor import Recursors
 from raftreg.errors import RaftregError
+from raftreg.slices import Busy, finish
 
 ROUNDS_MAX = 3  #: rounds of external lookups for one answer
 QUERY_DEADLINE_S = 5.0  #: the timeout of most resolvers
@@ -49,8 +50,20 @@ class StaleView(msgspec.Struct, frozen=True):
     """The view is too old: its age has to be confirmed by the leader before it is used."""
 
 
+class Records(msgspec.Struct, frozen=True):
+    """The fast path is making the records of a large service.
+
+    Attributes:
+        ready: See `NotReady`.
+        since: Index of the view when the query arrived.
+    """
+
+    ready: asyncio.Future[bool]
+    since: int
+
+
 #: Reasons why a query can't be answered at once.
-Pending = Forward | NeedsData | StaleView
+Pending = Forward | NeedsData | StaleView | LongAnswer | Records
 
 
 class ClientQuery(msgspec.Struct, frozen=True):
@@ -139,13 +152,19 @@ class Responder:
     def answer_later(self, request: ClientQuery, pending: Pending) -> asyncio.Task[None] | None:
         """Answer a query that needs external lookups.
 
-        When too many queries wait already, SERVFAIL is sent at once.
+        When too many queries wait already, SERVFAIL is sent at once; or the former records of a
+        large service, while its new ones are being made.
 
         Returns:
             The task that sends the answer; None when it has been sent.
         """
         if len(self._tasks) >= self._settings.recursions_max:
-            self._send(request, self.servfail(request.query, request.transport))
+            former = None
+            if isinstance(pending, Records):
+                former = self._by_transport[request.transport].prepared(request.query, 0)
+            if not isinstance(former, bytes):
+                former = self.servfail(request.query, request.transport)
+            self._send(request, former)
             return None
         task = self._group.create_task(self._finish(request, pending))
         self._tasks.add(task)
@@ -232,13 +251,31 @@ class Responder:
                     external = await self._look_up_all(found.keys, external, source)
                     external = msgspec.structs.replace(external, final=rounds == ROUNDS_MAX)
                 case Forward():
-                    reply = await self.recursors.ask(found.query, transport)
-                    if reply is None:
-                        return found.servfail
-                    return self._answerer.truncated(query, reply, transport)
+                    return await self._forward(found, transport)
+                case LongAnswer() | Records():
+                    found = await self._long(request, found)
+                    if found is not None:
+                        continue
                 case _:
                     return found
             found = self._answerer.answer(query, self._view(), transport, external)
+
+    async def _forward(self, forward: Forward, transport: Transport) -> bytes:
+        """Return the reply of a recursor."""
+        reply = await self.recursors.ask(forward.query, transport)
+        if reply is None:
+            return forward.servfail
+        return self._answerer.truncated(forward.query, reply, transport)
+
+    async def _long(
+        self, request: ClientQuery, pending: LongAnswer | Records
+    ) -> bytes | Pending | None:
+        """Wait for work in slices. None: the fast path can't answer after all."""
+        if isinstance(pending, LongAnswer):
+            return await finish(pending.steps)
+        if not await asyncio.shield(pending.ready):
+            return None
+        return self._by_transport[request.transport].prepared(request.query, pending.since)
 
     async def _look_up_all(
         self, keys: tuple[LookupKey, ...], external: ExternalData, source_address: str
@@ -318,11 +355,22 @@ class TransportResponder:
             found = self._packets.get(query, view) or self._answerer.answer(
                 query, view, self._transport
             )
+        except NotReady as records:
+            return Records(records.ready, view.index)
+        except Busy:
+            found = _servfail(query)
         except Exception:  # noqa: BLE001 (a bug must not stop the DNS server)
             found = self._responder.internal_error(query, self._transport)
         if isinstance(found, bytes):
             self._counts[found[3] & RCODE] += 1
         return found
+
+    def prepared(self, query: bytes, since: int) -> bytes | Records | None:
+        """Ask the fast path again for a query that has waited; see `PacketCache.get`."""
+        try:
+            return self._packets.get(query, self._view(), since)
+        except NotReady as records:
+            return Records(records.ready, since)
 
 
 def _servfail(query: bytes) -> bytes | None:

@@ -15,11 +15,11 @@ from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
 from raftreg.model import Node, ServiceInstance
 from raftreg.schema.config_body import config_entry
+from raftreg.slices import at_once
 from raftreg_agent.mesh.compile import Compiler, ProxyContext
 from tests.agent.entry_values import entries
 from tests.core.registry_rig import Registry
 from tests.support.properties import examples
-from tests.support.waiting import at_once
 
 NODE = Node(name="n1", address="10.0.0.1")
 SIDECAR = ServiceInstance(

@@ -21,10 +21,10 @@ from raftreg.mesh.proxy_config import (
     read_config,
 )
 from raftreg.model import ConfigEntry, Node, ServiceInstance
+from raftreg.slices import at_once
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
 from raftreg_agent.mesh.ignored_settings import ignored_settings
 from tests.core.registry_rig import Registry
-from tests.support.waiting import at_once
 
 HERE = Node(name="here", address="10.0.0.9", datacenter="dc1", meta={"zone": "z9"})
 API = "api.default.default.dc1"

@@ -6,7 +6,9 @@ from typing import Any
 
 from raftreg.core.catalog import Catalog
 from raftreg.core.delta import CatalogDelta
+from raftreg.dns.answer import LongAnswer
 from raftreg.model import Check, Node, ServiceInstance, Status, Weights
+from raftreg.slices import at_once
 
 
 class Builder:
@@ -95,3 +97,8 @@ def sample() -> Builder:
     built.service("n1", "Mixed-Case", port=7)
     built.service("n2", "consul", port=8300)
     return built
+
+
+def completed(found):
+    """Return the result of `Answerer.answer`, with all slices of a long one done."""
+    return at_once(found.steps) if isinstance(found, LongAnswer) else found

@@ -15,7 +15,7 @@ import pytest
 from raftreg.config import DnsSettings
 from raftreg.dns.answer import Answerer, Forward, Transport
 from raftreg.model import Status, Weights
-from tests.dns.catalogs import Builder, sample
+from tests.dns.catalogs import Builder, completed, sample
 
 WALL_S = 1_700_000_000.0
 
@@ -36,7 +36,7 @@ def ask(
 ) -> dns.message.Message:
     """Asks once; over TCP, where nothing is cut."""
     message = dns.message.make_query(name, rdtype, **query)
-    reply = (by or answerer()).answer(message.to_wire(), built.catalog, transport)
+    reply = completed((by or answerer()).answer(message.to_wire(), built.catalog, transport))
     assert isinstance(reply, bytes)
     read = dns.message.from_wire(reply)
     assert message.is_response(read)
@@ -262,7 +262,7 @@ def test_udp_with_edns_fills_the_clients_size(payload: int, rdtype: str) -> None
     """With EDNS0 an answer fits the client's size, holds as much as fits, and carries OPT."""
     built = crowd(120)
     query = dns.message.make_query("big.service.consul.", rdtype, use_edns=0, payload=payload)
-    found = answerer().answer(query.to_wire(), built.catalog, Transport.UDP)
+    found = completed(answerer().answer(query.to_wire(), built.catalog, Transport.UDP))
     assert isinstance(found, bytes)
     assert len(found) <= payload
     reply = dns.message.from_wire(found)
@@ -278,7 +278,7 @@ def test_tcp_gives_all() -> None:
     """Over TCP nothing is cut until the 64 KiB of a frame are full."""
     assert len(values(ask(crowd(120), "big.service.consul.", "SRV"))) == 120
     message = dns.message.make_query("big.service.consul.", "SRV")
-    found = answerer().answer(message.to_wire(), crowd(2_000).catalog, Transport.TCP)
+    found = completed(answerer().answer(message.to_wire(), crowd(2_000).catalog, Transport.TCP))
     assert isinstance(found, bytes)
     assert len(found) <= 65_535
     assert dns.message.from_wire(found).answer

@@ -15,6 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftreg import slices
 from raftreg.config import DnsSettings
 from raftreg.dns.answer import Answerer, Transport
 from raftreg.dns.fastpath import packets
@@ -27,10 +28,18 @@ from raftreg.dns.fastpath.packets import (
 )
 from raftreg.dns.fastpath.wire import Assembler
 from raftreg.model import Status, Weights
-from tests.dns.catalogs import Builder, sample
+from tests.dns.catalogs import Builder, completed, sample
 from tests.dns.test_answer import WALL_S, crowd, texts, values
 
 HOT = ("A", "AAAA", "SRV", "TXT", "ANY")
+
+
+@pytest.fixture(autouse=True, scope="module")
+def one_slice():
+    """Make all records at once; test_large_services.py has the queries that wait."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(slices, "SLICE_S", 3600)
+        yield
 
 
 class BothPaths:
@@ -52,7 +61,7 @@ class BothPaths:
         self, built: Builder, query: bytes, transport: Transport | None = None
     ) -> dns.message.Message:
         """Ask `Answerer`."""
-        found = self.general.answer(query, built.catalog, transport or self.transport)
+        found = completed(self.general.answer(query, built.catalog, transport or self.transport))
         assert isinstance(found, bytes)
         return dns.message.from_wire(found)
 

@@ -67,12 +67,3 @@ async def eventually(condition: Callable[[], object], timeout_s: float = LIMIT_S
         if asyncio.get_running_loop().time() > ends_s:
             raise NeverHeld(f"the condition did not become true within {timeout_s:g} s")
         await asyncio.sleep(_POLL_S if is_slow else 0.002)
-
-
-def at_once(steps):
-    """Run all steps of a job (`raftreg.slices`), and return its result."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            return end.value

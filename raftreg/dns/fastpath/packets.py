@@ -12,6 +12,7 @@ second, packets of its ring are reused: with so many answers the load is still e
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 from random import Random
@@ -24,6 +25,7 @@ from raftreg.config import DnsSettings
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic
 from raftreg.dns.answer import EDNS_PAYLOAD_BYTES, HEADER_BYTES, Answerer, Transport, limits
+from raftreg.dns.collect import Draft
 from raftreg.dns.fastpath.wire import (
     AnswerRecord,
     Assembler,
@@ -32,6 +34,7 @@ from raftreg.dns.fastpath.wire import (
     authority,
     wire_name,
 )
+from raftreg.slices import Steps, at_once, start
 
 FORMS_MAX = 8_192
 TEMPLATES_MAX = 2_048
@@ -66,6 +69,18 @@ _FREQUENT_TYPES = frozenset(
     }
 )
 _IN = b"\0\x01"
+
+
+class NotReady(Exception):
+    """The records for a question are being made, in slices.
+
+    Attributes:
+        ready: Becomes True when `PacketCache.get` has them; False if they can't be cached.
+    """
+
+    def __init__(self, ready: asyncio.Future[bool]) -> None:
+        super().__init__()
+        self.ready = ready
 
 
 class _Ring:
@@ -117,6 +132,7 @@ class _Template:
             cached.
         changed: Index of the last change of these topics.
         checked: Index of the view for which the records were last found valid.
+        making: The job that makes new records; None if there is none.
     """
 
     __slots__ = (
@@ -124,6 +140,7 @@ class _Template:
         "changed",
         "checked",
         "exists",
+        "making",
         "name",
         "rdtype",
         "rings",
@@ -141,6 +158,7 @@ class _Template:
         self.exists = False
         self.changed = 0
         self.checked = -1
+        self.making: asyncio.Future[bool] | None = None
 
 
 class _QueryForm:
@@ -204,11 +222,21 @@ class PacketCache:
     def __len__(self) -> int:
         return len(self._templates)
 
-    def get(self, query: bytes, view: Catalog) -> bytes | None:
-        """Return the answer, or None when `Answerer.answer` has to make it."""
+    def get(self, query: bytes, view: Catalog, since: int | None = None) -> bytes | None:
+        """Return the answer, or None when `Answerer.answer` has to make it.
+
+        Args:
+            query: The query.
+            view: The present catalog.
+            since: For a query that has waited: the index of the view when it arrived. Records of
+                that time or later are new enough.
+
+        Raises:
+            NotReady: The query has to wait for the records of a large service.
+        """
         form = self._forms.get(query[2:])
-        if form is None or view is not self._view or not self._refresh(form.template, view):
-            form = self._learn_form(query, view)
+        if form is None or view is not self._view or not self._refresh(form.template, view, since):
+            form = self._learn_form(query, view, since)
             if form is None:
                 return None
         template, ring = form.template, form.ring
@@ -222,7 +250,7 @@ class PacketCache:
 
     # -- new query forms -----------------------------------------------------------------------
 
-    def _learn_form(self, query: bytes, view: Catalog) -> _QueryForm | None:
+    def _learn_form(self, query: bytes, view: Catalog, since: int | None) -> _QueryForm | None:
         """Parse and cache a new query form; None if the cache can't answer it.
 
         A form for a name that does not exist is not cached.
@@ -234,7 +262,7 @@ class PacketCache:
         client_bytes_max = 0 if end is None else _edns_bytes(query, end)
         if end is None or client_bytes_max == 0:
             return None
-        template = self._template(query[HEADER_BYTES:end], view)
+        template = self._template(query[HEADER_BYTES:end], view, since)
         if template is None:
             return None
         form = self._make_form(query, end, template, client_bytes_max)
@@ -244,7 +272,7 @@ class PacketCache:
             self._forms[query[2:]] = form
         return form
 
-    def _template(self, question: bytes, view: Catalog) -> _Template | None:
+    def _template(self, question: bytes, view: Catalog, since: int | None) -> _Template | None:
         """Return the template of a question.
 
         None if it can't be cached. A template for a name that does not exist is not stored.
@@ -254,15 +282,24 @@ class PacketCache:
         if found is None:
             name = dns.name.from_wire(key, 0)[0]
             found = _Template(name, dns.rdatatype.RdataType(int.from_bytes(key[-4:-2], "big")))
-        if not self._refresh(found, view):
+        try:
+            exists = self._refresh(found, view, since)
+        except NotReady:
+            self._keep(key, found)
+            raise
+        if not exists:
             self._templates.pop(key, None)
             return None if found.topics is None else found
-        self._templates[key] = found
+        self._keep(key, found)
+        return found
+
+    def _keep(self, key: bytes, template: _Template) -> None:
+        """Store a template, and drop the one that was not asked for longest above the limit."""
+        self._templates[key] = template
         self._templates.move_to_end(key)
         if len(self._templates) > TEMPLATES_MAX:
             self._templates.popitem(last=False)
             self._forms.clear()
-        return found
 
     def _make_form(
         self, query: bytes, end: int, template: _Template, client_bytes_max: int | None
@@ -300,22 +337,22 @@ class PacketCache:
 
     # -- records -------------------------------------------------------------------------------
 
-    def _refresh(self, template: _Template, view: Catalog) -> bool:
+    def _refresh(self, template: _Template, view: Catalog, since: int | None) -> bool:
         """Bring a template up to date with the view; False when its answer is not worth caching."""
-        if template.checked == view.index:
+        if template.checked == view.index or (since is not None and template.checked >= since):
             return template.exists
         topics = template.topics
-        if topics is None or view.last_change(topics) != template.changed:
+        if topics is not None and view.last_change(topics) == template.changed:
+            template.checked = view.index
+            return template.exists
+        if template.making is None or template.making.done():
             draft = self._answerer.draft(template.name, template.rdtype, view)
-            found = answer_records(draft, template.name)
-            template.topics = None if found is None else draft.topics
-            template.exists = draft.exists and template.topics is not None
-            template.answer_records, template.shuffles = found or [], draft.shuffles
-            template.changed = view.last_change(template.topics or ())
-            for ring in template.rings.values():
-                ring.clear()
-        template.checked = view.index
-        return template.exists
+            steps = _fill(template, draft, view.index, view.last_change(draft.topics or ()))
+            made = at_once(steps) if draft.rest is None else start(steps)
+            if isinstance(made, bool):
+                return made
+            template.making = made
+        raise NotReady(template.making)
 
     # -- packets -------------------------------------------------------------------------------
 
@@ -392,6 +429,18 @@ class PacketCache:
             record = authority(self._answerer.soa(name))
             self._soas[zone.domain] = second, record
         return record
+
+
+def _fill(template: _Template, draft: Draft, index: int, changed: int) -> Steps[bool]:
+    """Give a template the records of a draft from the view at an index; see `_refresh`."""
+    found = yield from answer_records(draft, template.name)
+    template.topics = None if found is None else draft.topics
+    template.exists = draft.exists and template.topics is not None
+    template.answer_records, template.shuffles = found or [], draft.shuffles
+    template.checked, template.changed = index, changed
+    for ring in template.rings.values():
+        ring.clear()
+    return template.exists
 
 
 def _question_end(query: bytes) -> int | None:

@@ -16,6 +16,7 @@ import dns.rrset
 import msgspec
 
 from raftreg.dns.collect import Draft
+from raftreg.slices import Steps
 
 HEADER_BYTES = 12
 _QUESTION_POINTER = b"\xc0\x0c"
@@ -91,25 +92,28 @@ def wire_name(name: dns.name.Name) -> WireName:
     return WireName(wire, tuple(suffixes))
 
 
-def answer_records(draft: Draft, name: dns.name.Name) -> list[AnswerRecord] | None:
-    """Convert the answers of a draft to bytes.
+def answer_records(draft: Draft, name: dns.name.Name) -> Steps[list[AnswerRecord] | None]:
+    """Complete a draft, and convert its answers to bytes.
 
-    None when the fast path can't send them: some answer is for another name than the question, or
-    there are other additional records.
+    None when the fast path can't send them: they can't be cached, some answer is for another name
+    than the question, or there are other additional records.
     """
-    if draft.additional or any(answer.name != name for answer in draft.answers):
-        return None
-    return [
-        AnswerRecord(
-            _QUESTION_POINTER + _rest(answer),
-            wire_name(answer[0].target) if answer.rdtype == dns.rdatatype.SRV else None,
-            tuple(
-                ExtraRecord(wire_name(one.name), _rest(one), one.rdtype == dns.rdatatype.TXT)
-                for one in extras
-            ),
+    for _ in draft.rest or ():
+        if draft.topics is None:
+            return None
+        yield
+    found = []
+    for answer, extras in zip(draft.answers, draft.extras, strict=True):
+        if answer.name != name:
+            return None
+        target = wire_name(answer[0].target) if answer.rdtype == dns.rdatatype.SRV else None
+        more = (
+            ExtraRecord(wire_name(one.name), _rest(one), one.rdtype == dns.rdatatype.TXT)
+            for one in extras
         )
-        for answer, extras in zip(draft.answers, draft.extras, strict=True)
-    ]
+        found.append(AnswerRecord(_QUESTION_POINTER + _rest(answer), target, tuple(more)))
+        yield
+    return None if draft.additional else found
 
 
 def authority(record: dns.rrset.RRset) -> bytes:
@@ -211,6 +215,8 @@ class Assembler:
             key = (extra.owner.wire, extra.rest)
             if key in seen or (extra.is_txt and not with_txt):
                 continue
+            if offset > self._bytes_max:
+                break  # too large already
             seen.add(key)
             record = _owner(names, extra.owner, offset) + extra.rest
             offset += len(record)
