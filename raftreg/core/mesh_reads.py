@@ -99,11 +99,7 @@ def ingress_instances(
     state: State, service: str, *, passing_only: bool = False
 ) -> Found[list[ServiceEntry]]:
     """Return the instances of all ingress gateways that expose a service, with their checks."""
-    names = [
-        name
-        for name in state.config.names(INGRESS_GATEWAY)
-        if any(row.service == service for row in _behind_ingress(state, name))
-    ]
+    names = [name for name in state.config.names(INGRESS_GATEWAY) if _exposes(state, name, service)]
     rows = [
         row
         for name in names
@@ -129,6 +125,23 @@ def _gateways_index(state: State) -> int:
         table.last_change(TERMINATING_GATEWAY),
         state.config_deleted,
         state.catalog.last_change(topics_gateway_services()),
+    )
+
+
+def _exposes(state: State, gateway: str, service: str) -> bool:
+    """Return whether a service is among those of `_behind_ingress`."""
+    body: IngressGateway | None = state.config.body(INGRESS_GATEWAY, gateway)
+    protocols = set()
+    for listener in () if body is None else body.get("Listeners", ()):
+        names = [each.get("Name") for each in listener.get("Services", ())]
+        if service in names and service != WILDCARD:
+            return True
+        if WILDCARD in names:
+            protocols.add(listener.get("Protocol") or "tcp")
+    return (
+        bool(protocols)
+        and state.config.protocol(service) in protocols
+        and _is_plain(state, service)
     )
 
 
@@ -197,11 +210,14 @@ def _named(state: State, name: str, protocol: str) -> list[str]:
     """
     if name != WILDCARD:
         return [name] if name else []
-    catalog = state.catalog
     return [
         each
-        for each in sorted(catalog.service_names())
-        if each != SERVER_SERVICE
-        and any(not row.kind for row in catalog.instances(each))
-        and protocol in ("", state.config.protocol(each))
+        for each in sorted(state.catalog.service_names())
+        if (not protocol or protocol == state.config.protocol(each)) and _is_plain(state, each)
     ]
+
+
+def _is_plain(state: State, service: str) -> bool:
+    """Return whether "*" in the entry of a gateway may stand for a service."""
+    rows = state.catalog.instances(service)
+    return service != SERVER_SERVICE and any(not row.kind for row in rows)

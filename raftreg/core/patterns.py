@@ -43,6 +43,8 @@ _SHOWN_CHARS_MAX: Final = 200
 class _Budget:
     instructions_max: int
     used: int = 0
+    #: Of all filters in the request; `raftreg.schema.filter` counts them.
+    comparisons: int = 0
 
     def spend(self, instructions: int) -> None:
         self.used += instructions

@@ -38,6 +38,8 @@ Predicate = Callable[[Row], bool]
 EXPRESSION_CHARS_MAX: Final = 16 * 1024
 DEPTH_MAX: Final = 64
 MATCHES_MAX: Final = 512
+#: Of all filters in a request, such as those of a resolver's subsets.
+REQUEST_MATCHES_MAX: Final = 2_048
 #: Work of one comparison, and of one call of RE2, in the unit of `STEPS_MAX`.
 _COMPARISON_STEPS: Final = 128
 _SEARCH_STEPS: Final = 1_024
@@ -278,8 +280,14 @@ def compile_filter(text: str, fields: Struct) -> Predicate:
     """
     if not text:
         return _always
-    with pattern_budget():
-        return _Filter(_parse(text), fields, check_pattern).holds
+    with pattern_budget() as budget:
+        expression = _parse(text)
+        budget.comparisons += _comparisons(expression)
+        if budget.comparisons > REQUEST_MATCHES_MAX:
+            raise InvalidRequest(
+                f"{_PREFIX}more than {REQUEST_MATCHES_MAX} match expressions in one request"
+            )
+        return _Filter(expression, fields, check_pattern).holds
 
 
 def stored_filter(text: str, fields: Struct) -> Predicate:
@@ -304,6 +312,12 @@ def selected(
     """Render rows on demand, with None in place of each one that a filter does not select."""
     rows = map(render, sources)
     return rows if holds is _always else (row if holds(row) else None for row in rows)
+
+
+def _comparisons(expression: _Expression) -> int:
+    if isinstance(expression, _Both):
+        return sum(map(_comparisons, expression.parts))
+    return _comparisons(expression.inner) if isinstance(expression, _Not) else 1
 
 
 def _always(row: Row) -> bool:

@@ -1,4 +1,4 @@
-"""JSON encoder and decoder, with a limit for nesting.
+"""JSON encoder and decoder, with limits for nesting and size.
 
 Long values are encoded in `pieces`. In such a value an iterator stands for a list whose rows are
 made on demand, and `Members` for an object. Either may yield None instead of a row: that is left
@@ -13,9 +13,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import orjson
 
-from raftreg.errors import InvalidRequest
+from raftreg.errors import InvalidRequest, TooLarge
 
 DEPTH_MAX = 64
+VALUES_MAX: Final = 65_536
 #: Lists and objects with more items are encoded item by item.
 _SHORT_MAX: Final = 32
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
@@ -34,7 +35,12 @@ def dumps(value: object, *, pretty: bool = False) -> bytes:
     Raises:
         TypeError: The value has no JSON form.
     """
-    return _indented(value, b"\n") + b"\n" if pretty else orjson.dumps(value)
+    return prettified(orjson.dumps(value)) if pretty else orjson.dumps(value)
+
+
+def prettified(data: bytes) -> bytes:
+    """Return JSON in the form of `pretty`."""
+    return msgspec.json.format(data, indent=len(_INDENT)) + b"\n"
 
 
 def pieces(value: object, *, pretty: bool = False) -> Iterator[bytes]:
@@ -94,9 +100,7 @@ def _has_many(value: Any) -> bool:
 def _indented(value: object, newline: bytes) -> bytes:
     """Encode a value at once; see `_pieces` for `newline`."""
     data = orjson.dumps(value)
-    return (
-        msgspec.json.format(data, indent=len(_INDENT)).replace(b"\n", newline) if newline else data
-    )
+    return prettified(data)[:-1].replace(b"\n", newline) if newline else data
 
 
 def loads(body: bytes) -> Any:
@@ -104,6 +108,7 @@ def loads(body: bytes) -> Any:
 
     Raises:
         InvalidRequest: It is empty, malformed, or nested deeper than `DEPTH_MAX`.
+        TooLarge: It has more than `VALUES_MAX` values.
     """
     if not body.strip():
         raise InvalidRequest("Request decode failed: EOF")
@@ -111,20 +116,19 @@ def loads(body: bytes) -> Any:
         value = orjson.loads(body)
     except orjson.JSONDecodeError as error:
         raise InvalidRequest(f"Request decode failed: {error}") from error
-    _check_depth(value)
+    _check_size(value)
     return value
 
 
-def _check_depth(value: object) -> None:
-    """Refuse nesting that would exhaust a recursive function, here or in a client."""
-    level: list[object] = [value]
+def _check_size(value: object) -> None:
+    """Refuse nesting that would exhaust a recursive function, and too many values to read soon."""
+    level, count = [value], 1
     for _ in range(DEPTH_MAX):
-        level = [
-            item
-            for outer in level
-            if isinstance(outer, dict | list)
-            for item in (outer.values() if isinstance(outer, dict) else outer)
-        ]
+        outer: list[Any] = [item for item in level if type(item) in (dict, list)]
+        count += sum(map(len, outer))
+        if count > VALUES_MAX:
+            raise TooLarge(f"Request decode failed: more than {VALUES_MAX} values")
+        level = [item for each in outer for item in (each.values() if type(each) is dict else each)]
         if not level:
             return
     raise InvalidRequest(f"Request decode failed: nested deeper than {DEPTH_MAX} levels")

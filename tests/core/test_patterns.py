@@ -74,3 +74,10 @@ def test_the_work_for_a_row_is_limited():
     assert not holds(short)
     assert not stored_filter(f"not {text}", CHECK)(long)
     assert compile_filter(r"Output matches `^\pL+$`", CHECK)(long)
+
+
+def test_the_filters_of_an_entry_share_a_limit_of_comparisons():
+    text = " or ".join(["Service.Port == 1"] * 45)
+    subsets = {f"v{n}": {"Filter": text} for n in range(256)}
+    with pytest.raises(InvalidRequest, match="2048 match expressions in one request"):
+        config_entry({"Kind": "service-resolver", "Name": "web", "Subsets": subsets})

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftreg.errors import TooLarge
 from raftreg.schema import json as encoder
 from raftreg.schema.json import Members, dumps, pieces
 
@@ -39,3 +40,9 @@ def test_rows_on_demand_may_be_left_out(pretty):
 def test_no_piece_has_a_long_list_of_a_row():
     rows = [{"Checks": ["x" * 1_000] * 100}]
     assert max(map(len, pieces(rows))) < 1_100
+
+
+def test_a_body_of_tiny_values_is_refused():
+    assert len(encoder.loads(dumps([0] * (encoder.VALUES_MAX - 1)))) == encoder.VALUES_MAX - 1
+    with pytest.raises(TooLarge, match="more than 65536 values"):
+        encoder.loads(dumps({"Checks": [[]] * encoder.VALUES_MAX}))

@@ -162,5 +162,5 @@ def test_kept_summaries_are_those_of_now(steps: list[tuple[str, str, Any]]) -> N
             catalog.put_check(check, index, changes)
         catalog.commit(changes, index)
         for summaries, chosen in zip(kept, (EVERYTHING, selection), strict=True):
-            fresh = list(Summaries(chosen, rendered).find(catalog))
-            assert list(summaries.find(catalog)) == fresh
+            fresh = list(filter(None, Summaries(chosen, rendered).find(catalog)))
+            assert list(filter(None, summaries.find(catalog))) == fresh

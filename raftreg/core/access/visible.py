@@ -17,7 +17,7 @@ from raftreg.core.frozen import frozen
 from raftreg.model import Check, Node, ServiceInstance, Status
 
 #: Names of services, and of nodes, whose decisions a catalog remembers.
-NAMES_MAX: Final = 4096
+NAMES_MAX: Final = 65_536
 _R = TypeVar("_R", Check, ServiceInstance)
 #: Topics with the name of a service, and of a node (or its id).
 _SERVICE_TOPICS: Final = frozenset({"service", "checks", "connect", "connect-checks"})
@@ -173,7 +173,12 @@ class VisibleCatalog(Catalog):
 
     def checks_of_instance(self, node: str, service_id: str) -> list[Check]:
         """See `CatalogRows.checks_of_instance`."""
-        return self._only(self._complete.checks_of_instance(node, service_id))
+        rows = self._complete.checks_of_instance(node, service_id)
+        return rows if rows and self._shows(rows[0]) else []
+
+    def health_checks(self, instance: ServiceInstance) -> tuple[Check, ...]:
+        """See `CatalogRows.health_checks`. A visible instance has no hidden check."""
+        return self._complete.health_checks(instance) if self._shows(instance) else ()
 
     def checks_by_state(self, status: Status) -> list[Check]:
         """See `CatalogRows.checks_by_state`."""

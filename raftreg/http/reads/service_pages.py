@@ -182,8 +182,7 @@ def _page_json(catalog: Catalog, page: Page, holds: Predicate) -> Iterator[tuple
             break
         at += 1
         scanned += len(catalog.instances(name)) + 1
-        entries = selected(catalog, name, page)
-        yield None
+        entries = yield from selected(catalog, name, page)
         if not entries or not holds(row := summary(name, entries)):
             continue
         returned += len(entries) if page.instances else 0

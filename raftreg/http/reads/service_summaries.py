@@ -15,9 +15,12 @@ from raftreg.http.reads.rendered import RenderedCache
 from raftreg.model import Status
 from raftreg.schema.catalog_json import HealthEntryJson
 from raftreg.schema.filter_fields import fields_of
+from raftreg.slices import Steps
 
 #: Limit for the values of one metadata key in a summary.
 META_VALUES_MAX: Final = 32
+#: Instances that are selected in one step.
+_STEP_MAX: Final = 256
 
 
 class ServiceSummaryJson(TypedDict):
@@ -55,21 +58,21 @@ def topics() -> tuple[tuple[str, str], ...]:
     return (*reads.topics_instances(), *reads.topics_checks_in_state(reads.ANY_STATE))
 
 
-def selected(catalog: Catalog, name: str, selection: Selection) -> list[ServiceEntry]:
+def selected(catalog: Catalog, name: str, selection: Selection) -> Steps[list[ServiceEntry]]:
     """Return the selected instances of a service.
 
     Names that differ in letter case have rows of their own.
     """
-    status = selection.status
-    found = reads.health_service(
-        catalog, name, selection.tags, status is Status.PASSING, selection.node_meta
-    ).value
-    return [
-        entry
-        for entry in found
-        if entry.service.name == name
-        and (status in (None, Status.PASSING) or entry.status is status)
-    ]
+    status, found = selection.status, []
+    rows = [row for row in catalog.instances(name) if row.name == name]
+    for at in range(0, len(rows), _STEP_MAX):
+        part = reads.entries_of(
+            catalog, rows[at : at + _STEP_MAX], selection.tags, selection.node_meta
+        )
+        entries = reads.with_checks(catalog, part, passing_only=False)
+        found += [entry for entry in entries if status is None or entry.status is status]
+        yield
+    return found
 
 
 def summary(name: str, entries: Sequence[ServiceEntry]) -> ServiceSummaryJson:
@@ -124,7 +127,7 @@ class Summaries:
     def find(self, catalog: Catalog) -> Iterator[ServiceSummaryJson | None]:
         """Return the summaries by name, on demand. Unchanged ones are the same objects.
 
-        None stands for a service without a selected instance.
+        None stands for a step without a summary.
         """
         self._forget_replaced()
         known, self._known = self._known, {}
@@ -134,7 +137,7 @@ class Summaries:
         self, catalog: Catalog, before: dict[str, _Known], after: dict[str, _Known]
     ) -> Iterator[ServiceSummaryJson | None]:
         for name in sorted(catalog.service_names()):
-            after[name] = self._present(catalog, name, before.get(name))
+            after[name] = yield from self._present(catalog, name, before.get(name))
             yield after[name][1]
 
     def _forget_replaced(self) -> None:
@@ -143,10 +146,10 @@ class Summaries:
             self._clearings = self._rendered.clearings
             self._known = {}
 
-    def _present(self, catalog: Catalog, name: str, known: _Known | None) -> _Known:
+    def _present(self, catalog: Catalog, name: str, known: _Known | None) -> Steps[_Known]:
         """Return what is known of a service, or a new summary if the service has changed."""
         index = catalog.last_change(reads.topics_health_service(name))
         if known is not None and known[0] == index:
             return known
-        entries = selected(catalog, name, self._selection)
+        entries = yield from selected(catalog, name, self._selection)
         return index, summary(name, entries) if entries else None

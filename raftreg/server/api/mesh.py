@@ -191,5 +191,5 @@ def _readable_breakers(access: Authorization, body: bytes) -> bytes:
 
 def _reply(request: web.Request, body: bytes, options: ReadOptions) -> Reply:
     """Return a response with JSON from the leader, which is indented with `?pretty`."""
-    body = json.dumps(json.loads(body), pretty=True) if options.pretty else body
+    body = json.prettified(body) if options.pretty else body
     return json_reply(request, body, authorization_of(request).head())

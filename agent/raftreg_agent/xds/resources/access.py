@@ -10,6 +10,7 @@ https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/rbac
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Sequence
 from importlib.resources import files
 from typing import Final
@@ -86,14 +87,16 @@ def _rules(inbound: InboundBody, trust_domain: str, path: str) -> Json:
     if inbound.needs_token:
         return {"on_no_match": _action(allow=False, name="tokens are not supported")}
     default = _action(allow=inbound.default_allow, name="default policy")
-    shared = [each for each in inbound.intentions if each.source == WILDCARD]
-    rows: list[Json] = []
-    for source in dict.fromkeys(fold(each.source) for each in inbound.intentions):
-        covering = [each for each in inbound.intentions if fold(each.source) == source]
-        covering += shared if source != WILDCARD else []
+    by_source: dict[str, list[Intention]] = {}
+    for each in inbound.intentions:
+        by_source.setdefault(fold(each.source), []).append(each)
+    shared = by_source.get(WILDCARD, [])
+    rows: deque[Json] = deque()
+    for source, own in by_source.items():
+        covering = own if source == WILDCARD else own + shared
         ruling = _rulings(sorted(covering, key=lambda one: -one.precedence), default, path)
         row = {"predicate": _caller(source, trust_domain), "on_match": ruling}
-        rows.insert(len(rows) if source == WILDCARD else 0, row)
+        (rows.append if source == WILDCARD else rows.appendleft)(row)
     # If an intention covers all services, only callers without an identity match no rule.
     stranger = _action(allow=False, name="the source has no identity")
     return _tree(rows, stranger if shared else default)
