@@ -9,18 +9,20 @@ from bench.holds.store import Size
 
 
 def inputs(size: Size) -> list[Request]:
-    """Return the inputs in the order of sending. The last ones remove the stored data."""
-    tables = (keys, catalog, limits, mesh, access, agent, operator)
-    return [*(each for table in tables for each in table.inputs(size)), *_removals(size)]
+    """Return the inputs in the order of sending.
 
-
-def _removals(size: Size) -> list[Request]:
+    Removals follow the reads of their rows. The agent's inputs are last, since the proxies that
+    they add make work for it at each later change.
+    """
+    tables = (keys, catalog, limits, mesh, access, operator)
     deregister = "PUT /v1/catalog/deregister"
     watched = streamed("GET /v1/kv/app/?recurse")
     return [
+        *(each for table in tables for each in table.inputs(size)),
         Request(deregister, {"Node": "locker"}, f"{size.sessions} sessions with a lock"),
         Request("DELETE /v1/kv/app/?recurse", about="with an event stream", before=[watched]),
         Request("DELETE /v1/acl/role/{role-0}", about="of all tokens"),
         Request("DELETE /v1/acl/policy/{policy-0}"),
+        *agent.inputs(size),
         Request(deregister, {"Node": "agent-1"}, "the agent's node"),
     ]

@@ -24,13 +24,12 @@ from raftreg.http.reads.service_pages import PAGE_SIZE_MAX
 #: Reads that servers and agents answer, with a field for a filter.
 _LISTS = {
     "catalog/nodes": "Node",
-    "catalog/nodes?near=_agent": "",
     "catalog/services": "ServiceName",
     "catalog/service/big": "Node",
     "catalog/connect/big": "Node",
     "catalog/node/agent-1": "Service",
     "catalog/node-services/agent-1": "Service",
-    "health/service/big?passing&near=_agent": "Checks.Status",
+    "health/service/big?passing": "Checks.Status",
     "health/connect/big": "Checks.Status",
     "health/checks/big": "Node",
     "health/node/agent-1": "Node",
@@ -69,19 +68,26 @@ def inputs(size: Size) -> Iterator[Request]:
 
 
 def _reads(*, agent: bool) -> Iterator[Request]:
+    def read(target: str) -> Request:
+        """Return a read that the process answers from its own tables."""
+        plain = Request(f"GET /v1/{target}", agent=agent)
+        return plain.asking("cached") if agent else plain
+
     for target, field in _LISTS.items():
-        yield from listing(f"GET /v1/{target}", field, agent=agent)
+        yield from listing(read(target).line, field, agent=agent)
+    for target in ("catalog/nodes", "health/service/big"):
+        yield Request(f"GET /v1/{target}?near=_agent", token=Token.WIDE, agent=agent)
     for target in _STREAMS:
         yield streamed(f"GET /v1/{target}", agent=agent)
-    nodes = Request("GET /v1/catalog/nodes", token=Token.NONE, agent=agent)
+    nodes = read("catalog/nodes").but(token=Token.NONE)
     for count in (1, 50, 480):
         clause = f"Node matches `{costly_pattern('%d')}`"
         yield filtered(nodes, clause, count, "costly patterns", expect=TOO_MUCH)
-    checks = Request("GET /v1/health/state/any", agent=agent)
+    checks = read("health/state/any")
     count = INSTRUCTIONS_MAX // SHORT_PATTERN_INSTRUCTIONS
     yield filtered(checks, "Node matches `[a-z]+%d!`", count, "short patterns")
     tags = "&".join(["tag=v1"] * 250)
-    yield Request(f"GET /v1/health/service/big?{tags}", token=Token.WIDE, agent=agent)
+    yield read(f"health/service/big?{tags}").but(token=Token.WIDE)
     yield Request("GET /v1/catalog/datacenters", agent=agent)
     for question in _QUESTIONS:
         yield Request(f"DNS {question}.consul", expect=(0,), agent=agent)

@@ -61,7 +61,7 @@ def _large_rows() -> Iterator[Request]:
     )
     for read in (
         Request("GET /v1/health/service/large?pretty"),
-        Request("GET /v1/health/service/large", agent=True),
+        Request("GET /v1/health/service/large?cached", agent=True),
         streamed("GET /v1/health/service/large"),
     ):
         yield read.but(
@@ -104,7 +104,9 @@ def _full_node(percent: int) -> Iterator[Request]:
         {"Node": {"Verb": "set", "Node": node | {"Address": f"10.2.0.{n}"}}}
         for n in range(txn.OPERATIONS_MAX)
     ]
-    yield Request("PUT /v1/txn", moves, f"{len(moves)} new addresses of a {about}")
+    yield Request(
+        "PUT /v1/txn", moves, f"{len(moves)} new addresses of a {about}", (200, *TOO_MUCH)
+    )
     undone = [
         {"Node": {"Verb": "delete", "Node": {"Node": "full"}}},
         {"KV": {"Verb": "check-index", "Key": "none", "Index": 1}},
