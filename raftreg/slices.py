@@ -26,8 +26,8 @@ Steps = Generator[None, None, _T]
 
 SLICE_S: Final = 0.003
 JOBS_MAX: Final = 1_024
-#: CPU time of all slices of one job.
-JOB_S_MAX: Final = 10.0
+#: CPU time of all slices of one job. An agent waits 5 s for the response of a server.
+JOB_S_MAX: Final = 4.0
 
 
 class Busy(RaftregError):

@@ -160,7 +160,8 @@ class KVStore:
         self._raise_floor(index, undo)
         self._forget_locks_and_deadlines(prefix, entries, undo)
         if undo is not None:
-            undo.append(partial(self._revert_tree, entries, self._sorted.copy()))
+            undo.append(partial(self._adopt_rows, self.rows, self._sorted, self.size_bytes))
+            self.rows, self._sorted = self.rows.copy(), self._sorted.copy()
         self._sorted.remove_range(prefix_range(prefix))
         self.size_bytes -= _size_bytes(entries)
         rows = self.rows
@@ -282,11 +283,8 @@ class KVStore:
         self._place(key, self.rows.get(key), entry)
         self._set_tombstone(key, tombstone)
 
-    def _revert_tree(self, tree: Selection, in_order: SortedEntries) -> None:
-        """Undo the deletion of a large tree. `in_order` has all entries from before it."""
-        self.rows.update(zip(tree.names(), tree, strict=True))
-        self._sorted = in_order
-        self.size_bytes += _size_bytes(tree)
+    def _adopt_rows(self, rows: dict[str, KVEntry], ordered: SortedEntries, size: int) -> None:
+        self.rows, self._sorted, self.size_bytes = rows, ordered, size
 
 
 def _size_bytes(entries: Selection) -> int:

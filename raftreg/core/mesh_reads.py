@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
@@ -83,10 +83,13 @@ def topics_health_connected(name: str) -> tuple[Topic, ...]:
 # -- gateways --------------------------------------------------------------------------------------
 
 
-def gateway_services(state: State, gateway: str) -> Found[list[GatewayService]]:
-    """Return the services behind a gateway. "*" in its entry stands for all registered services."""
-    found = [*_behind_ingress(state, gateway), *_behind_terminating(state, gateway)]
-    return Found(_gateways_index(state), found)
+def gateway_services(state: State, gateway: str) -> Iterator[GatewayService | None]:
+    """Yield the services behind a gateway, and None for each one that its "*" does not stand for.
+
+    The index of the result is `gateways_index`.
+    """
+    yield from _behind_ingress(state, gateway)
+    yield from _behind_terminating(state, gateway)
 
 
 def topics_gateway_services() -> tuple[Topic, ...]:
@@ -108,7 +111,7 @@ def ingress_instances(
     ]
     entries = entries_of(state.catalog, rows)
     found = with_checks(state.catalog, entries, passing_only=passing_only)
-    index = max(_gateways_index(state), state.catalog.last_change(topics_ingress()))
+    index = max(gateways_index(state), state.catalog.last_change(topics_ingress()))
     return Found(index, found)
 
 
@@ -117,7 +120,7 @@ def topics_ingress() -> tuple[Topic, ...]:
     return (*topics_config(INGRESS_GATEWAY), *topics_instances(), ("check-state", ""))
 
 
-def _gateways_index(state: State) -> int:
+def gateways_index(state: State) -> int:
     """Return the index of the last change that may affect the services behind any gateway."""
     table = state.config
     return max(
@@ -145,20 +148,18 @@ def _exposes(state: State, gateway: str, service: str) -> bool:
     )
 
 
-def _behind_ingress(state: State, gateway: str) -> list[GatewayService]:
-    """Return the services that the listeners of an ingress gateway expose."""
+def _behind_ingress(state: State, gateway: str) -> Iterator[GatewayService | None]:
+    """Yield the services that the listeners of an ingress gateway expose."""
     table: ConfigTable = state.config
     body: IngressGateway | None = table.body(INGRESS_GATEWAY, gateway)
     if body is None:
-        return []
+        return
     entry = table[INGRESS_GATEWAY, gateway]
-    found = []
     for listener in body.get("Listeners", ()):
         protocol = listener.get("Protocol") or "tcp"
         for service in listener.get("Services", ()):
-            wild = service.get("Name") == WILDCARD
             for name in _named(state, service.get("Name", ""), protocol):
-                found.append(  # noqa: PERF401 - one row of many fields
+                yield (
                     GatewayService(
                         gateway=gateway,
                         kind=INGRESS_GATEWAY,
@@ -166,55 +167,56 @@ def _behind_ingress(state: State, gateway: str) -> list[GatewayService]:
                         port=listener.get("Port", 0),
                         protocol=protocol,
                         hosts=tuple(service.get("Hosts", ())),
-                        from_wildcard=wild,
+                        from_wildcard=service.get("Name") == WILDCARD,
                         create_index=entry.create_index,
                         modify_index=entry.modify_index,
                     )
+                    if name
+                    else None
                 )
-    return found
 
 
-def _behind_terminating(state: State, gateway: str) -> list[GatewayService]:
-    """Return the services outside the mesh that a terminating gateway reaches.
+def _behind_terminating(state: State, gateway: str) -> Iterator[GatewayService | None]:
+    """Yield the services outside the mesh that a terminating gateway reaches.
 
     The settings of "*" apply only to services that the entry does not name.
     """
     table: ConfigTable = state.config
     body: TerminatingGateway | None = table.body(TERMINATING_GATEWAY, gateway)
     if body is None:
-        return []
+        return
     entry = table[TERMINATING_GATEWAY, gateway]
     given = body.get("Services", [])
     named = {service.get("Name", "") for service in given}
-    return [
-        GatewayService(
-            gateway=gateway,
-            kind=TERMINATING_GATEWAY,
-            service=name,
-            linked=service,
-            from_wildcard=service.get("Name") == WILDCARD,
-            create_index=entry.create_index,
-            modify_index=entry.modify_index,
-        )
-        for service in given
-        for name in _named(state, service.get("Name", ""), "")
-        if service.get("Name") != WILDCARD or name not in named
-    ]
+    for service in given:
+        wild = service.get("Name") == WILDCARD
+        for name in _named(state, service.get("Name", ""), ""):
+            if not name or (wild and name in named):
+                yield None
+                continue
+            yield GatewayService(
+                gateway=gateway,
+                kind=TERMINATING_GATEWAY,
+                service=name,
+                linked=service,
+                from_wildcard=wild,
+                create_index=entry.create_index,
+                modify_index=entry.modify_index,
+            )
 
 
-def _named(state: State, name: str, protocol: str) -> list[str]:
-    """Return the services that a name in a gateway's entry stands for.
+def _named(state: State, name: str, protocol: str) -> Iterator[str]:
+    """Yield the services that a name in a gateway's entry stands for, and "" for other ones.
 
     "*" stands for all services with this protocol ("": any) that have an instance other than a
     proxy.
     """
     if name != WILDCARD:
-        return [name] if name else []
-    return [
-        each
-        for each in sorted(state.catalog.service_names())
-        if (not protocol or protocol == state.config.protocol(each)) and _is_plain(state, each)
-    ]
+        yield name
+        return
+    for each in sorted(state.catalog.service_names()):
+        fits = not protocol or protocol == state.config.protocol(each)
+        yield each if fits and _is_plain(state, each) else ""
 
 
 def _is_plain(state: State, service: str) -> bool:

@@ -20,6 +20,8 @@ from raftreg.model import KVEntry
 BLOCK_MAX: Final = 1_024
 
 _KEY = attrgetter("key")
+_KEYS = attrgetter("keys")
+_TEXT_BYTES = attrgetter("text_bytes")
 _VALUE = attrgetter("value")
 _INDEX = attrgetter("modify_index")
 
@@ -44,6 +46,11 @@ class _Block:
             text_bytes = sum(map(len, keys)) + sum(map(len, map(_VALUE, entries)))
         self.text_bytes = text_bytes
 
+    def bounds(self, span: KeyRange) -> tuple[int, int]:
+        """Return where the keys of a range start and stop."""
+        first, end = span
+        return bisect_left(self.keys, first), bisect_left(self.keys, end) if end else len(self.keys)
+
     def part(self, start: int, stop: int | None) -> _Block:
         """Return a new block with some of the entries."""
         return _Block(self.keys[start:stop], self.entries[start:stop])
@@ -61,12 +68,12 @@ class Selection:
         return chain.from_iterable(block.entries for block in self._blocks)
 
     def __len__(self) -> int:
-        return sum(len(block.keys) for block in self._blocks)
+        return sum(map(len, map(_KEYS, self._blocks)))
 
     @property
     def text_bytes(self) -> int:
         """Length of all keys and values."""
-        return sum(block.text_bytes for block in self._blocks)
+        return sum(map(_TEXT_BYTES, self._blocks))
 
     @property
     def ends(self) -> tuple[str, ...]:
@@ -138,15 +145,17 @@ class SortedEntries:
 
     def select(self, ranges: Iterable[KeyRange]) -> Selection:
         """Return the entries in some ranges."""
-        found = []
+        found: list[_Block] = []
         for span in ranges:
-            for number, start, stop in self._parts(span):
-                block = self._blocks[number]
-                if stop - start == len(block.keys):
-                    block.is_shared = True
-                    found.append(block)
-                else:
-                    found.append(block.part(start, stop))
+            first, last = self._numbers(span)
+            blocks = self._blocks[first:last]
+            for at in {0, len(blocks) - 1} if blocks else ():
+                start, stop = blocks[at].bounds(span)
+                if stop - start < len(blocks[at].keys):
+                    blocks[at] = blocks[at].part(start, stop)
+            found += (block for block in blocks if block.keys)
+        for block in found:
+            block.is_shared = True
         return Selection(found)
 
     def put(self, entry: KVEntry) -> None:
@@ -176,8 +185,8 @@ class SortedEntries:
 
     def remove_range(self, span: KeyRange) -> None:
         """Remove all entries in a range."""
-        for number, start, stop in reversed(list(self._parts(span))):
-            self._remove(number, start, stop)
+        for number in reversed(range(*self._numbers(span))):
+            self._remove(number, *self._blocks[number].bounds(span))
 
     def _remove(self, number: int, start: int, stop: int) -> None:
         """Remove some entries of a block, and the block if these are all."""
@@ -189,15 +198,11 @@ class SortedEntries:
             block.text_bytes -= len(entry.key) + len(entry.value)
         del block.keys[start:stop], block.entries[start:stop]
 
-    def _parts(self, span: KeyRange) -> Iterator[tuple[int, int, int]]:
-        """Yield the number of each block with keys of a range, and where they start and stop."""
+    def _numbers(self, span: KeyRange) -> tuple[int, int]:
+        """Return the number of the first block for a range, and that after the last one."""
         first, end = span
         last = bisect_left(self._starts, end) if end else len(self._starts)
-        for number in range(bisect_right(self._starts, first) - 1, last):
-            keys = self._blocks[number].keys
-            start, stop = bisect_left(keys, first), bisect_left(keys, end) if end else len(keys)
-            if start < stop:
-                yield number, start, stop
+        return bisect_right(self._starts, first) - 1, last
 
     def _writable(self, number: int) -> _Block:
         """Return a block for a change; a copy in its place if it is shared."""

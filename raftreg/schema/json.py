@@ -112,6 +112,8 @@ def loads(body: bytes) -> Any:
     """
     if not body.strip():
         raise InvalidRequest("Request decode failed: EOF")
+    if len(body) > VALUES_MAX and body.count(b"[") + body.count(b"{") > VALUES_MAX:
+        raise _too_many_values()  # making lists and objects takes longest
     try:
         value = orjson.loads(body)
     except orjson.JSONDecodeError as error:
@@ -127,8 +129,12 @@ def _check_size(value: object) -> None:
         outer: list[Any] = [item for item in level if type(item) in (dict, list)]
         count += sum(map(len, outer))
         if count > VALUES_MAX:
-            raise TooLarge(f"Request decode failed: more than {VALUES_MAX} values")
+            raise _too_many_values()
         level = [item for each in outer for item in (each.values() if type(each) is dict else each)]
         if not level:
             return
     raise InvalidRequest(f"Request decode failed: nested deeper than {DEPTH_MAX} levels")
+
+
+def _too_many_values() -> TooLarge:
+    return TooLarge(f"Request decode failed: more than {VALUES_MAX} values")

@@ -13,6 +13,7 @@ import trustme
 from raftreg.core.config.entries.access import Permission
 from raftreg.core.config.intentions import Intention
 from raftreg.mesh.proxy_config import Health, InboundBody, ProxyConfig, SettingsBody
+from raftreg.slices import at_once
 from raftreg_agent.xds.resources.build import Kind, Resources, resources
 from raftreg_agent.xds.resources.secrets import Certificates
 from tests.envoy.configs import at, config, entry
@@ -70,7 +71,7 @@ PERMISSIONS: tuple[Permission, ...] = (
 
 def made(given: ProxyConfig, certificates: Certificates | None = None) -> Resources:
     """Return the resources of a configuration."""
-    return resources(given, certificates, SOURCE, NOW)
+    return at_once(resources(given, certificates, SOURCE, NOW))
 
 
 def inbound(protocol: str = "http", **fields: Any) -> InboundBody:

@@ -10,6 +10,7 @@ import pytest
 from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.rollout.legs import Leg
 from raftreg.mesh.types import Outcome
+from raftreg.slices import at_once
 from raftreg_agent.xds.resources.build import Kind, resources
 from raftreg_agent.xds.resources.version_log import NAME
 from raftreg_cli.envoy.version_log import VersionLog, events
@@ -93,13 +94,13 @@ def test_only_legs_of_a_rollout_are_logged():
         (split_config(), "", False),
         (split_config(Raftreg=sticky), "/tmp/log", False),  # users' cookies stay out of the log
     ):
-        found = resources(given, None, {}, 0.0, path).by_kind
+        found = at_once(resources(given, None, {}, 0.0, path)).by_kind
         assert (NAME in str(found[Kind.ROUTES])) is logged
         assert (NAME in str(found[Kind.LISTENER])) is bool(path)
 
 
 def test_envoy_accepts_the_log(tmp_path: Path) -> None:
-    check(resources(split_config(), None, SOURCE, 0.0, str(tmp_path / "log")), tmp_path)
+    check(at_once(resources(split_config(), None, SOURCE, 0.0, str(tmp_path / "log"))), tmp_path)
 
 
 async def calls_of(env: Environment, service: str) -> dict[str, dict[str, float]]:

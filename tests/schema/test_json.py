@@ -44,5 +44,6 @@ def test_no_piece_has_a_long_list_of_a_row():
 
 def test_a_body_of_tiny_values_is_refused():
     assert len(encoder.loads(dumps([0] * (encoder.VALUES_MAX - 1)))) == encoder.VALUES_MAX - 1
-    with pytest.raises(TooLarge, match="more than 65536 values"):
-        encoder.loads(dumps({"Checks": [[]] * encoder.VALUES_MAX}))
+    for item in (0, []):
+        with pytest.raises(TooLarge, match="more than 65536 values"):
+            encoder.loads(dumps({"Checks": [item] * encoder.VALUES_MAX}))

@@ -9,9 +9,9 @@ import pytest
 
 from raftreg import slices
 from raftreg.core.apply import apply
-from raftreg.core.commands import Deregister, KVOp, KVVerb, Register
+from raftreg.core.commands import ConfigSet, Deregister, KVOp, KVVerb, Register
 from raftreg.http import reply
-from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.model import Check, ConfigEntry, Node, ServiceInstance, Status
 from raftreg.server.api import kv
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
 
@@ -38,11 +38,15 @@ PATHS = [
     "internal/ui/services",
     "internal/ui/catalog-overview",
     "internal/ui/service-topology/web?kind=",
+    "catalog/gateway-services/gate",
+    "internal/ui/gateway-services-nodes/gate",
     "mesh/findings",
 ]
 
 
 def fill(state):
+    gate = ConfigEntry(kind="terminating-gateway", name="gate", body={"Services": [{"Name": "*"}]})
+    assert apply(state, ConfigSet(entry=gate), 0).result is True
     for number in range(6):
         node = Node(name=f"n{number}", id=f"N{number}", address="10.0.0.1")
         proxy = {"DestinationServiceName": "web", "Upstreams": [{"DestinationName": "Db"}]}

@@ -14,6 +14,7 @@ from raftreg.errors import RaftregError
 from raftreg.http.problems import TooManyWatches
 from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfig
 from raftreg.schema.certificate_json import LeafJson
+from raftreg.slices import finish
 from raftreg_agent.certificates import Roots
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
@@ -84,6 +85,7 @@ class EnvoySession:
         self._roots: Roots | None = None
         self._resources: Resources | None = None
         self._order = UpdateOrder()
+        self._building = asyncio.Lock()
         self._changed = asyncio.Event()
         self._config_wait: asyncio.Timeout | None = None
 
@@ -104,7 +106,7 @@ class EnvoySession:
         try:
             self._observe(request)
             while True:
-                self._end_faults()
+                await self._end_faults()
                 now_s = self._heard_s = self._local.now()
                 found = self._order.answer(request, now_s)
                 if found is not None or now_s >= until_s:
@@ -156,7 +158,7 @@ class EnvoySession:
         while True:
             try:
                 if await turn():
-                    self._build()
+                    await self._build()
                 logged = ""
             except RaftregError as error:
                 if error.message != logged:
@@ -208,14 +210,18 @@ class EnvoySession:
 
     # -- resources -----------------------------------------------------------------------------
 
-    def _build(self) -> None:
+    async def _build(self) -> None:
         """Build the resources from the present state. After an error the former ones stay."""
+        async with self._building:
+            await self._build_now()
+
+    async def _build_now(self) -> None:
         if self._config is None:
             return
         try:
             config = with_ports(self._config, self._ports)
             wall_s = self._local.wall()
-            built = resources(config, self._secrets(), SOURCE, wall_s, self._log_path)
+            built = await finish(resources(config, self._secrets(), SOURCE, wall_s, self._log_path))
         except Exception as error:  # noqa: BLE001 - a fault in one configuration must not end the agent
             text = (
                 error.message if isinstance(error, RaftregError) else f"internal error: {error!r}"
@@ -236,11 +242,11 @@ class EnvoySession:
             chain=self._leaf["CertPEM"], key=self._leaf["PrivateKeyPEM"], roots=roots
         )
 
-    def _end_faults(self) -> None:
+    async def _end_faults(self) -> None:
         """Rebuild the resources when an injected fault has ended."""
         until_s = self._resources.until_unix_s if self._resources is not None else None
         if until_s is not None and until_s <= self._local.wall():
-            self._build()
+            await self._build()
 
     def _due_s(self) -> float:
         """Return the monotonic time at which resources change by themselves; infinite for never."""

@@ -13,6 +13,7 @@ from raftreg.clock import Clock
 from raftreg.config import ServerSettings
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Topic
+from raftreg.core.frozen import frozen
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import TooLarge
@@ -173,6 +174,18 @@ class ReadRequest:
         topics = (*topics, *self._caller.topics)
         return await self._reads.find(self.options, topics, allowed)
 
+    async def frozen_state(
+        self, topics: tuple[Topic, ...], index: Callable[[State], int]
+    ) -> Found[State]:
+        """Wait as `find` does, then return the state for a response that is made in slices.
+
+        Args:
+            topics: Topics that the response depends on.
+            index: Returns its index.
+        """
+        found = await self.find(topics, lambda state: Found(index(state), state))
+        return Found(found.index, frozen_state(found.value))
+
     def require(self, resource: Resource, name: str) -> None:
         """Check the permission to read an object, now and when it is read.
 
@@ -214,6 +227,13 @@ def visible_state(state: State, access: Authorization) -> State:
         return state
     seen = copy(state)
     seen.catalog = catalog
+    return seen
+
+
+def frozen_state(state: State) -> State:
+    """Return a state for reading, whose catalog and configuration entries no longer change."""
+    seen = copy(state)
+    seen.catalog, seen.config = frozen(state.catalog), state.config.fork()
     return seen
 
 

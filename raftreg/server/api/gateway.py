@@ -10,8 +10,9 @@ from raftreg.core import mesh_reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entries import INGRESS_GATEWAY, TERMINATING_GATEWAY
 from raftreg.core.mesh_reads import GatewayService
+from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, Need
+from raftreg.http.access import BY_HANDLER, Authorization, Need
 from raftreg.http.operation import Flag, Param, operation
 from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import Reply
@@ -19,7 +20,7 @@ from raftreg.schema.catalog_json import HealthEntryJson
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 from raftreg.server.api.base import Endpoints, ReadRequest
-from raftreg.slices import finish, listed
+from raftreg.slices import Steps, finish, listed
 
 
 class NamedJson(TypedDict):
@@ -69,12 +70,11 @@ class Gateways(Endpoints):
         if not gateway:
             raise InvalidRequest("Missing gateway name")
         reading = ReadRequest(self._context, request)
-        found = await reading.find(
-            mesh_reads.topics_gateway_services(),
-            lambda state: mesh_reads.gateway_services(state, gateway),
+        found = await reading.frozen_state(
+            mesh_reads.topics_gateway_services(), mesh_reads.gateways_index
         )
-        rows = reading.access.only(Resource.SERVICE, found.value, lambda row: row.service)
-        return reading.reply(found.index, [_gateway_service_json(row) for row in rows])
+        rows = await finish(shown_services(found.value, gateway, reading.access))
+        return reading.reply(found.index, map(_gateway_service_json, rows))
 
     @operation(
         "Lists the instances of the ingress gateways that expose a service",
@@ -100,6 +100,16 @@ class Gateways(Endpoints):
         return reading.reply(
             found.index, await finish(listed(selected(shown, health_json, matches)))
         )
+
+
+def shown_services(
+    state: State, gateway: str, access: Authorization
+) -> Steps[list[GatewayService]]:
+    """Return the services behind a gateway that a caller sees."""
+    return listed(
+        row if row is not None and access.shows(Resource.SERVICE, row.service) else None
+        for row in mesh_reads.gateway_services(state, gateway)
+    )
 
 
 def _gateway_service_json(row: GatewayService) -> GatewayServiceJson:

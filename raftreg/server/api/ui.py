@@ -16,6 +16,7 @@ from raftreg.core.access.rights import Resource
 from raftreg.core.catalog import Catalog
 from raftreg.core.config import intentions
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.config.intentions import Intention
 from raftreg.core.frozen import frozen
 from raftreg.core.mesh_reads import GatewayService
 from raftreg.core.state import State
@@ -32,6 +33,7 @@ from raftreg.schema.catalog_json import node_json
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, NODE
 from raftreg.server.api.base import Endpoints, ReadRequest
+from raftreg.server.api.gateway import shown_services
 from raftreg.server.json import overview
 from raftreg.server.json.config_entry import IntentionJson, intention_json
 from raftreg.server.json.overview import (
@@ -198,17 +200,12 @@ class UserInterface(Endpoints):
         reading = ReadRequest(self._context, request)
         topics = (*_ALL_TOPICS, *reads.topics_config("service-intentions"))
 
-        def find(state: State) -> reads.Found[State]:
-            index = max(
-                state.catalog.last_change(_ALL_TOPICS),
-                reads.config_list(state, "service-intentions").index,
-            )
-            return reads.Found(index, state)
+        def index(state: State) -> int:
+            return max(state.catalog.last_change(_ALL_TOPICS), _intentions_index(state))
 
         reading.require(Resource.SERVICE, name)
-        found = await reading.find(topics, find)
-        state = found.value
-        body = await finish(topology_json(frozen(state.catalog), state.config.fork(), name))
+        found = await reading.frozen_state(topics, index)
+        body = await finish(topology_json(found.value.catalog, found.value.config, name))
         body["FilteredByACLs"] = bool(reading.access.head())
         return reading.reply(found.index, body)
 
@@ -228,14 +225,14 @@ class UserInterface(Endpoints):
         suffix = f"ingress.{self._datacenter}.{domain}"
         topics = (*mesh_reads.topics_gateway_services(), *_ALL_TOPICS)
 
-        def find(state: State) -> reads.Found[Steps[list[SummaryJson]]]:
-            services = mesh_reads.gateway_services(state, name)
-            index = max(services.index, state.catalog.last_change(_ALL_TOPICS))
-            rows = reading.access.only(Resource.SERVICE, services.value, lambda row: row.service)
-            return reads.Found(index, gateway_json(frozen(state.catalog), rows, suffix))
+        def index(state: State) -> int:
+            return max(mesh_reads.gateways_index(state), state.catalog.last_change(_ALL_TOPICS))
 
-        found = await reading.find(topics, find)
-        return reading.reply(found.index, await finish(found.value))
+        found = await reading.frozen_state(topics, index)
+        rows = await finish(shown_services(found.value, name, reading.access))
+        return reading.reply(
+            found.index, await finish(gateway_json(found.value.catalog, rows, suffix))
+        )
 
     @operation(
         "Lists the intentions of the services behind a gateway",
@@ -251,19 +248,22 @@ class UserInterface(Endpoints):
         reading.require(Resource.SERVICE, name)
         own = reads.topics_config("service-intentions")
 
-        def find(state: State) -> reads.Found[list[IntentionJson]]:
-            services = mesh_reads.gateway_services(state, name)
-            index = max(services.index, reads.config_list(state, "service-intentions").index)
-            found = {
-                (one.source, one.destination): one
-                for row in services.value
-                for one in intentions.matching_destination(state.config, row.service)
-                if shows_intention(reading.access, one.source, one.destination)
-            }
-            return reads.Found(index, [intention_json(one) for one in found.values()])
+        def index(state: State) -> int:
+            return max(mesh_reads.gateways_index(state), _intentions_index(state))
 
-        found = await reading.find((*mesh_reads.topics_gateway_services(), *own), find)
-        return reading.reply(found.index, found.value)
+        def shown(state: State) -> Steps[Iterable[Intention]]:
+            rows = {}
+            for row in mesh_reads.gateway_services(state, name):
+                for one in (
+                    intentions.matching_destination(state.config, row.service) if row else ()
+                ):
+                    if shows_intention(reading.access, one.source, one.destination):
+                        rows[one.source, one.destination] = one
+                yield
+            return rows.values()
+
+        found = await reading.frozen_state((*mesh_reads.topics_gateway_services(), *own), index)
+        return reading.reply(found.index, map(intention_json, await finish(shown(found.value))))
 
     @operation(
         "Queries mesh metrics: always an error, since there is no backend",
@@ -297,6 +297,10 @@ class UserInterface(Endpoints):
 
 #: Any change of a node, instance or check.
 _ALL_TOPICS = (*reads.topics_instances(), *reads.topics_checks_in_state(reads.ANY_STATE))
+
+
+def _intentions_index(state: State) -> int:
+    return reads.config_list(state, "service-intentions").index
 
 
 def topology_json(catalog: Catalog, entries: ConfigTable, service: str) -> Steps[TopologyJson]:
@@ -342,6 +346,7 @@ def gateway_json(
         known = addresses.setdefault(row.service, {})
         if row.port:
             known.update(dict.fromkeys(f"{host}:{row.port}" for host in hosts))
+        yield
     summaries = yield from overview.summarize_named(catalog, addresses)
     found = []
     for name in sorted(addresses):

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from copy import copy
-
 from aiohttp import web
 
-from raftreg.core.frozen import frozen
 from raftreg.http.access import BY_HANDLER
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.reply import Reply
 from raftreg.mesh.chaos.findings import FindingsJson, findings
-from raftreg.server.api.base import Endpoints, ReadRequest, visible_state
+from raftreg.server.api.base import Endpoints, ReadRequest, frozen_state, visible_state
 from raftreg.server.certificates import is_generated
 from raftreg.slices import finish
 
@@ -38,8 +35,7 @@ class Findings(Endpoints):
         reading = ReadRequest(self._context, request, cacheable=False)
         index = await reading.ready()
         state = self._context.reads.state
-        seen = copy(visible_state(state, reading.access))
-        seen.catalog, seen.config = frozen(seen.catalog), state.config.fork()
+        seen = frozen_state(visible_state(state, reading.access))
         keys = state.kv.select(reading.access.key_ranges(state.kv, [] if service else [("", "")]))
         now_ms = int(self._context.clock.wall() * 1000)
         root = state.connect.active

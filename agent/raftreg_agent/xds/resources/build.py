@@ -9,6 +9,7 @@ import msgspec
 
 from raftreg.mesh.proxy_config import ProxyConfig, exposed_at, inbound_table, outbound_table
 from raftreg.mesh.upstream import MeshTable
+from raftreg.slices import Steps
 from raftreg_agent.xds.resources.cluster_specs import cluster_specs
 from raftreg_agent.xds.resources.clusters import assignment, cluster, local_cluster
 from raftreg_agent.xds.resources.faults import next_end_s
@@ -57,8 +58,8 @@ def resources(
     source: Json,
     unix_s: float,
     log_path: str = "",
-) -> Resources:
-    """Build the resources of a proxy.
+) -> Steps[Resources]:
+    """Build the resources of a proxy, an upstream in each step.
 
     Args:
         config: Configuration of the proxy.
@@ -74,7 +75,9 @@ def resources(
     builder = _Builder(config, source, log_path, certified=certificates is not None)
     for name in sorted(config.upstreams):
         builder.add_upstream(name, table, unix_s)
+        yield
     builder.add_inbound()
+    yield
     if certificates is not None:
         builder.by_kind[Kind.SECRET] = secrets(certificates)
     ends = [
