@@ -11,6 +11,7 @@ import msgspec
 import orjson
 
 from raftreg.config.http import HttpLimits
+from raftreg.schema.json import VALUES_MAX
 
 BODY_BYTES_MAX = HttpLimits().body_bytes_max
 _SHOWN_CHARS_MAX = 70
@@ -105,3 +106,8 @@ def filling(item: Callable[[int], Any], size_bytes: int = BODY_BYTES_MAX) -> lis
     while (left := left - len(orjson.dumps(each := item(len(items)))) - 1) > 0:
         items.append(each)
     return items
+
+
+def most_values(item: Callable[[int], Any], values_each: int = 1) -> list[Any]:
+    """Like `filling`, but within the limit on the JSON values of a body."""
+    return filling(item)[: (VALUES_MAX - 64) // values_each]

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from bench.holds.inputs.limits import most_tags
 from bench.holds.inputs.mesh import full_report
 from bench.holds.inputs.variants import TOO_MUCH, also_refused, listing
-from bench.holds.request import BODY_BYTES_MAX, Kept, Request, Token, filling
+from bench.holds.request import BODY_BYTES_MAX, Kept, Request, Token, most_values
 from bench.holds.store import Size, write_entry
 from raftreg.core.config.intention_writes import SOURCES_MAX
 from raftreg.core.limits import OWN_CHECKS_MAX
@@ -53,8 +53,8 @@ def _writes() -> Iterator[Request]:
     remove = Request("PUT /v1/agent/service/deregister/large", expect=(200, 404))
     web = {"Name": "web", "ID": "large"}
     for about, fields in (
-        ("checks", {"Checks": filling(lambda _: {"TTL": "1h"})}),
-        ("tags", {"Tags": filling(str)}),
+        ("checks", {"Checks": most_values(lambda _: {"TTL": "1h"}, 2)}),
+        ("tags", {"Tags": most_values(str)}),
     ):
         full = Request(register, web | fields, f"a body full of {about}", TOO_MUCH)
         yield from also_refused(full.but(token=Token.NARROW, after=[remove]))

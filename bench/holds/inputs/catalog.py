@@ -15,7 +15,7 @@ from bench.holds.inputs.variants import (
     listing,
     streamed,
 )
-from bench.holds.request import Request, Token, filling, uuid_of
+from bench.holds.request import Request, Token, filling, most_values, uuid_of
 from bench.holds.store import Size
 from raftreg.core import txn
 from raftreg.core.patterns import INSTRUCTIONS_MAX
@@ -120,15 +120,15 @@ def _registrations() -> Iterator[Request]:
         yield _register(f"{count} checks after {about}", Checks=checks(count)).but(
             expect=TOO_MUCH, before=[_register("", Service=web()), tagged], after=[remove]
         )
-    many = _register("a body full of checks", Checks=filling(lambda n: {"Name": f"c{n}"}))
+    many = _register("a body full of checks", Checks=most_values(lambda n: {"Name": f"c{n}"}, 2))
     node = {"Node": "spare", "Address": "10.1.0.3"}
     drop = Request("PUT /v1/catalog/deregister", node)
     yield from also_refused(
         many.but(body=many.body | node, token=Token.MANAGEMENT, expect=TOO_MUCH, after=[drop])
     )
     for about, fields in (
-        ("tags", {"Tags": filling(str)}),
-        ("addresses", {"TaggedAddresses": dict(filling(lambda n: (str(n), {"Port": 1})))}),
+        ("tags", {"Tags": most_values(str)}),
+        ("addresses", {"TaggedAddresses": dict(most_values(lambda n: (str(n), {"Port": 1}), 2))}),
         ("proxy settings", {"Kind": "connect-proxy", "Port": 1, "Proxy": _large_proxy()}),
     ):
         full = _register(f"a body full of {about}", Service=web(**fields))
@@ -143,7 +143,10 @@ def _registrations() -> Iterator[Request]:
 
 
 def _large_proxy() -> dict[str, Any]:
-    return {"DestinationServiceName": "web", "Config": {"list": filling(lambda _: {})}}
+    return {
+        "DestinationServiceName": "web",
+        "Config": {"list": most_values(lambda _: {"x": "y" * 16}, 2)},
+    }
 
 
 def _of_agents() -> Iterator[Request]:

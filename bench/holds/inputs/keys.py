@@ -7,10 +7,11 @@ import gzip
 from collections.abc import Iterator
 
 from bench.holds.inputs.variants import TOO_MUCH, also_refused, listing, streamed
-from bench.holds.request import BODY_BYTES_MAX, Request, Token, filling, uuid_of
-from bench.holds.store import Size, locks, new_session
+from bench.holds.request import BODY_BYTES_MAX, Request, Token, filling, most_values, uuid_of
+from bench.holds.store import VALUE, Size, locks, new_session
 from raftreg.core import events, txn
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
+from raftreg.server.api.shared_keys import COPIES_MAX
 from raftreg.server.expiry.renewals import BATCH_MAX
 
 _LARGE_VALUES = 32
@@ -54,6 +55,7 @@ def _keys() -> Iterator[Request]:
             before=large,
             after=[Request("DELETE /v1/kv/web/?recurse")],
         )
+    yield Request("PUT /v1/txn", filling(lambda _: {}), "too many values", TOO_MUCH, Token.NONE)
     bomb = gzip.compress(bytes(100 * BODY_BYTES_MAX))
     yield Request(
         "PUT /v1/txn", bomb, "100 MiB in gzip", TOO_MUCH, Token.NONE, {"Content-Encoding": "gzip"}
@@ -61,9 +63,9 @@ def _keys() -> Iterator[Request]:
     shared = "/v1/internal/shared-keys"
     yield Request(f"GET {shared}")
     yield Request(f"GET {shared}/copies")
-    owners = {"Bridge": "b", "Fence": "f", "Own": filling(str)}
+    owners = {"Bridge": "b", "Fence": "f", "Own": most_values(str)}
     yield Request(f"PUT {shared}", owners, "without Consul", expect=(409,))
-    copies = {"Written": filling(lambda n: {"Key": f"{n}", "Value": ""})}
+    copies = {"Written": [{"Key": f"{n}", "Value": VALUE} for n in range(COPIES_MAX)]}
     yield from also_refused(Request(f"PUT {shared}/copies?cas=1", copies))
 
 
@@ -100,7 +102,7 @@ def _sessions(size: Size) -> Iterator[Request]:
     yield from listing("GET /v1/session/node/locker")
     yield Request("GET /v1/session/info/{session-0}")
     yield Request("PUT /v1/session/renew/{session-0}")
-    body = {"Node": "edge", "NodeChecks": filling(lambda _: "web")}
+    body = {"Node": "edge", "NodeChecks": most_values(lambda _: "web")}
     yield from also_refused(Request("PUT /v1/session/create", body, expect=TOO_MUCH))
     yield Request(
         "PUT /v1/session/destroy/{holder}",

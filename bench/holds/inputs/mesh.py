@@ -24,6 +24,7 @@ from raftreg.core.patterns import ENTRY_INSTRUCTIONS_MAX
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.mesh.rollout import legs
 from raftreg.mesh.stats import breaker_rows, instance_calls, report, traffic
+from raftreg.schema.filter import REQUEST_MATCHES_MAX
 from raftreg.server.api.intention import NAMES_MAX
 
 _ROUTES_MAX = 1024
@@ -92,11 +93,11 @@ def _patterns() -> Iterator[Request]:
     yield from also_refused(router("router with 250 costly patterns", costly).but(expect=TOO_MUCH))
     yield from also_refused(resolver("resolver with 200 patterns", matches).but(expect=TOO_MUCH))
     short = [f"/{n}/[a-z]+" for n in range(ENTRY_INSTRUCTIONS_MAX // SHORT_PATTERN_INSTRUCTIONS)]
-    clauses = " or ".join(f"Node.Node == {n}" for n in range(45))
+    clauses = " or ".join(f"Node.Node == {n}" for n in range(REQUEST_MATCHES_MAX // _SUBSETS_MAX))
     filters = [f"{clauses}{n}" for n in range(_SUBSETS_MAX)]
     for write in (
         router(f"router with {len(short)} short patterns", short),
-        resolver("resolver full of filters", filters).but(expect=(200, *TOO_MUCH)),
+        resolver("resolver full of filters", filters),
     ):
         after = [_delete(write.body["Kind"], "web")]
         yield from also_refused(write.but(token=Token.NARROW, after=after))
