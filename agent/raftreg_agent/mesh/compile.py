@@ -7,7 +7,7 @@ upstream are invalid, only that upstream is missing.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -15,7 +15,7 @@ import msgspec
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic
 from raftreg.core.config.chain_graph import ChainError, ChainTarget
-from raftreg.core.config.entries import OF_THE_MESH
+from raftreg.core.config.entries import OF_THE_MESH, PROXY_DEFAULTS
 from raftreg.core.config.entries.routing import AccessLogs, UpstreamConfig
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.core.config.entry_table import ConfigTable
@@ -43,7 +43,6 @@ from raftreg_agent.mesh.upstreams import (
     proxy_protocol,
     registered_settings,
     registered_upstreams,
-    requested_upstreams,
     upstream_named,
 )
 
@@ -61,6 +60,8 @@ class ProxyContext(msgspec.Struct, frozen=True):
         node: Catalog entry of this host.
         datacenter: Name of this datacenter.
         trust_domain: Trust domain of the mesh's identities; "" while it is unknown.
+        shows: Returns whether the proxy may read a service. A hidden upstream counts as one
+            without entries of its own.
     """
 
     catalog: Catalog
@@ -69,6 +70,7 @@ class ProxyContext(msgspec.Struct, frozen=True):
     datacenter: str
     trust_domain: str = ""
     readable: Catalog | None = None
+    shows: Callable[[str], bool] = lambda _: True
 
 
 class Compiled(msgspec.Struct, frozen=True):
@@ -154,7 +156,9 @@ class _Compilation:
             else:
                 self._registered[service] = given
         yield from self._add_all([] if sidecar is None else registered_upstreams(sidecar))
-        yield from self._add_all(requested_upstreams(self._request, self._entries))
+        yield from self._add_all(
+            self._named(each.name, each.protocol) for each in self._request.upstreams
+        )
         inbound = self._inbound()
         if inbound is not None:
             self._add_settings(inbound.value.service)
@@ -217,7 +221,7 @@ class _Compilation:
                 self._errors[each.key] = str(error)
             else:
                 names = fallbacks(self._settings[each.service].value.blocks)
-                todo += [upstream_named(name, self._entries) for name in names]
+                todo += map(self._named, names)
             yield
 
     def _add(self, upstream: Upstream) -> Steps[None]:
@@ -227,7 +231,9 @@ class _Compilation:
             ChainError, InvalidRequest, MeshConfigError: Its configuration entries are invalid.
         """
         upstream = upstream.with_overrides(self._overrides(upstream.service))
-        body = self._parts.get(upstream, self._stamp, lambda: part_of(self._body(upstream)))
+        entries = self._entries_of(upstream.service)
+        key = (upstream, entries is self._entries)
+        body = self._parts.get(key, self._stamp, lambda: part_of(self._body(upstream, entries)))
         targets: Mapping[str, ChainTarget] = body.value.chain["Targets"]
         endpoints = {}
         for id_, target in targets.items():
@@ -238,21 +244,34 @@ class _Compilation:
             self._add_settings(service)
             self._services[service] = None
 
-    def _body(self, upstream: Upstream) -> UpstreamBody:
+    def _entries_of(self, service: str) -> ConfigTable:
+        """Return the entries for a service: only the defaults of all proxies if it is hidden."""
+        if self._context.shows(service):
+            return self._entries
+        return ConfigTable(self._entries.of_kind(PROXY_DEFAULTS))
+
+    def _named(self, name: str, protocol: str = "") -> Upstream:
+        """Return the upstream for a name, which may have a subset before the service."""
+        entries = self._entries_of(name.partition(".")[2]) if "." in name else self._entries
+        return upstream_named(name, entries, protocol=protocol.lower())
+
+    def _body(self, upstream: Upstream, entries: ConfigTable) -> UpstreamBody:
         """Compile an upstream. Upstreams that differ only in their listener share the chain."""
         context, without_listener = self._context, upstream.without_listener()
 
         def chain() -> Any:
             found = chain_of(
                 without_listener,
-                self._entries,
+                entries,
                 datacenter=context.datacenter,
                 trust_domain=context.trust_domain,
             )
             compile_routes(found)  # raises an error for a chain that proxies would refuse
             return found
 
-        found = self._parts.get(("chain", without_listener), self._stamp, chain)
+        found = self._parts.get(
+            ("chain", without_listener, entries is self._entries), self._stamp, chain
+        )
         return UpstreamBody(
             chain=found,
             address=upstream.address,
@@ -286,7 +305,7 @@ class _Compilation:
         if service in self._settings:
             return
         overrides = self._overrides(service)
-        key = ("settings", service, encode(overrides))
+        key = ("settings", service, encode(overrides), self._context.shows(service))
         found = self._parts.get(key, self._stamp, lambda: self._read_settings(service, overrides))
         if isinstance(found, str):
             self._errors[f"settings of {service}"] = found
@@ -297,7 +316,7 @@ class _Compilation:
         self, service: str, overrides: list[UpstreamConfig]
     ) -> Part[SettingsBody] | str:
         """Return the settings of a service, or the text of the error in them."""
-        shared, own = self._entries.proxy_defaults(), self._entries.defaults(service)
+        shared, own = self._entries.proxy_defaults(), self._entries_of(service).defaults(service)
         blocks = tuple(each["Raftreg"] for each in (shared, own) if each.get("Raftreg"))
         try:
             settings = service_settings(*blocks)

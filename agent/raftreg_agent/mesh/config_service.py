@@ -17,6 +17,7 @@ import structlog
 from msgspec.structs import replace
 
 from raftreg import slices
+from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic, fold
 from raftreg.core.config.entry_table import ConfigTable
@@ -223,6 +224,7 @@ class ProxyConfigService:
         return ProxyContext(
             catalog=catalog,
             readable=access.visible(catalog),
+            shows=lambda service: access.rights.allows(Resource.SERVICE, service, Level.READ),
             entries=self.registry.entries(),
             node=local.node,
             datacenter=local.settings.datacenter,

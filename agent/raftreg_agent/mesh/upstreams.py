@@ -18,7 +18,6 @@ from raftreg.core.config.entries.routing import UpstreamConfig
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
-from raftreg.mesh.proxy_config import ConfigRequest
 from raftreg.model import ServiceInstance
 from raftreg.schema.config_body import typed
 from raftreg.schema.proxies import LOCAL_ADDRESS
@@ -107,12 +106,6 @@ def registered_settings(sidecar: ServiceInstance) -> Iterator[tuple[str, Upstrea
             yield name, error.message
 
 
-def requested_upstreams(request: ConfigRequest, entries: ConfigTable) -> Iterator[Upstream]:
-    """Yield the upstreams that a proxy requests."""
-    for each in request.upstreams:
-        yield upstream_named(each.name, entries, protocol=each.protocol.lower())
-
-
 def upstream_named(name: str, entries: ConfigTable, *, protocol: str = "") -> Upstream:
     """Return the upstream for a name: a service, or `subset.service` if there is such a subset."""
     subset, _, service = name.partition(".")
@@ -192,8 +185,11 @@ class _SubsetOf(ConfigTable):
         self._upstream = upstream
 
     def body(self, kind: str, name: str) -> Any:
-        found = self._entries.body(kind, name)
-        if name != self._upstream.service:
+        return self._entries.body(kind, name)
+
+    def of_service(self, kind: str, service: str) -> Any:
+        found = self._entries.of_service(kind, service)
+        if service != self._upstream.service:
             return found
         if kind == SERVICE_RESOLVER and found is not None:
             return {**found, "DefaultSubset": self._upstream.subset}

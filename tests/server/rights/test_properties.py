@@ -136,11 +136,6 @@ def _names_hidden_uuid(made: World, _rules: Rules, request: Request) -> bool:
     )
 
 
-def _calls_hidden_service(_world: World, rules: Rules, request: Request) -> bool:
-    upstreams = request.body["Upstreams"] if request.route == "POST /v1/agent/mesh/config" else ()
-    return not all(rules.reads("service", each["Name"]) for each in upstreams)
-
-
 def _routes(pattern: str) -> Callable[[World, Rules, Request], bool]:
     return lambda _world, _rules, request: bool(re.search(pattern, request.route))
 
@@ -151,7 +146,6 @@ EXCEPTIONS: dict[str, Callable[[World, Rules, Request], bool]] = {
         _meets_hidden_row
     ),
     "The random id of a session, query or intention tells that it exists": _names_hidden_uuid,
-    "A proxy gets the routing of its upstreams, without hidden instances": _calls_hidden_service,
     "Every token may stop an experiment": _routes("PUT /v1/mesh/chaos/.*stop"),
     "An experiment names the hosts of its service": _routes("PUT /v1/mesh/chaos$"),
     "An agent's token reads the whole catalog": _routes("/internal/(view|node-sync|renew)"),
