@@ -368,17 +368,12 @@ class LocalAgent:
 
         Raises:
             InvalidRequest: A check can't run on this host.
-            Rejected: The instance of a check is unknown, the registry refuses the registration, or
-                it could not be written to disk.
+            Rejected: The registry refuses it, or it could not be written to disk.
         """
         service_id = definition.service.id
         sidecar = self.registrations.sidecar_with_port(definition)
-        own = (service_id, sidecar.service.id if sidecar else service_id)
         for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
             self.registrations.admit(check)
-            owner = check.service_id
-            if owner and owner not in own and owner not in self.state.services:
-                raise Rejected(f'ServiceID "{owner}" does not exist')
         self.registrations.refuse_builtin(service_id)
         for each in (definition, sidecar):
             if each is not None:

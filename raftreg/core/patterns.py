@@ -100,6 +100,14 @@ def compile_pattern(text: str) -> Any:
     return _compiled(text, PATTERN_MEMORY_BYTES_MAX)
 
 
+def search(pattern: str, text: str) -> Any:
+    """Return the first match of a stored expression; None also if that needs too much work."""
+    if steps_per_char(pattern) * len(text) > STEPS_MAX:
+        return None
+    return compile_pattern(pattern).search(text)
+
+
+@lru_cache(maxsize=PATTERNS_KEPT_MAX)
 def steps_per_char(text: str) -> int:
     """Return the most work for each character that an expression is matched with.
 

@@ -6,6 +6,7 @@ ones.
 
 # No postponed annotations: other modules inherit from these types, and on Python 3.14 msgspec would
 # look up the names in the module of the subclass.
+from collections.abc import Container
 from typing import Any, Required, TypedDict
 
 import msgspec
@@ -253,3 +254,35 @@ def _service_checks(
     if len(set(ids)) != len(ids):
         raise InvalidRequest(f"Invalid check: the same CheckID twice in {ids}")
     return tuple(checks)
+
+
+def with_own_checks(definition: ServiceDefinition, known: Container[str]) -> ServiceDefinition:
+    """Return a registration in which each check of a missing instance is one of its own.
+
+    Otherwise the check would later belong to whichever instance gets that id.
+
+    Args:
+        definition: The registration.
+        known: Ids of the instances on the host.
+    """
+    ids = {part.service.id for part in (definition, definition.sidecar) if part is not None}
+
+    def is_missing(check: CheckDefinition) -> bool:
+        return (
+            bool(check.service_id) and check.service_id not in ids and check.service_id not in known
+        )
+
+    def own(part: ServiceDefinition) -> ServiceDefinition:
+        if not any(map(is_missing, part.checks)):
+            return part
+        checks = (
+            msgspec.structs.replace(check, service_id=part.service.id)
+            if is_missing(check)
+            else check
+            for check in part.checks
+        )
+        return msgspec.structs.replace(part, checks=tuple(checks))
+
+    if definition.sidecar is not None:
+        definition = msgspec.structs.replace(definition, sidecar=own(definition.sidecar))
+    return own(definition)

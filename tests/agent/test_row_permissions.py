@@ -50,7 +50,7 @@ async def host(session: aiohttp.ClientSession) -> AsyncIterator[Host]:
     ("more", "status"),
     [
         ({"Check": {"ServiceID": "store-1", "TTL": "1h"}}, 403),
-        ({"Check": {"ServiceID": "store-2", "TTL": "1h"}}, 500),
+        ({"Check": {"ServiceID": "x", "CheckID": "_service_maintenance:x", "TTL": "1h"}}, 403),
         ({"Check": {"AliasService": "store-2"}}, 403),
         ({"Check": {"CheckID": "_node_maintenance", "TTL": "1h"}}, 403),
         ({"Check": {"CheckID": "_service_maintenance:store-1", "TTL": "1h"}}, 403),
@@ -65,6 +65,12 @@ async def test_the_checks_of_a_registration_need_their_own_permissions(
     before = dict(host.state.checks)
     assert (await host.put("service/register", host.web, {"Name": "web"} | more))[0] == status
     assert (host.state.checks, "web" in host.state.services) == (before, False)
+
+
+async def test_a_check_of_a_missing_instance_belongs_to_the_registered_one(host: Host) -> None:
+    body = {"Name": "web", "Check": {"CheckID": "c", "ServiceID": "store-2", "TTL": "1h"}}
+    assert await host.put("service/register", host.web, body) == (200, "")
+    assert host.state.checks["c"].definition.service_id == "web"
 
 
 async def test_maintenance_replaces_a_check_with_its_id(host: Host) -> None:

@@ -25,7 +25,7 @@ from raftreg.schema.fields import Duration, Fields
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import SERVICE
 from raftreg.schema.registration_warnings import service_warnings
-from raftreg.schema.service_definition import ServiceBody, service_definition
+from raftreg.schema.service_definition import ServiceBody, service_definition, with_own_checks
 from raftreg.slices import finish, listed
 from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
 from raftreg_agent.api.permissions import (
@@ -144,6 +144,7 @@ class ServiceRoutes:
         if access is not UNCHECKED and (name := Fields(body).text("Name", "Service")):
             refuse_early(access, Resource.SERVICE, name)
         definition = service_definition(body, node=self._local.node.name)
+        definition = with_own_checks(definition, self._local.state.services)
         if access is not UNCHECKED:
             require_registration(access, self._local, definition)
         replace = "replace-existing-checks" in request.query and parse_bool(

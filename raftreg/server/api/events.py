@@ -158,8 +158,7 @@ class Events(Endpoints):
 
         def match(events: list[Event]) -> Steps[None]:
             for event in events:
-                matches[event.id] = concerns(event, host, services)
-                yield
+                matches[event.id] = yield from concerns(event, host, services)
 
         while True:
             fired = core_reads.events(self._context.machine.state)

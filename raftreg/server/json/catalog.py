@@ -101,11 +101,6 @@ def catalog_registration(obj: object, *, datacenter: str) -> Register:
     )
 
 
-def datacenter_of(obj: object) -> str:
-    """Return the `Datacenter` in a body; "" if there is none."""
-    return Fields(obj).text("Datacenter")
-
-
 def node_row(fields: Fields, *, datacenter: str, meta_field: str = "NodeMeta") -> Node:
     """Read a node whose name is in the field `Node`.
 

@@ -9,23 +9,19 @@ events are listed, to the services registered at that time.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from functools import cache
 from uuid import UUID
 
 from raftreg.core.events import Event
 from raftreg.core.patterns import (
-    STEPS_MAX,
     check_pattern,
-    compile_pattern,
     pattern_budget,
-    steps_per_char,
+    search,
 )
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
+from raftreg.slices import Steps
 
 _LOW_64_BITS = (1 << 64) - 1
-#: Work of one search, whatever its text.
-_CALL_STEPS = 400
 
 
 def check_filters(event: Event) -> None:
@@ -43,23 +39,7 @@ def check_filters(event: Event) -> None:
                 raise InvalidRequest(f"Invalid {what} filter: {error.message}") from error
 
 
-class _Matcher:
-    """Matches the filters of one event, in at most `STEPS_MAX` steps altogether."""
-
-    def __init__(self) -> None:
-        self._steps_left = STEPS_MAX
-        self._steps_per_char = cache(steps_per_char)
-
-    def finds(self, pattern: str, text: str) -> bool:
-        """Return whether a pattern occurs in a text; False if too few steps are left."""
-        steps = self._steps_per_char(pattern) * len(text) + _CALL_STEPS
-        if steps > self._steps_left:
-            return False
-        self._steps_left -= steps
-        return compile_pattern(pattern).search(text) is not None
-
-
-def concerns(event: Event, node: str, services: Iterable[ServiceInstance]) -> bool:
+def concerns(event: Event, node: str, services: Iterable[ServiceInstance]) -> Steps[bool]:
     """Return whether the filters of an event match a node.
 
     Args:
@@ -67,16 +47,22 @@ def concerns(event: Event, node: str, services: Iterable[ServiceInstance]) -> bo
         node: Name of the node.
         services: Instances on the node.
     """
-    finds = _Matcher().finds
-    if event.node_filter and not finds(event.node_filter, node):
+    if event.node_filter and not (yield from _finds(event.node_filter, (node,))):
         return False
-    if not event.service_filter:
-        return True
-    return any(
-        (finds(event.service_filter, row.name) or finds(event.service_filter, row.id))
-        and (not event.tag_filter or any(finds(event.tag_filter, tag) for tag in row.tags))
-        for row in services
-    )
+    for row in services if event.service_filter else ():
+        is_named = yield from _finds(event.service_filter, (row.name, row.id))
+        if is_named and (not event.tag_filter or (yield from _finds(event.tag_filter, row.tags))):
+            return True
+    return not event.service_filter
+
+
+def _finds(pattern: str, texts: Iterable[str]) -> Steps[bool]:
+    """Return whether a pattern occurs in one of the texts."""
+    for text in texts:
+        yield
+        if search(pattern, text) is not None:
+            return True
+    return False
 
 
 def list_index(events: Sequence[Event]) -> int:

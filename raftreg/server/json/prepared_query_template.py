@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.core.patterns import STEPS_MAX, check_pattern, compile_pattern, steps_per_char
+from raftreg.core.patterns import check_pattern, search
 from raftreg.errors import InvalidRequest
 from raftreg.model import PreparedQuery, QueryFailover, QueryService, QueryTarget
 
@@ -105,9 +105,7 @@ def _matches(regexp: str, name: str) -> Sequence[str]:
     if not regexp:
         return ()
     try:
-        if steps_per_char(regexp) * len(name) > STEPS_MAX:
-            return ()
-        found = compile_pattern(regexp).search(name)
+        found = search(regexp, name)
     except InvalidRequest:  # accepted by another version of RE2
         return ()
     return () if found is None else (found[0], *(group or "" for group in found.groups()))

@@ -24,7 +24,7 @@ INVALID = [
     ("PUT /v1/config", ROUTER | {"Unknown": 1}),
     ("PUT /v1/config", RESOLVER),
     ("PUT /v1/mesh/config", {"Operations": [{"Write": RESOLVER}]}),
-    ("PUT /v1/catalog/register", NODE | {"Checks": [{"Status": "?"}] + [{"Name": "c"}] * 55_000}),
+    ("PUT /v1/catalog/register", NODE | {"Checks": [{"Status": "?"}] + [{"Name": "c"}] * 30_000}),
     ("PUT /v1/catalog/register", NODE | {"Service": BAD_SERVICE}),
     ("PUT /v1/txn", [{"Service": {"Verb": "set", "Node": "n2", "Service": BAD_SERVICE}}]),
     ("PUT /v1/session/create", {"Node": "n2", "ServiceChecks": [1]}),
@@ -92,3 +92,10 @@ async def test_a_write_without_an_effect_is_answered_without_the_log(
     index, headers = api.machine.state.index, {"X-Raftreg-Request-Id": "client/1/1"}
     assert (await api.ask(method, f"/v1/{path}", json=body, headers=headers))[:2] == expected
     assert (expected[0], api.machine.state.index) == (status, index)
+
+
+async def test_a_registration_with_55_000_checks_is_not_parsed():
+    async with world(Rules({})) as made:
+        body = NODE | {"Checks": [{"Name": "c"}] * 55_000}
+        route = "PUT /v1/catalog/register"
+        assert (await made.send(Request(route, route.split()[1], body))).status == 413
