@@ -1,0 +1,88 @@
+"""The table in docs/limits.md has the values of the code."""
+
+from __future__ import annotations
+
+import re
+from importlib import import_module
+from pathlib import Path
+
+from raftreg.config import HttpLimits
+
+PAGE = Path(__file__).parents[2] / "docs" / "limits.md"
+UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
+HTTP = HttpLimits()
+#: The constants of each row with a number, in order. A name without a module has the one before.
+ROWS = [
+    "quota.QUOTA_BYTES_DEFAULT",
+    "core.staging.RESTORE_BYTES_MAX",
+    "raft.entries.COMMAND_BYTES_MAX",
+    "raft.proposals.WAITING_MAX WAITING_BYTES_MAX",
+    "http.fastpath.listener.REQUEST_LINE_BYTES_MAX FIELD_BYTES_MAX",
+    "body_bytes_max",
+    "schema.json.VALUES_MAX",
+    "DEPTH_MAX",
+    "http.params.QUERY_FIELDS_MAX",
+    "watchers_max agent.proxy.WATCHES_MAX",
+    "slices.JOB_S_MAX JOBS_MAX",
+    "http.reads.rendered.BODY_BYTES_MAX agent.proxy.ANSWER_BYTES_MAX",
+    "http.reads.deltas.ROW_BYTES_MAX",
+    "http.reads.service_pages.PAGE_SIZE_MAX",
+    "dns.collect.REVERSE_NAMES_MAX",
+    "schema.filter.EXPRESSION_CHARS_MAX MATCHES_MAX DEPTH_MAX",
+    "REQUEST_MATCHES_MAX",
+    "core.patterns.INSTRUCTIONS_MAX ENTRY_INSTRUCTIONS_MAX",
+    "STEPS_MAX",
+    "model.KV_KEY_BYTES_MAX KV_VALUE_BYTES_MAX",
+    "core.txn.OPERATIONS_MAX ANSWER_BYTES_MAX",
+    "server.api.shared_keys.COPIES_MAX",
+    "model.NAME_BYTES_MAX",
+    "META_PAIRS_MAX META_KEY_CHARS_MAX META_VALUE_CHARS_MAX",
+    "core.row_limits.TAGS_MAX TAGGED_ADDRESSES_MAX",
+    "FIELD_BYTES_MAX",
+    "MESH_BYTES_MAX",
+    "core.limits.NODE_INSTANCES_MAX NODE_CHECKS_MAX",
+    "OWN_CHECKS_MAX",
+    "WRITTEN_ROWS_MAX",
+    "SESSIONS_MAX NODE_SESSIONS_MAX core.row_limits.SESSION_CHECKS_MAX",
+    "core.limits.NODE_LOCKS_MAX",
+    "core.events.EVENT_PAYLOAD_BYTES_MAX EVENT_NAME_BYTES_MAX EVENT_FILTER_BYTES_MAX",
+    "EVENTS_MAX",
+    "core.prepared_queries.QUERIES_MAX server.json.prepared_query.BODY_BYTES_MAX LIST_ITEMS_MAX",
+    "core.config.entry_writes.ENTRIES_MAX schema.config_body.ENTRY_BYTES_MAX "
+    "core.config.entry_writes.OPERATIONS_MAX",
+    "STEPS_MAX",
+    "core.config.chain.NODES_MAX core.config.chain_graph.SPLITS_MAX",
+    "core.config.entry_history.FORMER_MAX BYTES_MAX",
+    "core.limits.SOURCES_MAX INTENTIONS_BYTES_MAX",
+    "mesh.proxy_config.UPSTREAMS_MAX",
+    "mesh.stats.report.PROXY_REPORT_BYTES_MAX",
+    "server.call_records.WAITING_MAX WAITING_BYTES_MAX",
+    "server.rollouts.json.ROLLOUTS_MAX server.chaos.leader.EXPERIMENTS_MAX",
+    "core.access.writes.TOKENS_MAX POLICIES_MAX ROLES_MAX",
+    "core.access.rules.RULES_BYTES_MAX server.acl.json.LINKS_MAX",
+    "http.denials.GROUPS_MAX",
+    "raft.dedup.PROPOSERS_MAX OWNER_RESULTS_MAX",
+    "LARGE_BYTES_MAX",
+    "raft.membership.SERVERS_MAX",
+]
+
+
+def constants():
+    module = None
+    for row in ROWS:
+        values = []
+        for path, _, name in (each.rpartition(".") for each in row.split()):
+            if path:
+                module = import_module(f"raftreg.{path}".replace("raftreg.agent", "raftreg_agent"))
+            values.append(getattr(module if name.isupper() else HTTP, name))
+        yield values
+
+
+def test_each_number_of_the_table_is_that_of_its_constant():
+    rows = [line.split("|") for line in PAGE.read_text().splitlines() if line.startswith("| ")]
+    stated = {
+        what: [int(number.replace(",", "")) * UNITS[unit] for number, unit in found]
+        for _, _, what, limit, *_ in rows
+        if (found := re.findall(r"(\d[\d,]*) ?(\w*)", limit))
+    }
+    assert stated == dict(zip(stated, constants(), strict=True))
