@@ -36,13 +36,18 @@ def listing(line: str, field: str = "", *, agent: bool = False) -> Iterator[Requ
         yield filtered(plain, f"{field} == x%d", MATCHES_MAX, "clauses")
 
 
-def filtered(request: Request, clause: str, count: int, about: str, **changes: object) -> Request:
-    """Return a request with a filter of numbered clauses, as many as fit up to `count`."""
+def filtered(
+    request: Request, clause: str, count: int, about: str, expect: tuple[int, ...] = (200, 413)
+) -> Request:
+    """Return a request with a filter of numbered clauses, as many as fit up to `count`.
+
+    Status 413 is the end of the CPU time for one response, which depends on the machine.
+    """
     text = " or ".join(clause % n for n in range(count))
     if len(text) > EXPRESSION_CHARS_MAX:
         text = text[:EXPRESSION_CHARS_MAX].rpartition(" or ")[0]
     about = f"filter of {text.count(' or ') + 1} {about}"
-    return request.asking(f"filter={quote_plus(text)}", about=about, **changes)
+    return request.asking(f"filter={quote_plus(text)}", about=about, expect=expect)
 
 
 def costly_pattern(number: int | str) -> str:
