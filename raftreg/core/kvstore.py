@@ -13,7 +13,7 @@ if no rollback is needed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 from sortedcontainers import SortedList
@@ -46,7 +46,7 @@ class KVStore:
         deadlines: Cluster time in milliseconds at which each key with a TTL expires.
         size_bytes: Approximate memory of all entries.
         tombstones_bytes: Length of the keys of all tombstones.
-        on_hold: Called with a session and the change in the number of its locks; not by `load`.
+        on_hold: Called with a session and the change in the number of its locks.
     """
 
     def __init__(self) -> None:
@@ -63,25 +63,17 @@ class KVStore:
         #: (deadline, key), the earliest deadline first.
         self._by_deadline: SortedList = SortedList()
 
-    def load(
-        self,
-        entries: Iterable[KVEntry],
-        tombstones: dict[str, int],
-        floor: int,
-        deadlines: dict[str, int] | None = None,
-    ) -> None:
-        """Replace the whole content."""
-        self.rows = {entry.key: entry for entry in entries}
+    def load(self, entries: Iterable[KVEntry], deadlines: Mapping[str, int] | None = None) -> None:
+        """Add stored entries. `deadlines` has those of the keys with a TTL."""
+        for entry in entries:
+            self._place(entry.key, self.rows.get(entry.key), entry)
+            if deadlines and entry.key in deadlines:
+                self._set_deadline(entry.key, deadlines[entry.key])
+
+    def load_tombstones(self, tombstones: dict[str, int], floor: int) -> None:
+        """Replace all tombstones."""
         self.floor = floor
-        self._sorted = SortedEntries(self.rows.values())
-        self.size_bytes = _size_bytes(self.under(""))
         self._adopt_tombstones(tombstones, SortedList(tombstones))
-        self.held = {}
-        for entry in self.rows.values():
-            if entry.session is not None:
-                self.held.setdefault(entry.session, set()).add(entry.key)
-        self.deadlines = deadlines or {}
-        self._by_deadline = SortedList((at_ms, key) for key, at_ms in self.deadlines.items())
 
     def __len__(self) -> int:
         return len(self.rows)

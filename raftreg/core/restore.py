@@ -1,6 +1,13 @@
-"""Restore of a snapshot through the log: collect its parts, then replace all tables."""
+"""Restore of a snapshot through the log: collect its parts, then replace all tables.
+
+Decoding a large snapshot takes longer than an election timeout. So empty parts follow those with
+data, and each of them does a small share of that work. The last part does whatever is left.
+"""
 
 from __future__ import annotations
+
+import sys
+from typing import Final
 
 import msgspec
 
@@ -9,9 +16,12 @@ from raftreg.core.commands import RestoreChunk
 from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.results import Refused
 from raftreg.core.shared_keys import ENTRY, entry_of, owners_after_restore, shared_keys
-from raftreg.core.snapshot import SnapshotError, restore
-from raftreg.core.staging import Staging
+from raftreg.core.snapshot import SnapshotError, restoring
+from raftreg.core.staging import Decoding, Staging
 from raftreg.core.state import State
+
+#: Steps of `restoring` that an empty part does.
+STEPS_OF_PART: Final = 16
 
 
 def stage(state: State, chunk: RestoreChunk, changes: Changes) -> bool | Refused:
@@ -30,19 +40,43 @@ def stage(state: State, chunk: RestoreChunk, changes: Changes) -> bool | Refused
         return _refused(refusal)
     staging.add(chunk, state.time_ms)
     if not chunk.last:
+        if not chunk.data:
+            _decode(staging, state.level, STEPS_OF_PART)
         return True
     state.staging = None
     return _finish(state, chunk, staging, changes)
+
+
+def wants_empty_part(state: State, restore_id: str) -> bool:
+    """Return whether a restore that has all its data is still being decoded."""
+    staging = state.staging
+    if staging is None or staging.restore_id != restore_id:
+        return False
+    return staging.decoding is None or staging.decoding.result is None
+
+
+def _decode(staging: Staging, level: int, steps_max: int) -> Decoding:
+    """Go on decoding the parts, for at most some steps."""
+    if staging.decoding is None or staging.decoding.level != level:
+        staging.decoding = Decoding(level, restoring(list(staging.parts), level))
+    decoding = staging.decoding
+    try:
+        for _ in range(steps_max if decoding.result is None else 0):
+            next(decoding.steps)
+    except StopIteration as end:
+        decoding.result = end.value
+    except SnapshotError as error:
+        decoding.result = error
+    return decoding
 
 
 def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes) -> bool | Refused:
     """Verify the snapshot, replace all tables and give the registry a new identity."""
     if staging.sha256() != last.sha256.lower():
         return _refused("restore: the SHA-256 of the parts differs from the one given")
-    try:
-        restored = restore(staging.parts, state.level)
-    except SnapshotError as error:
-        return _refused(f"restore: {error}")
+    restored = _decode(staging, state.level, sys.maxsize).result
+    if isinstance(restored, SnapshotError):
+        return _refused(f"restore: {restored}")
     owners = owners_after_restore(shared_keys(state), shared_keys(restored))
     state.replace_content(restored, keep_acl=last.keep_acl)
     if owners is not None:

@@ -18,7 +18,8 @@ from __future__ import annotations
 import enum
 import struct
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -29,6 +30,7 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.connect_ca import Authority
 from raftreg.core.distances import CoordinateRow
 from raftreg.core.events import Event, EventRing
+from raftreg.core.kvstore import KVStore
 from raftreg.core.levels import FIRST, LIMITS, NEWEST
 from raftreg.core.sizes import encoded_bytes, without_tags
 from raftreg.core.staging import Staging
@@ -47,6 +49,7 @@ FRAME_BYTES_MAX = 16 * 1024 * 1024
 #: this size of all these copies they are omitted there too.
 COPIES_BYTES_MAX = 256 * 1024 * 1024
 _ROW_BYTES = 32
+_STEP_ROWS = 128
 _INDEX_MAX = 1 << 62
 _FRAME = struct.Struct(">BII")
 
@@ -285,11 +288,23 @@ def restore(chunks: Iterable[bytes], cluster_level: int = NEWEST) -> State:
         SnapshotError: It is truncated, damaged or of an unknown format, it needs a higher level, or
             its rows are inconsistent.
     """
+    steps = restoring(chunks, cluster_level)
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        state: State = end.value
+        return state
+
+
+def restoring(chunks: Iterable[bytes], cluster_level: int) -> Generator[None, None, State]:
+    """Do the same as `restore`, in steps of about a millisecond."""
     tables: dict[Table, _Rows] = {table: [] for table in Table}
     for table, payload in _read_frames(chunks):
         rows = _decode(table, payload)
         # The catalog adds the tags again. Their copies could fill the memory before that.
         tables[table].extend(map(without_tags, rows) if table is Table.CHECKS else rows)
+        yield
     header, level = _check_header(tables), _level(tables[Table.LEVEL])
     needed = max(level, LIMITS if tables[Table.TAGS_OMITTED] else FIRST)
     if needed > cluster_level:
@@ -298,7 +313,7 @@ def restore(chunks: Iterable[bytes], cluster_level: int = NEWEST) -> State:
             f"{cluster_level} until all of its servers run the newer version"
         )
     try:
-        return _build(header, level, tables)
+        return (yield from _build(header, level, tables))
     except (KeyError, ValueError) as error:
         raise SnapshotError(f"the rows of the snapshot contradict each other: {error}") from error
 
@@ -430,28 +445,28 @@ def _check_header(tables: dict[Table, _Rows], counts: dict[Table, int] | None = 
     return found
 
 
-def _build(header: Header, level: int, tables: dict[Table, _Rows]) -> State:
+def _build(header: Header, level: int, tables: dict[Table, _Rows]) -> Generator[None, None, State]:
     """Build a state from decoded rows. Raises `ValueError` if they are inconsistent."""
     state = State()
     state.index, state.time_ms = header.index, header.time_ms
-    _build_kv(state, header, tables)
+    yield from _build_kv(state, header, tables)
     state.lock_delays = dict(tables[Table.LOCK_DELAYS])
     catalog = state.catalog
-    catalog.load(tables[Table.NODES], tables[Table.SERVICES], tables[Table.CHECKS])
+    yield from _in_steps(tables[Table.NODES], lambda rows: catalog.load(rows, (), ()))
+    yield from _in_steps(tables[Table.SERVICES], lambda rows: catalog.load((), rows, ()))
+    yield from _in_steps(tables[Table.CHECKS], lambda rows: catalog.load((), (), rows))
     catalog.adopt_last_changes(tables[Table.LAST_CHANGES], header.names_gone)
     catalog.index, catalog.index_floor = header.index, header.index_floor
-    for session in tables[Table.SESSIONS]:
-        _require(session.node in catalog.nodes, f"session {session.id} has no node")
-        _require(session.id not in state.sessions, f"session {session.id} exists twice")
-        state.sessions.add(session, len(state.kv.held.get(session.id, ())))
+    yield from _in_steps(tables[Table.SESSIONS], partial(_load_sessions, state))
     state.sessions_changed, state.sessions_ended = header.sessions_changed, header.sessions_ended
     for holder in state.kv.held:
         _require(holder in state.sessions, f"a key is locked by session {holder}, which is missing")
-    state.config = ConfigTable(tables[Table.CONFIG])
+    yield from _in_steps(tables[Table.CONFIG], partial(_load_entries, state.config))
     state.level = level
     state.connect = tables[Table.CONNECT][-1] if tables[Table.CONNECT] else Authority()
     state.config_deleted = header.config_deleted
     _build_history(state, tables[Table.CONFIG_HISTORY])
+    yield
     _build_queries(state, header, tables)
     _build_coordinates(state, header, tables)
     state.events = EventRing(tables[Table.EVENTS])
@@ -464,6 +479,26 @@ def _build(header: Header, level: int, tables: dict[Table, _Rows]) -> State:
     if header.staging is not None:
         state.staging = Staging(*header.staging, tables[Table.STAGED])
     return state
+
+
+def _in_steps(rows: _Rows, load: Callable[[_Rows], None]) -> Iterator[None]:
+    """Load rows, `_STEP_ROWS` in each step. The list is emptied, which frees them bit by bit."""
+    rows.reverse()
+    while rows:
+        load([rows.pop() for _ in range(min(len(rows), _STEP_ROWS))])
+        yield
+
+
+def _load_sessions(state: State, rows: list[Session]) -> None:
+    for session in rows:
+        _require(session.node in state.catalog.nodes, f"session {session.id} has no node")
+        _require(session.id not in state.sessions, f"session {session.id} exists twice")
+        state.sessions.add(session, len(state.kv.held.get(session.id, ())))
+
+
+def _load_entries(table: ConfigTable, rows: list[ConfigEntry]) -> None:
+    for row in rows:
+        table[row.kind, row.name] = row
 
 
 def _level(rows: list[int]) -> int:
@@ -505,12 +540,18 @@ def _build_coordinates(state: State, header: Header, tables: dict[Table, _Rows])
         _require(name in state.catalog.nodes, f"a coordinate is of node {name!r}, which is missing")
 
 
-def _build_kv(state: State, header: Header, tables: dict[Table, _Rows]) -> None:
+def _build_kv(state: State, header: Header, tables: dict[Table, _Rows]) -> Iterator[None]:
     """Load the KV table. Raises `ValueError` if a deadline has no key or no TTL."""
     ttls_ms = {key: ttl_ms for key, ttl_ms, _ in tables[Table.KV_DEADLINES]}
     deadlines = {key: at_ms for key, _, at_ms in tables[Table.KV_DEADLINES]}
-    entries = [_kv_entry(row, ttls_ms.get(row[0], 0)) for row in tables[Table.KV]]
-    state.kv.load(entries, dict(tables[Table.TOMBSTONES]), header.kv_floor, deadlines)
+    keys = KVStore()  # it reports no locks to the sessions, which come later
+
+    def load(rows: list[_KVRow]) -> None:
+        keys.load([_kv_entry(row, ttls_ms.get(row[0], 0)) for row in rows], deadlines)
+
+    yield from _in_steps(tables[Table.KV], load)
+    keys.load_tombstones(dict(tables[Table.TOMBSTONES]), header.kv_floor)
+    keys.on_hold, state.kv = state.kv.on_hold, keys
     for key in deadlines:
         _require(key in state.kv.rows, f"a TTL is of key {key!r}, which is missing")
         _require(ttls_ms[key] > 0, f"the TTL of key {key!r} is {ttls_ms[key]} ms")

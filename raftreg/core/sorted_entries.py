@@ -19,7 +19,6 @@ from raftreg.model import KVEntry
 #: A longer block is split in two.
 BLOCK_MAX: Final = 1_024
 
-_KEY = attrgetter("key")
 _KEYS = attrgetter("keys")
 _TEXT_BYTES = attrgetter("text_bytes")
 _VALUE = attrgetter("value")
@@ -120,20 +119,14 @@ class Selection:
 
 
 class SortedEntries:
-    """Entries by key, in order.
-
-    Args:
-        entries: The content, in any order.
-    """
+    """Entries by key, in order."""
 
     __slots__ = ("_blocks", "_starts")
 
-    def __init__(self, entries: Iterable[KVEntry] = ()) -> None:
-        rows, size = sorted(entries, key=_KEY), max(BLOCK_MAX // 2, 1)
-        parts = [rows[at : at + size] for at in range(0, len(rows), size)] or [[]]
-        self._blocks = [_Block(list(map(_KEY, part)), part) for part in parts]
+    def __init__(self) -> None:
+        self._blocks = [_Block([], [])]
         #: The lowest key that belongs into each block. Only the first block may be empty.
-        self._starts = ["", *(block.keys[0] for block in self._blocks[1:])]
+        self._starts = [""]
 
     def copy(self) -> SortedEntries:
         """Return the same entries, which later writes do not change."""

@@ -3,12 +3,30 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Generator
+from dataclasses import dataclass
+from typing import Any
 
 from raftreg.core.commands import RestoreChunk
 
 RESTORE_BYTES_MAX = 1 << 30
 #: A restore without a new part for this much cluster time is dropped.
 ABANDONED_AFTER_MS = 10 * 60 * 1000
+
+
+@dataclass
+class Decoding:
+    """A snapshot that is being decoded.
+
+    Attributes:
+        level: Feature level of the cluster for which this is done.
+        steps: The remaining work.
+        result: The state, or the `SnapshotError`; None before the last step.
+    """
+
+    level: int
+    steps: Generator[None, None, Any]
+    result: Any = None
 
 
 class Staging:
@@ -18,15 +36,23 @@ class Staging:
         restore_id: Names the restore.
         time_ms: Cluster time of the last part, in milliseconds.
         parts: The bytes of the parts, in order.
+
+    Attributes:
+        decoding: The work that was done on the parts so far; None before it, and after a new part.
+            It is not replicated: it changes only how long the last part takes.
     """
 
-    __slots__ = ("parts", "restore_id", "size_bytes", "time_ms")
+    __slots__ = ("_digest", "decoding", "parts", "restore_id", "size_bytes", "time_ms")
 
     def __init__(self, restore_id: str, time_ms: int, parts: list[bytes] | None = None) -> None:
         self.restore_id = restore_id
         self.time_ms = time_ms
         self.parts = parts if parts is not None else []
         self.size_bytes = sum(map(len, self.parts))
+        self.decoding: Decoding | None = None
+        self._digest = hashlib.sha256()
+        for part in self.parts:
+            self._digest.update(part)
 
     def refusal(self, chunk: RestoreChunk) -> str | None:
         """Return the reason why a part can't be the next one; None if it can."""
@@ -44,13 +70,13 @@ class Staging:
         self.parts.append(chunk.data)
         self.size_bytes += len(chunk.data)
         self.time_ms = time_ms
+        if chunk.data:
+            self.decoding = None
+            self._digest.update(chunk.data)
 
     def sha256(self) -> str:
         """Return the hex digest of all parts together."""
-        digest = hashlib.sha256()
-        for part in self.parts:
-            digest.update(part)
-        return digest.hexdigest()
+        return self._digest.hexdigest()
 
     def is_abandoned(self, time_ms: int) -> bool:
         """Return True if no part has arrived for `ABANDONED_AFTER_MS`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from hashlib import sha256
+from itertools import count
 
 import pytest
 
@@ -10,6 +11,8 @@ from raftreg.core import staging
 from raftreg.core.changes import ALL
 from raftreg.core.commands import ConfigSet, KVVerb, ReapTombstones, RestoreChunk, SessionDestroy
 from raftreg.core.identity import identity_entry, identity_of
+from raftreg.core.kvstore import KVStore
+from raftreg.core.restore import wants_empty_part
 from raftreg.core.snapshot import restore, snapshot
 from tests.core.registry_rig import Registry
 
@@ -131,3 +134,30 @@ def test_lock_delays_keep_what_was_left_of_them() -> None:
     assert registry.kv(KVVerb.LOCK, "k", session="s2") is False
     registry.now_ms += 1
     assert registry.kv(KVVerb.LOCK, "k", session="s2") is True
+
+
+@pytest.mark.parametrize("empty_parts", [0, 2, None])
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_empty_parts_do_the_work_and_change_no_result(empty_parts, is_damaged, monkeypatch) -> None:
+    source = Registry()
+    for number in range(10_000):
+        source.kv(KVVerb.SET, f"k{number}")
+    data = b"".join(snapshot(source.state))[: -1 if is_damaged else None]
+    registry, loaded, load = registry_with_key(), [], KVStore.load
+    monkeypatch.setattr(KVStore, "load", lambda *given: loaded.extend(given[1]) or load(*given))
+    monkeypatch.setattr("raftreg.core.restore.STEPS_OF_PART", 4)
+    # An empty part before the end of the data makes no difference either.
+    chunks = [data[:50], b"", data[50:]]
+    for sequence in count():
+        wants_more = wants_empty_part(registry.state, "r")
+        if not chunks and (not wants_more if empty_parts is None else sequence - 3 == empty_parts):
+            break
+        loaded.clear()
+        assert registry.run(part(chunks.pop(0) if chunks else b"", sequence)) is True
+        assert len(loaded) <= 512
+    loaded.clear()
+    result = registry.run(part(b"", sequence, last=True, sha256=sha256(data).hexdigest()))
+    assert (result is True, len(registry.state.kv)) == (
+        (False, 1) if is_damaged else (True, 10_000)
+    )
+    assert bool(loaded) == (empty_parts is not None and not is_damaged)

@@ -80,7 +80,7 @@ def test_the_keys_of_a_folder_are_skipped():
             return super().find(*where)
 
     store = KVStore()
-    store.load((KVEntry(key=Key(f"{n % 3}/{n}"), value=b"") for n in range(6_000)), {}, 0)
+    store.load(KVEntry(key=Key(f"{n % 3}/{n}"), value=b"") for n in range(6_000))
     assert list(store.under("").names("", "/")) == ["0/", "1/", "2/"]
     assert len(looks) == 3
 

@@ -11,7 +11,8 @@ def listed(prefix):
     """Return the listed keys of a user and of a rollout, and the index of the last deletion."""
     keys = KVStore()
     rows = [KVEntry(key=name, value=b"") for name in ("a", "z", f"{ROLLOUTS}api")]
-    keys.load(rows, {"a-old": 2, "z-old": 3, f"{ROLLOUTS}old": 9}, 0)
+    keys.load(rows)
+    keys.load_tombstones({"a-old": 2, "z-old": 3, f"{ROLLOUTS}old": 9}, 0)
     ranges = users_ranges(prefix)
     return list(keys.select(ranges).names()), keys.last_deletion(ranges)
 

@@ -9,9 +9,11 @@ from itertools import count
 from typing import IO
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import RestoreChunk
+from raftreg.core.restore import wants_empty_part
 from raftreg.errors import NotProposed, TooLarge
 from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.middleware import BEGUN
@@ -90,23 +92,17 @@ class Snapshots(Endpoints):
         return Reply(b"", 200, TEXT)
 
     async def _replicate(self, state: IO[bytes], sha256: str, *, keep_acl: bool) -> None:
-        """Propose state.bin in parts. The last part makes the restore take effect."""
-        restore_id = self._context.new_id()
-        part = await asyncio.to_thread(state.read, PART_BYTES)
-        for sequence in count():
-            following = await asyncio.to_thread(state.read, PART_BYTES)
-            chunk = RestoreChunk(
-                restore_id=restore_id,
-                sequence=sequence,
-                data=part,
-                last=not following,
-                sha256=sha256 if not following else "",
-                keep_acl=keep_acl and not following,
-            )
-            await self._propose(chunk)
-            if not following:
-                return
-            part = following
+        """Propose state.bin in parts; see `raftreg.core.restore`."""
+        restore_id, sequence = self._context.new_id(), count()
+
+        def part(data: bytes = b"") -> RestoreChunk:
+            return RestoreChunk(restore_id=restore_id, sequence=next(sequence), data=data)
+
+        while data := await asyncio.to_thread(state.read, PART_BYTES):
+            await self._propose(part(data))
+        while wants_empty_part(self._context.machine.state, restore_id):
+            await self._propose(part())
+        await self._propose(replace(part(), last=True, sha256=sha256, keep_acl=keep_acl))
 
     async def _propose(self, chunk: RestoreChunk) -> None:
         for _ in range(PART_ATTEMPTS - 1):
