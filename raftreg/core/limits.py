@@ -1,4 +1,4 @@
-"""Limits of the catalog, sessions and intentions: the same for all routes, agents and `apply`.
+"""Limits of what commands can make grow: the same for all routes, agents and `apply`.
 
 Servers check a command before they propose it. `apply` checks it again from `levels.LIMITS` on,
 since commands that are proposed together may exceed a limit together. Only growth is refused: rows
@@ -13,6 +13,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence, Set
 from typing import Any, Final, Protocol
 
+from raftreg.core.access.commands import AclPolicySet, AclRoleSet, AclTokenSet
+from raftreg.core.access.rule_limits import rules_refusal
 from raftreg.core.catalog import Catalog
 from raftreg.core.commands import (
     CatalogVerb,
@@ -322,6 +324,10 @@ def _intention_set(state: State, command: IntentionSet) -> Refused | None:
     )
 
 
+def _rules(state: State, command: AclTokenSet | AclRoleSet | AclPolicySet) -> Refused | None:
+    return rules_refusal(state.acl, command)
+
+
 _RULES: Final[dict[type[Any], Callable[[State, Any], Refused | None]]] = {
     KVOp: _kv,
     Txn: _txn,
@@ -331,4 +337,7 @@ _RULES: Final[dict[type[Any], Callable[[State, Any], Refused | None]]] = {
     ConfigSet: _config_set,
     ConfigBatch: _config_batch,
     IntentionSet: _intention_set,
+    AclTokenSet: _rules,
+    AclRoleSet: _rules,
+    AclPolicySet: _rules,
 }

@@ -60,6 +60,7 @@ ROWS = [
     "server.rollouts.json.ROLLOUTS_MAX server.chaos.leader.EXPERIMENTS_MAX",
     "core.access.writes.TOKENS_MAX POLICIES_MAX ROLES_MAX",
     "core.access.rules.RULES_BYTES_MAX server.acl.json.LINKS_MAX",
+    "core.access.rule_limits.TOKEN_RULES_CHARS_MAX",
     "http.denials.GROUPS_MAX",
     "raft.dedup.PROPOSERS_MAX OWNER_RESULTS_MAX",
     "LARGE_BYTES_MAX",

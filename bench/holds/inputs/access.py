@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from bench.holds.inputs.variants import also_refused, listing
 from bench.holds.request import Request, Token, filling, uuid_of
 from bench.holds.store import Size
+from raftreg.core.access.rule_limits import TOKEN_RULES_CHARS_MAX
 from raftreg.core.access.rules import RULES_BYTES_MAX
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.server.acl.json import LINKS_MAX
@@ -56,7 +57,7 @@ def _policies(count: int) -> Iterator[Request]:
     yield Request("PUT /v1/acl/policy/{policy-0}", _large_policy("policy-0"), "of all tokens")
     yield Request("GET /v1/acl/policy/{policy-0}")
     yield Request("GET /v1/acl/policy/name/policy-0")
-    names = [f"p{n}" for n in range(count)]
+    names = [f"p{n}" for n in range(min(count, TOKEN_RULES_CHARS_MAX // RULES_BYTES_MAX))]
     secret = uuid_of("large")
     token = {"SecretID": secret, "Policies": [{"Name": name} for name in names]}
     yield Request(
