@@ -27,7 +27,7 @@ from aiohttp import web
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import EVERYTHING, UNNAMED, Level, Resource, Rights
-from raftreg.core.access.visible import forbidden, named_by, visible
+from raftreg.core.access.visible import forbidden_ends, named_by, visible
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic
 from raftreg.core.key_ranges import KeyRange, gaps, within
@@ -294,7 +294,7 @@ class Authorization:
     def hidden(self) -> tuple[Missing, ...]:
         """Return the permissions without which the response lacks rows."""
         if self._catalog is not None:
-            for resource, name in forbidden(self._catalog):
+            for resource, name in forbidden_ends(self._catalog):  # as in `key_ranges`
                 self._note(Missing(resource, name, Level.READ))
         return tuple(self._hidden.values())
 

@@ -226,7 +226,8 @@ def outbound_table(config: ProxyConfig) -> MeshTable:
     Raises:
         MeshConfigError: The configuration is invalid; the text names the place.
     """
-    settings = {name: _settings(config, name) for name in config.settings}
+    secured = _with_sidecars(config)
+    settings = {name: _settings(config, name, secured=name in secured) for name in config.settings}
     upstreams = {
         name: UpstreamConfig(
             routes=compile_routes(
@@ -246,7 +247,7 @@ def _of(settings: Mapping[str, ServiceSettings], name: str) -> ServiceSettings:
     return settings.get(name, ServiceSettings())
 
 
-def _settings(config: ProxyConfig, service: str) -> ServiceSettings:
+def _settings(config: ProxyConfig, service: str, *, secured: bool) -> ServiceSettings:
     """Return the settings of a service for its callers.
 
     Rate limits are left out if the service has a sidecar, which counts the calls of all sources.
@@ -255,20 +256,20 @@ def _settings(config: ProxyConfig, service: str) -> ServiceSettings:
     found = service_settings(*body.blocks)
     for overrides in body.overrides:
         found = with_upstream_config(found, overrides)
-    if any(each.secure for each in endpoints_of(config, service)):
+    if secured:
         found = msgspec.structs.replace(found, rate_limit=None)
     return found
 
 
-def endpoints_of(config: ProxyConfig, service: str) -> tuple[Endpoint, ...]:
-    """Return all known instances of a service, of any subset."""
-    ids = {
-        id_
+def _with_sidecars(config: ProxyConfig) -> set[str]:
+    """Return the services of which some known instance has a sidecar, in any subset."""
+    secure = {id_ for id_, rows in config.endpoints.items() if any(each.secure for each in rows)}
+    return {
+        target.get("Service", "")
         for upstream in config.upstreams.values()
         for id_, target in upstream.chain.get("Targets", {}).items()
-        if target.get("Service") == service
+        if id_ in secure
     }
-    return tuple(each for id_ in sorted(ids) for each in config.endpoints.get(id_, ()))
 
 
 # -- inbound calls ---------------------------------------------------------------------------------

@@ -19,6 +19,7 @@ DEPTH_MAX = 64
 VALUES_MAX: Final = 65_536
 #: Lists and objects with more items are encoded item by item.
 _SHORT_MAX: Final = 32
+_FLAT_MAX: Final = 1_024
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _INDENT: Final = b"    "
 
@@ -56,7 +57,7 @@ def _pieces(value: Any, newline: bytes) -> Iterator[bytes]:
         return _items(value.pairs, b"{}", newline, skips=True)
     if isinstance(value, dict) and _is_long(value):
         return _items(value.items(), b"{}", newline, skips=False)
-    if isinstance(value, list | tuple | Iterator):
+    if isinstance(value, list | tuple | Iterator) and not _is_flat(value):
         return _items(value, b"[]", newline, skips=isinstance(value, Iterator))
     return iter((_indented(value, newline),))
 
@@ -89,6 +90,12 @@ def _is_long(value: Any) -> bool:
                 return True
         return False
     return kind not in _SCALARS and _has_many(value)
+
+
+def _is_flat(value: Any) -> bool:
+    """Return whether a value is a list such as the tags of a row, which is encoded at once."""
+    is_short = not isinstance(value, Iterator) and len(value) <= _FLAT_MAX
+    return is_short and _SCALARS.issuperset(map(type, value))
 
 
 def _has_many(value: Any) -> bool:

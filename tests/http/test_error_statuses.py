@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import raftreg.server.app  # noqa: F401  imports all errors of servers
 import raftreg_agent.app  # noqa: F401  and those of agents
-from raftreg.errors import NoLeader, RaftregError
+from raftreg.errors import NoLeader, RaftregError, StoreFull
 
 
 def _tree(root: type[RaftregError]) -> Iterator[type[RaftregError]]:
@@ -18,11 +18,12 @@ def _tree(root: type[RaftregError]) -> Iterator[type[RaftregError]]:
 def test_failures_of_the_cluster_have_the_status_that_is_repeated() -> None:
     """Go's client repeats after 500 alone; after a 503 programs give up their locks.
 
-    Sidecars answer for services, in the statuses of a gateway.
+    Sidecars answer for services, in the statuses of a gateway. A full store is no failure that a
+    repetition mends.
     """
     kinds = [kind for kind in _tree(RaftregError) if "dataplane" not in kind.__module__]
     assert len(kinds) > 20
-    assert [kind for kind in kinds if kind.http_status > 500] == []
+    assert [kind for kind in kinds if kind.http_status > 500] == [StoreFull]
 
 
 def test_a_missing_leader_is_told_in_words_that_clients_know() -> None:

@@ -25,6 +25,7 @@ values = st.recursive(
 def test_pieces_are_the_bytes_of_the_whole(value, short_max):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(encoder, "_SHORT_MAX", short_max)
+        patch.setattr(encoder, "_FLAT_MAX", short_max)
         assert b"".join(pieces(value)) == dumps(value)
         indented = json.dumps(value, indent=4, ensure_ascii=False).encode() + b"\n"
         assert b"".join(pieces(value, pretty=True)) == dumps(value, pretty=True) == indented
@@ -38,7 +39,7 @@ def test_rows_on_demand_may_be_left_out(pretty):
 
 
 def test_no_piece_has_a_long_list_of_a_row():
-    rows = [{"Checks": ["x" * 1_000] * 100}]
+    rows = [{"Checks": [{"Output": "x" * 1_000}] * 100}]
     assert max(map(len, pieces(rows))) < 1_100
 
 

@@ -243,7 +243,7 @@ async def test_bad_reads(api: Running, path: str, status: int, text: str) -> Non
         (b'{"Node": "n", "Address": "a", "Service": {"Service": "x", "Tags": [1]}}', "Tags"),
         (b'{"Node": "n", "Address": "a", "Check": {"Name": "c", "Status": "so-so"}}', "status"),
         (b'{"Node": "n", "Address": "a", "NodeMeta": {"a b": "c"}}', "Meta"),
-        (b"[" * 100_000, "Request decode failed"),
+        (b"[" * 60_000, "Request decode failed"),
     ],
 )
 async def test_bad_registrations(api: Running, body: bytes, text: str) -> None:

@@ -8,6 +8,7 @@ as its node if it belongs to none. Only the list of service names does without `
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import filterfalse
 from typing import Final, TypeVar
 
 from raftreg.core.access.rights import Level, Resource, Rights
@@ -45,6 +46,13 @@ def forbidden(catalog: Catalog) -> Iterator[tuple[Resource, str]]:
     return catalog.forbidden() if isinstance(catalog, VisibleCatalog) else iter(())
 
 
+def forbidden_ends(catalog: Catalog) -> Iterator[tuple[Resource, str]]:
+    """Return only the first and the last name of each kind in `forbidden`."""
+    for names in catalog.decided if isinstance(catalog, VisibleCatalog) else ():
+        if hidden := list(filterfalse(names.__getitem__, names)):
+            yield from ((names.resource, min(hidden)), (names.resource, max(hidden)))
+
+
 def named_by(catalog: Catalog, topic: Topic) -> tuple[Resource, str] | None:
     """Return the service or node that a topic names, existing or not; None for other topics."""
     kind, name = topic
@@ -70,6 +78,7 @@ class VisibleCatalog(Catalog):
         self._rights = rights
         self._readable_services = _Readable(rights, Resource.SERVICE)
         self._readable_nodes = _Readable(rights, Resource.NODE)
+        self.decided = (self._readable_services, self._readable_nodes)
         self._only_notes = only_notes
         self.index = catalog.index
         self.index_floor = catalog.index_floor
@@ -82,7 +91,7 @@ class VisibleCatalog(Catalog):
 
     def forbidden(self) -> Iterator[tuple[Resource, str]]:
         """See the function `forbidden`."""
-        for names in (self._readable_services, self._readable_nodes):
+        for names in self.decided:
             yield from ((names.resource, name) for name, allowed in names.items() if not allowed)
 
     def last_change(self, topics: Iterable[Topic]) -> int:
