@@ -109,6 +109,7 @@ DEFINITE_ERRORS: Final = frozenset(
     {
         # Rejected by the HTTP server, or never proposed.
         "acl_disabled",
+        "busy",
         "conflict",
         "forbidden",
         "invalid_request",
@@ -118,6 +119,7 @@ DEFINITE_ERRORS: Final = frozenset(
         "not_found",
         "not_proposed",
         "rejected",
+        "store_full",
         "too_large",
         "too_many_watches",
         # Rejected by the state machine; see `Refused` in `raftreg.core`.

@@ -13,7 +13,7 @@ from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
 from tests.e2e.released import WITHOUT_LIMITS, unpack_released
-from tests.support.waiting import until
+from tests.support.waiting import eventually, until
 
 REGISTER = "/v1/catalog/register"
 HOST = {"Node": "far", "Address": "10.0.0.1"}
@@ -83,8 +83,9 @@ async def test_an_older_agent_with_a_large_registration_syncs_all_others(
     (agent.definitions / "all.json").write_text(json.dumps({"services": services}))
     cluster.start()
     await api.leader(cluster)
-    await until("db in the catalog", lambda: api.statuses(server, "db"))
+    await eventually(lambda: "agent_ready" in agent.log.read_text())
+    await eventually(lambda: api.statuses(server, "db"))
+    await eventually(lambda: "too many bytes in the tags of an instance" in agent.log.read_text())
     await api.put(agent, "/v1/agent/check/fail/service:db")
     assert await api.statuses(server, "db") == {"service:db": "critical"}
     assert await api.passing(server, "web") == set()
-    assert "too many bytes in the tags of an instance" in agent.log.read_text()

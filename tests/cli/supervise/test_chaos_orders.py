@@ -151,6 +151,7 @@ async def run(
         for pid in ran.pids:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
+        await process.communicate()  # closes the pipe, which descendants may have kept open
 
 
 async def test_a_program_is_paused_with_its_descendants_while_it_is_ordered() -> None:
