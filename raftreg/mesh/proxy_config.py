@@ -25,6 +25,7 @@ from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.mesh.types import Instance
 from raftreg.mesh.upstream import MeshTable, UpstreamConfig
+from raftreg.slices import Steps, at_once
 
 #: Greatest number of upstreams of one proxy, registered and requested.
 UPSTREAMS_MAX: Final = 1024
@@ -226,18 +227,21 @@ def outbound_table(config: ProxyConfig) -> MeshTable:
     Raises:
         MeshConfigError: The configuration is invalid; the text names the place.
     """
+    return at_once(outbound_steps(config))
+
+
+def outbound_steps(config: ProxyConfig) -> Steps[MeshTable]:
+    """Make `outbound_table`, a service in each step."""
     secured = _with_sidecars(config)
-    settings = {name: _settings(config, name, secured=name in secured) for name in config.settings}
-    upstreams = {
-        name: UpstreamConfig(
-            routes=compile_routes(
-                each.chain,
-                sticky=_of(settings, each.chain.get("ServiceName", name)).sticky,
-                datacenter=config.datacenter,
-            )
-        )
-        for name, each in config.upstreams.items()
-    }
+    settings, upstreams = {}, {}
+    for name in config.settings:
+        settings[name] = _settings(config, name, secured=name in secured)
+        yield
+    for name, each in config.upstreams.items():
+        sticky = _of(settings, each.chain.get("ServiceName", name)).sticky
+        routes = compile_routes(each.chain, sticky=sticky, datacenter=config.datacenter)
+        upstreams[name] = UpstreamConfig(routes=routes)
+        yield
     return MeshTable(
         upstreams=upstreams, settings=settings, zone=config.zone, revision=config.revision
     )

@@ -8,6 +8,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftreg.slices import at_once
 from raftreg_agent.xds.resources.build import Kind, Resources
 from raftreg_agent.xds.update_order import (
     CLUSTER_WAIT_S,
@@ -107,12 +108,12 @@ def test_no_route_leads_where_nothing_is(steps: list[Any]) -> None:
     """Whatever changes, and in whichever order Envoy requests; in the end it has what is wanted."""
     envoy = FakeEnvoy(UpdateOrder())
     wanted: Mapping[str, Sequence[str]] = {"x": ["a"]}
-    envoy.order.update(leading(wanted), 0.0)
+    at_once(envoy.order.update(leading(wanted), 0.0))
     for step in steps:
         envoy.now_s += 0.01
         if isinstance(step, dict):
             wanted = step
-            envoy.order.update(leading(wanted), envoy.now_s)
+            at_once(envoy.order.update(leading(wanted), envoy.now_s))
         else:
             requests = envoy.requests()
             envoy.request(*requests[step % len(requests)])
@@ -130,7 +131,7 @@ def test_no_route_leads_where_nothing_is(steps: list[Any]) -> None:
 def test_routes_wait_for_clusters_but_not_for_ever() -> None:
     """An Envoy that never says that it has a cluster gets the routes late, and not never."""
     envoy = FakeEnvoy(UpdateOrder())
-    envoy.order.update(leading({"x": ["a"]}), 0.0)
+    at_once(envoy.order.update(leading({"x": ["a"]}), 0.0))
     envoy.request(Kind.LISTENER)
     assert not envoy.request(Kind.ROUTES, ("x",))
     assert envoy.order.due_s() == CLUSTER_WAIT_S
@@ -142,7 +143,7 @@ def test_what_is_refused_is_told_and_given_again_much_later() -> None:
     """A single miss may be chance; after the second, nothing is sent in a tight loop."""
     envoy = FakeEnvoy(UpdateOrder())
     envoy.refuses = {Kind.CLUSTER}
-    envoy.order.update(leading({"x": ["a"]}), 0.0)
+    at_once(envoy.order.update(leading({"x": ["a"]}), 0.0))
     assert [envoy.request(Kind.CLUSTER) for _ in range(4)] == [True, True, False, False]
     assert envoy.order.refused() == ["cluster"]
     envoy.now_s = REPEAT_S
@@ -157,11 +158,11 @@ def test_another_change_is_tried_at_once() -> None:
     """A refused version does not delay later ones."""
     envoy = FakeEnvoy(UpdateOrder())
     envoy.refuses = {Kind.CLUSTER}
-    envoy.order.update(leading({"x": ["a"]}), 0.0)
+    at_once(envoy.order.update(leading({"x": ["a"]}), 0.0))
     while envoy.request(Kind.CLUSTER):
         pass
     envoy.refuses = set()
-    envoy.order.update(leading({"x": ["b"]}), 0.0)
+    at_once(envoy.order.update(leading({"x": ["b"]}), 0.0))
     envoy.settle()
     assert "b" in envoy.has[Kind.CLUSTER]
     assert not envoy.order.refused()
@@ -170,12 +171,12 @@ def test_another_change_is_tried_at_once() -> None:
 def test_an_agent_that_is_new_knows_what_envoy_has() -> None:
     """After a restart of the agent nothing is sent again, and nothing is held up."""
     envoy = FakeEnvoy(UpdateOrder())
-    envoy.order.update(leading({"x": ["a"]}), 0.0)
+    at_once(envoy.order.update(leading({"x": ["a"]}), 0.0))
     envoy.settle()
     envoy.order = UpdateOrder()
-    envoy.order.update(leading({"x": ["a"]}), 0.0)
+    at_once(envoy.order.update(leading({"x": ["a"]}), 0.0))
     assert not envoy.request_all()
-    envoy.order.update(leading({"x": ["a", "b"]}), 0.0)
+    at_once(envoy.order.update(leading({"x": ["a", "b"]}), 0.0))
     envoy.settle()
     assert envoy.has[Kind.ROUTES]["x"]["to"] == ["a", "b"]
 
@@ -183,7 +184,7 @@ def test_an_agent_that_is_new_knows_what_envoy_has() -> None:
 def test_endpoints_change_alone() -> None:
     """A new instance is told by the endpoints and by nothing else."""
     envoy = FakeEnvoy(UpdateOrder())
-    envoy.order.update(leading({"x": ["a"]}), 0.0)
+    at_once(envoy.order.update(leading({"x": ["a"]}), 0.0))
     envoy.settle()
-    envoy.order.update(leading({"x": ["a"]}, body=1), 0.0)
+    at_once(envoy.order.update(leading({"x": ["a"]}, body=1), 0.0))
     assert envoy.request_all() == [(Kind.ENDPOINTS, ("a",))]

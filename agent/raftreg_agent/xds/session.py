@@ -222,6 +222,7 @@ class EnvoySession:
             config = with_ports(self._config, self._ports)
             wall_s = self._local.wall()
             built = await finish(resources(config, self._secrets(), SOURCE, wall_s, self._log_path))
+            await finish(self._order.update(built, self._local.now()))
         except Exception as error:  # noqa: BLE001 - a fault in one configuration must not end the agent
             text = (
                 error.message if isinstance(error, RaftregError) else f"internal error: {error!r}"
@@ -230,7 +231,6 @@ class EnvoySession:
             self._error = text
             return
         self._resources, self._error = built, ""
-        self._order.update(built, self._local.now())
         self._notify()
 
     def _secrets(self) -> Certificates | None:

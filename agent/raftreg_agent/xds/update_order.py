@@ -19,6 +19,7 @@ from typing import Final
 
 import msgspec
 
+from raftreg.slices import Steps
 from raftreg_agent.xds.resources.build import Kind, Resources
 from raftreg_agent.xds.resources.messages import Json
 
@@ -113,12 +114,14 @@ class UpdateOrder:
 
     # -- input ---------------------------------------------------------------------------------
 
-    def update(self, resources: Resources, now_s: float) -> None:
-        """Set the resources that Envoy should have."""
-        wanted: dict[Kind, _Items] = {
-            kind: {name: _item(kind, name, each, resources) for name, each in found.items()}
-            for kind, found in resources.by_kind.items()
-        }
+    def update(self, resources: Resources, now_s: float) -> Steps[None]:
+        """Set the resources that Envoy should have. Only the last step changes something."""
+        wanted: dict[Kind, _Items] = {}
+        for kind, found in resources.by_kind.items():
+            items = wanted[kind] = {}
+            for name, each in found.items():
+                items[name] = _item(kind, name, each, resources)
+                yield
         for name in self._visible[Kind.CLUSTER]:
             if name in wanted[Kind.CLUSTER]:
                 self._removed.pop(name, None)

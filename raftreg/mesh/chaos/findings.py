@@ -94,10 +94,7 @@ def findings(
         service: Name of the service; "" for all, and for keys and certificates.
         imported_root: The active root certificate of the mesh, unless the registry renews it.
     """
-    services = []
-    for each in _services(state, service):
-        services.append(each)
-        yield
+    services = yield from _services(state, service)
     kinds = {kind: find(state, services, now_ms) for kind, find in _FINDERS.items()}
     if not service:
         kinds["root-ends"] = _ending_root(imported_root, now_ms)
@@ -123,19 +120,23 @@ def _first(rows: _Rows) -> Generator[None, None, list[FindingJson]]:
     return found
 
 
-def _services(state: State, only: str) -> Iterator[Service]:
-    """Iterate over the services of users, by name; `only` names one of them, or is ""."""
+def _services(state: State, only: str) -> Generator[None, None, list[Service]]:
+    """Return the services of users, by name; `only` names one of them, or is ""."""
     catalog = state.catalog
-    names = {
-        fold(name): name
-        for row in catalog.all_services()
-        if (name := service_of(row)) and name != SERVER_SERVICE
-    }
+    names = {}
+    for row in catalog.all_services():
+        if (name := service_of(row)) and name != SERVER_SERVICE:
+            names[fold(name)] = name
+        yield
+    found = []
     for folded in sorted(names.keys() & {fold(only)} if only else names):
         name = names[folded]
         proxies = mesh_reads.health_connected(catalog, name).value
         # A service may have registered only its sidecars.
-        yield Service(name, reads.health_service(catalog, name).value or proxies, bool(proxies))
+        entries = reads.health_service(catalog, name).value or proxies
+        found.append(Service(name, entries, bool(proxies)))
+        yield
+    return found
 
 
 # -- instances -------------------------------------------------------------------------------------
