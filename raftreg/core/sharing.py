@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
+from msgspec.structs import force_setattr
 
 from raftreg.model import Check, Node, ServiceInstance
 
@@ -51,12 +51,12 @@ def share_check(row: Check, instance: ServiceInstance | None, like: Check | None
 def _share(row: _Row, like: _Row | None, fields: tuple[str, ...]) -> None:
     """Replace fields by equal objects of a similar row, and empty dicts by a single one."""
     if row.modify_index == row.create_index:
-        msgspec.structs.force_setattr(row, "modify_index", row.create_index)
+        force_setattr(row, "modify_index", row.create_index)
     for field in fields:
         value = getattr(row, field)
         if value.__class__ is dict and not value:
             # Rows are immutable, so all can share one empty dict.
-            msgspec.structs.force_setattr(row, field, _NOTHING)
+            force_setattr(row, field, _NOTHING)
         elif like is not None:
             other = getattr(like, field)
             # Snapshots and responses preserve the order of a dict.
@@ -65,13 +65,13 @@ def _share(row: _Row, like: _Row | None, fields: tuple[str, ...]) -> None:
                 and other == value
                 and (value.__class__ is not dict or list(value) == list(other))
             ):
-                msgspec.structs.force_setattr(row, field, other)
+                force_setattr(row, field, other)
 
 
 def _holds_texts_alone(table: dict[str, Any]) -> bool:
-    return all(value.__class__ is str for value in table.values())
+    return not table or all(value.__class__ is str for value in table.values())
 
 
 def _share_text(row: _Row, field: str, text: str) -> None:
     if getattr(row, field) == text:
-        msgspec.structs.force_setattr(row, field, text)
+        force_setattr(row, field, text)

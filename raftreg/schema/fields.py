@@ -107,12 +107,8 @@ class Fields:
                 f"got {_kind(value)}"
             )
         self._where = where
-        self._values: dict[str, Any] = {}
-        self._names: dict[str, str] = {}
-        for name, item in value.items():
-            folded = fold(name)
-            self._values[folded] = item
-            self._names[folded] = name
+        self._given: dict[str, Any] = value
+        self._values: dict[str, Any] = dict(zip(map(fold, value), value.values(), strict=True))
 
     def __contains__(self, name: str) -> bool:
         return self._values.get(_folded(name)) is not None
@@ -127,8 +123,10 @@ class Fields:
             InvalidRequest: There is an unknown field. The text suggests a known field with a
                 similar name.
         """
-        for folded, name in self._names.items():
-            if folded not in known:
+        if self._values.keys() <= known.keys():
+            return
+        for name in self._given:
+            if (folded := fold(name)) not in known:
                 similar = get_close_matches(folded[:_FOLD_CHARS_MAX], known, n=1)
                 hint = f'; did you mean "{known[similar[0]]}"?' if similar else ""
                 raise InvalidRequest(f'Request decode failed: json: unknown field "{name}"{hint}')
@@ -149,7 +147,7 @@ class Fields:
 
     def text(self, *names: str, default: str = "") -> str:
         """Return a string."""
-        value = self.get(*names)
+        value = self._values.get(_folded(names[0])) if len(names) == 1 else self.get(*names)
         if isinstance(value, str):
             return value
         if value:

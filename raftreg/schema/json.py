@@ -119,13 +119,15 @@ def loads(body: bytes) -> Any:
     """
     if not body.strip():
         raise InvalidRequest("Request decode failed: EOF")
-    if len(body) > VALUES_MAX and body.count(b"[") + body.count(b"{") > VALUES_MAX:
+    brackets = body.count(b"[") + body.count(b"{")
+    if brackets > VALUES_MAX:
         raise _too_many_values()  # making lists and objects takes longest
     try:
         value = orjson.loads(body)
     except orjson.JSONDecodeError as error:
         raise InvalidRequest(f"Request decode failed: {error}") from error
-    _check_size(value)
+    if brackets >= DEPTH_MAX or len(body) > VALUES_MAX:
+        _check_size(value)
     return value
 
 

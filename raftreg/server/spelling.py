@@ -146,9 +146,7 @@ class _Names:
 
     def check(self, row: Check) -> Check:
         """Return a check with stored names. An empty id becomes the check's name."""
-        return replace(
-            row,
-            node=self.node,
-            check_id=self.check_id(row.check_id or row.name),
-            service_id=self.service_id(row.service_id),
-        )
+        check_id, owner = self.check_id(row.check_id or row.name), self.service_id(row.service_id)
+        if (row.node, row.check_id, row.service_id) == (self.node, check_id, owner):
+            return row
+        return replace(row, node=self.node, check_id=check_id, service_id=owner)
