@@ -20,6 +20,7 @@ from raftreg.mesh.proxy_config import (
 from raftreg.mesh.resilience.fault import FaultRule, Outage
 from raftreg.mesh.types import Instance
 from raftreg.mesh.upstream import MeshTable, Moment
+from raftreg.slices import at_once
 
 #: Interval at which `sweep` must be called.
 SWEEP_S = 1.0
@@ -67,7 +68,7 @@ class MeshEngine:
         Raises:
             MeshConfigError: The configuration is invalid; the previous one stays in use.
         """
-        tables = (outbound_table(config), inbound_table(config))
+        tables = (at_once(outbound_table(config)), inbound_table(config))
         moment = self._moment()
         try:
             self.outbound.configure(tables[0], moment)

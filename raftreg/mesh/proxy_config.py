@@ -9,7 +9,7 @@ protocol: https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol).
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -25,7 +25,6 @@ from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.mesh.types import Instance
 from raftreg.mesh.upstream import MeshTable, UpstreamConfig
-from raftreg.slices import Steps, at_once
 
 #: Greatest number of upstreams of one proxy, registered and requested.
 UPSTREAMS_MAX: Final = 1024
@@ -221,17 +220,12 @@ read_request: Final[JsonDecoder[ConfigRequest]] = JsonDecoder(ConfigRequest)
 # -- outbound calls --------------------------------------------------------------------------------
 
 
-def outbound_table(config: ProxyConfig) -> MeshTable:
-    """Return the table for calls to other services.
+def outbound_table(config: ProxyConfig) -> Generator[None, None, MeshTable]:
+    """Return the table for calls to other services, a service in each step.
 
     Raises:
         MeshConfigError: The configuration is invalid; the text names the place.
     """
-    return at_once(outbound_steps(config))
-
-
-def outbound_steps(config: ProxyConfig) -> Steps[MeshTable]:
-    """Make `outbound_table`, a service in each step."""
     secured = _with_sidecars(config)
     settings, upstreams = {}, {}
     for name in config.settings:

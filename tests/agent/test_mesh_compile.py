@@ -57,7 +57,7 @@ class Mesh(Registry):
         assert found.config == at_once(Compiler().compile(context, request, sidecar)).config
         config = read_config.decode(found.json())
         assert config == read_config.decode(msgspec.json.encode(found.config))
-        outbound_table(config)
+        at_once(outbound_table(config))
         inbound_table(config)
         return found
 
@@ -162,7 +162,7 @@ def test_settings_are_those_of_all_of_the_service_and_of_the_caller(mesh: Mesh) 
         },
     )
     config = mesh.config("api", "db")
-    settings = outbound_table(config).settings["api"]
+    settings = at_once(outbound_table(config)).settings["api"]
     assert (settings.budget.ratio, settings.retry.retries_max) == (0.1, 1)
     assert (settings.bulkhead.queue_max, settings.bulkhead.concurrent_max) == (3, 2)
     targets = config.upstreams["api"].chain["Targets"], config.upstreams["db"].chain["Targets"]
@@ -191,7 +191,7 @@ def test_a_registration_has_the_last_word_on_its_upstreams(mesh: Mesh) -> None:
         {"DestinationName": "db", "LocalBindPort": 9002, "Config": {"limits": {"max": 1}}},
     ]
     found = mesh.compiled(sidecar=proxy)
-    settings = outbound_table(found.config).settings["api"]
+    settings = at_once(outbound_table(found.config)).settings["api"]
     assert (settings.bulkhead.concurrent_max, settings.bulkhead.queue_max) == (7, 3)
     assert settings.outlier is not None
     assert (settings.outlier.interval_s, settings.outlier.consecutive_5xx) == (30.0, 4)
@@ -199,7 +199,7 @@ def test_a_registration_has_the_last_word_on_its_upstreams(mesh: Mesh) -> None:
     assert target["ConnectTimeout"] == "250ms"
     assert set(found.config.upstreams) == {"api", "db"}
     assert "Config.Limits" in found.errors["registered settings of db"]
-    assert outbound_table(mesh.config("api")).settings["api"].bulkhead.concurrent_max == 2
+    assert at_once(outbound_table(mesh.config("api"))).settings["api"].bulkhead.concurrent_max == 2
 
 
 def test_what_calls_fall_back_to_comes_along(mesh: Mesh) -> None:

@@ -19,6 +19,7 @@ from raftreg.mesh.proxy_config import (
     read_config,
 )
 from raftreg.model import Check, ConfigEntry, Node, ServiceInstance, Status
+from raftreg.slices import at_once
 from raftreg_agent.mesh.compile import Compiler
 from tests.agent.mesh import Server, running, servers, settings_for
 from tests.agent.registry import registry
@@ -56,7 +57,7 @@ class Proxy:
             body = await answer.read()
             assert answer.status == 200, body
         config = read_config.decode(body)
-        outbound_table(config)
+        at_once(outbound_table(config))
         inbound_table(config)
         self.asked["Revision"] = config.revision
         return config

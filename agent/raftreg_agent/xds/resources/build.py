@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from raftreg.mesh.proxy_config import ProxyConfig, exposed_at, inbound_table, outbound_steps
+from raftreg.mesh.proxy_config import ProxyConfig, exposed_at, inbound_table, outbound_table
 from raftreg.mesh.upstream import MeshTable
 from raftreg.slices import Steps
 from raftreg_agent.xds.resources.cluster_specs import cluster_specs
@@ -71,7 +71,7 @@ def resources(
     Raises:
         MeshConfigError: The configuration contradicts itself; the text names the place.
     """
-    table = yield from outbound_steps(config)
+    table = yield from outbound_table(config)
     builder = _Builder(config, source, log_path, certified=certificates is not None)
     for name in sorted(config.upstreams):
         builder.add_upstream(name, table, unix_s)
