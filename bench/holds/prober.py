@@ -4,7 +4,7 @@ The trivial request is a DNS query, which a process answers within one iteration
 each line on its input the prober waits until every process has answered again. Then it prints the
 longest hold of each process since the line before, as a JSON list of milliseconds.
 
-It is a process of its own, so that the work of sending large requests does not delay it.
+The prober is a process of its own, so that the work of sending large requests does not delay it.
 """
 
 from __future__ import annotations

@@ -111,8 +111,8 @@ def search(pattern: str, text: str) -> Any:
 def steps_per_char(text: str) -> int:
     """Return the most work for each character that an expression is matched with.
 
-    It is the number of places in the expression at which a match can be at the same time. Most
-    matches need far less.
+    The work is the number of places in the expression at which a match can be at the same time.
+    Most matches need far less.
     """
     size: int = compile_pattern(text).programsize
     return min(size, (len(text) + 1) * prod(max(int(count), 1) for count in _REPEAT.findall(text)))

@@ -39,7 +39,7 @@ class Staging:
 
     Attributes:
         decoding: The work that was done on the parts so far; None before it, and after a new part.
-            It is not replicated: it changes only how long the last part takes.
+            Not replicated, since it changes only how long the last part takes.
     """
 
     __slots__ = ("_digest", "decoding", "parts", "restore_id", "size_bytes", "time_ms")

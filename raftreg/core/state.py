@@ -32,7 +32,7 @@ class State:
         kv: Keys and values, locks, tombstones.
         lock_delays: Cluster time in milliseconds before which a key can't be locked.
         lock_delays_kept: Number of lock delays after those that had passed were last removed.
-            It is not replicated.
+            Not replicated.
         catalog: Nodes, service instances and checks.
         sessions: Sessions by id.
         sessions_changed: Index at which a session was last created or ended.

@@ -101,7 +101,7 @@ def _words(text: str) -> set[str]:
 
 @pytest.mark.parametrize("levels", [{}, {("service", "*"): READ, ("node", "*"): READ}])
 async def test_a_caller_without_a_right_to_write_proposes_nothing(levels):
-    """It is anonymous, or it reads the catalog. Its ids are known ones and unknown ones."""
+    """The caller is anonymous, or reads the catalog. It sends known and unknown ids."""
     rules = Rules(levels)
     async with world(rules) as made:
         state, routes = made.registry.machine.state, made.routes()

@@ -136,3 +136,19 @@ async def test_hidden_keys_do_not_count_for_the_size_of_a_transaction(filled, wr
     last = {"KV": {"Verb": "set" if writes else "get", "Key": "web/a"}}
     status, body = await run(filled, 'key_prefix "web/" { policy = "write" }', *trees, last)
     assert (status, [row["KV"]["Key"] for row in body["Results"]]) == (200, ["web/a"] * 128)
+
+
+async def test_an_undo_brings_back_no_failover_to_a_hidden_service(filled):
+    async def write(path, **body):
+        return await filled.json("PUT", path, json=body, **by(MANAGEMENT))
+
+    resolver = {"Kind": "service-resolver", "Name": "web"}
+    await write("/v1/config", Kind="service-defaults", Name="db", Protocol="http")
+    await write("/v1/config", Kind="service-defaults", Name="web", Protocol="http")
+    await write("/v1/config", **resolver, Failover={"*": {"Service": "db"}})
+    path = f"/v1/mesh/rollouts/web/undo?revision={filled.machine.state.index}"
+    await write("/v1/config", **resolver)
+    await write("/v1/mesh/rollouts/web", New="v2", Filter='Service.Meta.version == "v2"')
+    assert (await filled.ask("PUT", path, **by(await token(filled, WEB))))[0] == 403
+    wider = await token(filled, WEB + ' service "db" { policy = "read" }')
+    assert (await filled.ask("PUT", path, **by(wider)))[0] == 200
