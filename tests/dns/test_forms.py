@@ -24,7 +24,7 @@ from raftreg.dns.collect import ServiceTtls
 from raftreg.dns.external_data import FAILED, ExternalData, HostKey, LookupKind, NeedsData, QueryKey
 from raftreg.dns.records import meta_text
 from raftreg.model import Node, ServiceAddress, ServiceInstance, Status
-from tests.dns.catalogs import Builder, sample
+from tests.dns.catalogs import Builder, completed, sample
 from tests.dns.test_answer import WALL_S, answerer, ask, crowd, texts, values
 from tests.support.properties import examples
 
@@ -359,7 +359,7 @@ def test_udp_answers_never_amplify_beyond_bounds(size: int, rdtype: str, whole: 
     if whole:
         query.use_edns(0, payload=min(size, 65_535))
     by = Answerer(DnsSettings(), Random(size), lambda: WALL_S)
-    reply = by.answer(query.to_wire(), BIG.catalog, Transport.UDP)
+    reply = completed(by.answer(query.to_wire(), BIG.catalog, Transport.UDP))
     assert isinstance(reply, bytes)
     assert len(reply) <= (min(max(size, 512), 4096) if whole else 512)
 
