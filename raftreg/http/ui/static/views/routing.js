@@ -129,7 +129,6 @@ function Editor({ name, splitter, version, save, cancel }) {
   const [error, setError] = useState("");
   useEffect(() => {
     const end = new AbortController();
-    setLegs(null);
     Promise.all([readLegs(name, base, end.signal), readDefaults(name, end.signal)]).then(
       ([parts, entry]) => {
         setLegs(parts);
@@ -157,6 +156,10 @@ function Editor({ name, splitter, version, save, cancel }) {
     const Splits = kept.map((leg) => ({ ...leg.fields, Weight: hundredths(leg) / 100 }));
     save([...(defaults ? [writing(defaults)] : []), writing({ ...base, Kind: SPLITTER, Name: name, Splits })]);
   };
+  const beginAnew = () => {
+    setLegs(null); // at once: the old shares must not be saved over the new split
+    setBase(splitter);
+  };
   const isOld = splitter?.ModifyIndex !== base?.ModifyIndex;
   return html`<form class="shares" onSubmit=${submit}>
     ${legs.map((leg, at) => html`<label key=${at}>
@@ -167,7 +170,7 @@ function Editor({ name, splitter, version, save, cancel }) {
     </label>`)}
     ${base?.Splits.some((leg) => leg.Raftreg) && html`<p class="quiet">A rollout made this split. If it still runs, your change ends it.</p>`}
     ${defaults && html`<label class="agreement"><input type="checkbox" required /> <span>${name} speaks HTTP: only HTTP calls can be split. Its callers treat it so from then on.</span></label>`}
-    ${isOld && html`<p class="note" role="alert">Somebody has changed the split meanwhile. <button type="button" onClick=${() => setBase(splitter)}>Begin with the new one</button></p>`}
+    ${isOld && html`<p class="note" role="alert">Somebody has changed the split meanwhile. <button type="button" onClick=${beginAnew}>Begin with the new one</button></p>`}
     <div class="row">
       <button class="main" disabled=${isOld || left !== 0}>Save</button>${back}
       <span role="status" class="quiet">${left ? `${Math.abs(left) / 100} % ${left > 0 ? "are missing" : "too much"}` : ""}</span>
