@@ -174,6 +174,8 @@ class AgentSettings(ProcessSettings, frozen=True, kw_only=True):
     """Settings of `raftreg agent`.
 
     Attributes:
+        forget_after_s: Seconds after the end of this host's lease after which the servers remove
+            the host; None: their `reap_after_s`.
         server: True for the agent inside a server process. The list of members shows it.
         raft_port: Raft port of that server, for the list of members; 0 for other agents.
     """
@@ -187,6 +189,7 @@ class AgentSettings(ProcessSettings, frozen=True, kw_only=True):
             metavar="DIR",
         ),
     ] = ""
+    forget_after_s: Seconds | None = None
     server: bool = False
     raft_port: Port = 0
 

@@ -59,6 +59,8 @@ def _read(value: Any, hint: Any) -> Any:
     arguments = get_args(hint)
     if is_duration(hint):
         return _seconds(value, whole=arguments[0] is int)
+    if type(None) in arguments:
+        return _read(value, arguments[0])
     if get_origin(hint) is tuple:
         items = value if isinstance(value, list | tuple) else [value]
         return [_read(item, arguments[0]) for item in items]

@@ -191,3 +191,10 @@ def test_the_fast_path_is_turned_off_by_its_former_name_too(name: str, tmp_path:
     assert not server(env={f"RAFTREG_HTTP_{name.upper()}": "false"}).http.fast_path
     assert not config.HttpLimits(**{name: False}).fast_path
     assert server().http.fast_path
+
+
+@pytest.mark.parametrize(("text", "expected"), [("1m30s", 90.0), ("30", 30.0), ("", None)])
+def test_an_optional_duration(text: str, expected: float | None) -> None:
+    """It takes a unit, as other durations do."""
+    env = {"RAFTREG_FORGET_AFTER_S": text}
+    assert config.load(AgentSettings, flags=DATA, env=env).forget_after_s == expected

@@ -79,7 +79,7 @@ def test_the_sample_shows_every_setting_with_its_default(kind: str) -> None:
         assert shown[table] == known
         assert set(defaults) - set(shown[table]) <= NOT_SHOWN | ONLY_SERVERS.get(kind, set())
     commented = tomllib.loads("\n".join(COMMENTED_KEY.findall(text.partition("[dns]")[0])))
-    examples = {"node", "advertise", "recursors", "config_entries_dir", *TLS}
+    examples = {"node", "advertise", "recursors", "config_entries_dir", "forget_after_s", *TLS}
     for name in commented.keys() - examples:
         assert commented[name] == plain(fields[name].default), name
 

@@ -31,6 +31,7 @@ CONFIGURATION = (ROOT / "docs" / "configuration.md").read_text()
 INTERNAL = {"server", "dns", "http", "tls", "acl", "tokens", "external_checks", "consul", "chaos"}
 #: The document tells these in words.
 IN_WORDS = {"node", "data_dir", "advertise", "bootstrap_expect", "datacenter", "recursors"}
+IN_WORDS |= {"bind", "forget_after_s"}
 
 
 def documented(kind: type[msgspec.Struct]) -> dict[str, str]:

@@ -35,9 +35,16 @@ S = TypeVar("S", bound=msgspec.Struct)
 
 
 def settings_options(
-    kind: type[S],
+    kind: type[S], *, reloads: bool = False
 ) -> Callable[[Callable[Concatenate[S, P], None]], Callable[..., None]]:
-    """Add an option for each flag of a settings struct; the command gets the loaded settings."""
+    """Add an option for each flag of a settings struct; the command gets the loaded settings.
+
+    Args:
+        kind: The settings struct.
+        reloads: The command also gets the keyword argument `read_settings`. That function reads the
+            files again, with the flags and variables of the start, and returns new settings. It
+            prints no warnings, blocks, and raises `ConfigurationError`.
+    """
 
     def decorate(command: Callable[Concatenate[S, P], None]) -> Callable[..., None]:
         options = dict(_options(kind))
@@ -45,7 +52,12 @@ def settings_options(
         @functools.wraps(command)
         def run(config_file: Path | None, **given: Any) -> None:
             flags = {field: given.pop(field) for field in options}
-            settings = config.load(kind, flags=flags, env=os.environ, file=config_file, warn=_warn)
+            read = functools.partial(
+                config.load, kind, flags=flags, env=dict(os.environ), file=config_file
+            )
+            settings = read(warn=_warn)
+            if reloads:
+                given["read_settings"] = read
             command(settings, **given)  # type: ignore[call-arg]  # click gives what P says
 
         result: Callable[..., None] = run
