@@ -9,7 +9,7 @@ import pytest
 
 from raftreg.core.commands import Deregister
 from raftreg.mesh.proxy_config import Endpoint, Health
-from raftreg.model import Check, Status, Weights
+from raftreg.model import SERF_HEALTH, Check, Status, Weights
 from raftreg_agent.mesh.endpoints import coverage
 from tests.agent.test_mesh_compile import API, Mesh, instance, sidecar_of
 
@@ -47,6 +47,33 @@ def test_checks_of_the_node_count(mesh: Mesh) -> None:
     assert mesh.api()[0].health is Health.CRITICAL
     mesh.run(Deregister(node="n1"))
     assert mesh.api() == ()
+
+
+def test_instances_of_dead_hosts_count_only_if_no_live_host_has_one(mesh: Mesh) -> None:
+    """One good instance of two is no panic, however many dead hosts wait for their removal."""
+
+    def host(number: int, lease: Status, own: Status = Status.PASSING) -> None:
+        row = instance(number)
+        checks = (
+            Check(node=row.node, check_id=SERF_HEALTH, status=lease),
+            Check(node=row.node, check_id="c", service_id=row.id, status=own),
+        )
+        mesh.host(row.node, row, checks=checks)
+
+    def healths() -> dict[str, Health]:
+        return {each.key: each.health for each in mesh.api()}
+
+    host(1, Status.CRITICAL)
+    host(2, Status.CRITICAL)
+    host(3, Status.PASSING, own=Status.CRITICAL)
+    host(4, Status.PASSING)
+    assert healths() == {"n3/api-3": Health.CRITICAL, "n4/api-4": Health.PASSING}
+    host(4, Status.CRITICAL)
+    assert healths() == {"n3/api-3": Health.CRITICAL}
+    host(3, Status.CRITICAL)
+    assert list(healths().values()) == [Health.CRITICAL] * 4
+    host(1, Status.PASSING)
+    assert healths() == {"n1/api-1": Health.PASSING}
 
 
 def test_each_instance_is_called_through_its_sidecar_once_it_has_one(mesh: Mesh) -> None:

@@ -8,6 +8,10 @@ instances, as it may be about to stop, too.
 
 A sidecar represents its instance: its health is the worst status of both, and metadata, tags and
 weights come from the instance unless the sidecar has its own.
+
+Instances of hosts whose lease has ended are left out. They stay registered for days, and would keep
+the balancer in panic. If no live host has an instance, they are listed as critical: the servers may
+be cut off from hosts that callers still reach.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.reads import aggregate
 from raftreg.core.rows import mesh_service
 from raftreg.mesh.proxy_config import Endpoint, Health
-from raftreg.model import SERVER_SERVICE, Check, Node, ServiceInstance, Status, Weights
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, ServiceInstance, Status, Weights
 from raftreg.schema.catalog_json import health_entry_json
 from raftreg.schema.filter import stored_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
@@ -87,15 +91,20 @@ class Endpoints:
     def read(self, catalog: Catalog) -> Steps[tuple[Endpoint, ...]]:
         """Return the endpoints at the time of the first step, sorted by node and id."""
         before, after = self._known, {}
+        live: list[Endpoint] = []
+        dead: list[Endpoint] = []
         for rows in list(_called(catalog, self._wanted)):
             key = (rows[1].node, rows[1].id)
             known = before.get(key)
             if known is None or known[0] != rows:
                 known = (rows, self._endpoint(*rows))
             after[key] = known
+            if (found := known[1]) is not None:
+                ended = found.health is Health.CRITICAL and _lease_has_ended(rows[3])
+                (dead if ended else live).append(found)
             yield
         self._known = after
-        return tuple(found for _, found in after.values() if found is not None)
+        return tuple(live or dead)
 
     def _endpoint(
         self,
@@ -146,6 +155,10 @@ def _called(catalog: Catalog, wanted: Instances) -> Iterator[_Rows]:
         if other is not None:
             checks += catalog.checks_of_instance(other.node, other.id)
         yield node, row, other, tuple(checks)
+
+
+def _lease_has_ended(checks: tuple[Check, ...]) -> bool:
+    return any(each.check_id == SERF_HEALTH and each.status is Status.CRITICAL for each in checks)
 
 
 def speaks_tls(row: ServiceInstance) -> bool:
