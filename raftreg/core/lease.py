@@ -9,7 +9,22 @@ monotonic clock, in seconds.
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Mapping
+
+from raftreg.model import FORGET_AFTER_META, Node
+
+
+def forget_after_s(node: Node, default_s: float) -> float:
+    """Return the seconds from the end of a host's lease until its removal.
+
+    The host's metadata decide, if they have a positive number for it.
+    """
+    try:
+        own_s = float(node.meta.get(FORGET_AFTER_META, 0))
+    except ValueError:
+        return default_s
+    return own_s if 0 < own_s < math.inf else default_s
 
 
 class LeaseTable:

@@ -31,8 +31,8 @@ MESH_BYTES_MAX: Final = 256 * 1024
 #: More than valid pairs can have.
 META_BYTES_MAX: Final = 256 * 1024
 SESSION_CHECKS_MAX: Final = 64
-#: Agents add up to two pairs to the metadata of their node.
-NODE_META_PAIRS_MAX: Final = META_PAIRS_MAX + 2
+#: Agents add up to three pairs to the metadata of their node.
+NODE_META_PAIRS_MAX: Final = META_PAIRS_MAX + 3
 
 _Row = TypeVar("_Row", Node, ServiceInstance, Check, Session)
 
