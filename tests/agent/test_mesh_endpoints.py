@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftreg.core.commands import Deregister
+from raftreg.core.commands import Deregister, SetLiveness
 from raftreg.mesh.proxy_config import Endpoint, Health
-from raftreg.model import SERF_HEALTH, Check, Status, Weights
+from raftreg.model import Check, Status, Weights
 from raftreg_agent.mesh.endpoints import coverage
 from tests.agent.test_mesh_compile import API, Mesh, instance, sidecar_of
 
@@ -54,11 +54,9 @@ def test_instances_of_dead_hosts_count_only_if_no_live_host_has_one(mesh: Mesh) 
 
     def host(number: int, lease: Status, own: Status = Status.PASSING) -> None:
         row = instance(number)
-        checks = (
-            Check(node=row.node, check_id=SERF_HEALTH, status=lease),
-            Check(node=row.node, check_id="c", service_id=row.id, status=own),
-        )
-        mesh.host(row.node, row, checks=checks)
+        check = Check(node=row.node, check_id="c", service_id=row.id, status=own)
+        mesh.host(row.node, row, checks=(check,))
+        mesh.run(SetLiveness(node=row.node, alive=lease is Status.PASSING))
 
     def healths() -> dict[str, Health]:
         return {each.key: each.health for each in mesh.api()}
