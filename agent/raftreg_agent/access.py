@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 import structlog
@@ -12,7 +12,7 @@ import structlog
 from raftreg.client.api import RegistryClient
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import ANONYMOUS_SECRET, Mode
-from raftreg.core.access.rights import Level
+from raftreg.core.access.rights import Level, Resource
 from raftreg.dns.responder import Coalescer
 from raftreg.dns.visible_view import DnsRights, VisibleView
 from raftreg.errors import NoLeader, RaftregError
@@ -20,6 +20,7 @@ from raftreg.http.access import Authorization, PermissionDenied
 from raftreg.http.authorizer import Authorizer, Token
 from raftreg.http.denials import Missing
 from raftreg_agent.dns_backends import ViewFreshness
+from raftreg_agent.problems import Problem
 from raftreg_agent.tokens import ProcessTokens
 from raftreg_agent.view import CatalogView
 
@@ -29,6 +30,7 @@ CONFIRM_S: Final = 1.0
 REFRESH_S: Final = 1.0
 #: Time after which a token of DNS that does not exist is logged.
 UNKNOWN_S: Final = 10.0
+_SHOWN_BY_DNS: Final = (Resource.SERVICE, Resource.NODE)
 DENIALS_PATH: Final = "/v1/internal/denials"
 REPORT_EVERY_S: Final = 30.0
 
@@ -148,6 +150,9 @@ class DnsIdentity:
         self._authorizer = authorizer
         self._tokens = tokens
         self._now_ms = now_ms
+        self._secret = tokens.dns
+        #: A query has asked for something that this token may not read.
+        self._was_denied = False
 
     def rights(self) -> DnsRights | None:
         """Return what DNS may show; None while access control is off."""
@@ -168,6 +173,25 @@ class DnsIdentity:
         find = self._authorizer.principals.find
         return is_on and find(self._tokens.dns, self._now_ms()) is None
 
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem if DNS can show nothing. It is a warning until a query is affected."""
+        found = self.rights()
+        if found is None or not found.enforced or self._authorizer.settings.mode is Mode.OFF:
+            return
+        if self._is_unknown():
+            fact = "The token of DNS does not exist, or has expired: DNS has the anonymous token."
+        elif not all(found.rights.allows_any(kind, Level.READ) for kind in _SHOWN_BY_DNS):
+            fact = "DNS finds no service on this host: it has no token to read services and nodes."
+        else:
+            return
+        yield Problem(
+            "dns_token_insufficient",
+            fact,
+            "Create one with `raftreg acl token create --templated-policy builtin/dns`, name its "
+            "file in acl.dns_token_file, and reload. Or turn DNS off: dns_port = -1.",
+            warning=not self._was_denied,
+        )
+
     async def keep_fresh(self, view: VisibleView) -> None:
         """Apply the end of a token's life, and count denials, every `REFRESH_S` until cancelled."""
         unknown_s = 0.0
@@ -177,7 +201,11 @@ class DnsIdentity:
             unknown_s = unknown_s + REFRESH_S if self._is_unknown() else 0.0
             if unknown_s == UNKNOWN_S:  # not at once: the token may have been created just now
                 log.warning("dns_token_unknown", consequence="DNS has the anonymous token")
+            if self._secret != self._tokens.dns:
+                self._secret, self._was_denied = self._tokens.dns, False
+                self._authorizer.denials.forget("dns")
             for resource, name in view.new_denials():
+                self._was_denied = True
                 missing = Missing(resource, name, Level.READ)
                 self._authorizer.denials.count(self._principal(), "dns", missing)
 

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
 import msgspec
 
+_NAMES_SHOWN_MAX: Final = 5
 
-class Problem(msgspec.Struct, frozen=True, rename="pascal"):
+
+class Problem(msgspec.Struct, frozen=True):
     """A lasting fault of this host. No text of it may hold a secret.
 
     Attributes:
         code: Kind of the fault, for programs, such as "reload_refused".
         fact: What is wrong and what follows from it, in whole sentences.
-        remedy: The next step, in whole sentences.
+        remedy: The next step, in whole sentences; "" if it is the effect of the problem before it.
         warning: It does no harm yet, so it does not change the exit code of a command.
-        public: Callers without a permission may read the texts; otherwise they get only the code.
+        public: Callers without a permission may read it: it says why their requests fail.
     """
 
     code: str
@@ -48,3 +51,9 @@ class Problems:
         """Return the present problems, warnings last."""
         found = [problem for source in self._sources for problem in source()]
         return sorted([*found, *self._reported.values()], key=lambda problem: problem.warning)
+
+
+def listed(names: Sequence[str]) -> str:
+    """Return the first names for a sentence, and the number of the others."""
+    more = len(names) - _NAMES_SHOWN_MAX
+    return ", ".join(names[:_NAMES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")

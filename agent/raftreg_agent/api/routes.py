@@ -20,6 +20,7 @@ from raftreg_agent.api.health import HealthRoutes
 from raftreg_agent.api.identity import IdentityRoutes
 from raftreg_agent.api.identity_json import Stats
 from raftreg_agent.api.mesh import MeshRoutes
+from raftreg_agent.api.problems import ProblemRoutes
 from raftreg_agent.api.services import ServiceRoutes
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
@@ -51,6 +52,7 @@ def agent_routes(
         *CheckRoutes(local).table(),
         *ServiceRoutes(local, watches_max).table(),
         *HealthRoutes(local).table(),
+        *ProblemRoutes(local).table(),
         *ChaosRoutes(local).table(),
         *Administration(local, catalog, join).table(),
         *ConnectRoutes(local.certificates, local.client, local.settings.datacenter).table(),

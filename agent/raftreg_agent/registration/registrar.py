@@ -58,6 +58,7 @@ class Registrar:
     Attributes:
         may_send: Nothing is sent while it is clear: another host may have this host's name.
         in_flight: True while a sync is in flight.
+        outage: Tells whether syncs fail, and why.
     """
 
     def __init__(
@@ -83,7 +84,7 @@ class Registrar:
         self.may_send.set()
         self._waiters: dict[asyncio.Future[None], int] = {}
         self._failures = 0
-        self._outage = Outage(
+        self.outage = Outage(
             log,
             clock,
             broken="changes_not_synced",
@@ -151,7 +152,7 @@ class Registrar:
             try:
                 await self.step()
                 self._failures = 0
-                self._outage.ends()
+                self.outage.ends()
             except RaftregError as error:
                 await self._back_off(error)
                 continue
@@ -286,9 +287,9 @@ class Registrar:
         self.failures_total += 1
         if lacks_permission(error):
             rule = f'node "{self._host.node.name}" {{ policy = "write" }}'
-            self._outage.begins(error.message, remedy="set acl.agent_token_file", rule=rule)
+            self.outage.begins(error.message, remedy="set acl.agent_token_file", rule=rule)
         else:
-            self._outage.begins(error.message)
+            self.outage.begins(error.message)
         delay_s = BACKOFF.delay_s(self._failures, self._rng)
         self._failures += 1
         await asyncio.sleep(delay_s)

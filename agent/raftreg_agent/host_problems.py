@@ -1,0 +1,167 @@
+"""Problems that follow from the state of an agent: its lease, registrations, view and address."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from ipaddress import ip_address
+from typing import Final
+from urllib.parse import urlsplit
+
+from raftreg.config import is_loopback
+from raftreg.errors import NoLeader
+from raftreg_agent.coordinates import SERVER_SERVICE
+from raftreg_agent.host_rights import agent_token_remedy, service_token_remedy
+from raftreg_agent.local import LocalAgent
+from raftreg_agent.problems import Problem
+from raftreg_agent.view import CatalogView
+
+#: Age from which a view counts as frozen, and changes as not sent. An election is over sooner.
+LASTING_S: Final = 5.0
+#: Refused rows that are listed; more of them have the same cause.
+ROWS_SHOWN_MAX: Final = 10
+#: How errors of access control begin.
+_DENIALS: Final = ("ACL not found", "Permission denied")
+_NOT_FOUND: Final = "its services are not found"
+_READ_THE_LOG: Final = "The logs of this process and of the servers tell more."
+
+
+def host_problems(local: LocalAgent, view: CatalogView | None = None) -> Iterator[Problem]:
+    """Yield the problems of a host, causes before their effects.
+
+    Args:
+        local: Its agent.
+        view: Its copy of the catalog; None in a server.
+    """
+    cause = _not_admitted(local) or _token_refused(local, view) or _cut_off(local, view)
+    if cause is not None:
+        yield cause
+    if view is not None:
+        yield from _of_view(view, has_cause=cause is not None)
+    yield from _refused_rows(local)
+    yield from _loopback(local, view)
+    for error in local.tokens.unreadable.values():
+        fact = f"A token file can't be used, so its last token stays in use: {error}."
+        yield Problem("token_file_unusable", fact, "Correct it: the next start fails with it.")
+
+
+def _not_admitted(local: LocalAgent) -> Problem | None:
+    admission, node = local.lease.admission, local.node.name
+    if admission.granted.is_set():
+        return None
+    if admission.obstacle:
+        return Problem(
+            "name_in_use",
+            f"{node} is not registered: {admission.obstacle}.",
+            "Stop one of the two agents, or give this one another --node.",
+        )
+    if admission.refusal is not None:
+        fact = f"{node} is not registered: {admission.refusal.message}."
+        return Problem("not_admitted", fact, "Correct the settings, and restart the agent.")
+    return None
+
+
+def _token_refused(local: LocalAgent, view: CatalogView | None) -> Problem | None:
+    reasons = (local.lease.outage.reason, local.registrar.outage.reason, view and view.refusal)
+    reason = next((each for each in reasons if each and each.startswith(_DENIALS)), "")
+    if not reason:
+        return None
+    node = local.node.name
+    if not local.tokens.agent:
+        fact = f"The agent of {node} has no token, and access control is enforced"
+    elif reason.startswith(_DENIALS[0]):
+        fact = f"The token of the agent of {node} does not exist, or has expired"
+    else:
+        fact = f"The token of the agent of {node} lacks a permission ({reason})"
+    effect = "" if local.lease.held and not local.registrar.outage.lasts else f": {_NOT_FOUND}"
+    return Problem("token_refused", f"{fact}{effect}.", agent_token_remedy(node), public=True)
+
+
+def _cut_off(local: LocalAgent, view: CatalogView | None) -> Problem | None:
+    """Return why the lease is lost, or why changes do not reach the registry."""
+    lease, syncs, node = local.lease, local.registrar.outage, local.node.name
+    if lease.failing and not lease.held:
+        reason = lease.outage.reason
+        lacks_leader = NoLeader.TEXT in reason
+        if view is not None and not view.address and not lacks_leader:
+            return Problem(
+                "no_server",
+                f"{node} reaches no server ({reason}): {_NOT_FOUND}, and changes are refused.",
+                "Check that the servers run, and `join`, TLS and the firewall of this host.",
+                public=True,
+            )
+        return Problem(
+            "no_leader" if lacks_leader else "lease_not_renewed",
+            f"The lease of {node} is not renewed ({reason}).",
+            "Start the missing servers." if lacks_leader else _READ_THE_LOG,
+            public=True,
+        )
+    if syncs.lasted_s > LASTING_S:
+        return Problem(
+            "changes_not_synced",
+            f"The registry lacks the last changes of services and checks on {node} "
+            f"({syncs.reason}).",
+            _READ_THE_LOG,
+        )
+    return None
+
+
+def _of_view(view: CatalogView, *, has_cause: bool) -> Iterator[Problem]:
+    remedy = "" if has_cause else "Check that the servers have a leader, and can be reached."
+    age_s = view.age_s
+    if age_s is None:
+        fact = "This agent has no copy of the registry yet: its DNS finds no service."
+        yield Problem("view_empty", fact, remedy, public=True)
+    elif age_s > LASTING_S or view.refusal:
+        fact = (
+            f"This agent's copy of the registry is {age_s:.0f} s old: DNS and stale reads give old "
+            "answers."
+        )
+        yield Problem("view_frozen", fact, remedy, public=True)
+
+
+def _refused_rows(local: LocalAgent) -> Iterator[Problem]:
+    """Yield the rows that the registry refuses, without the checks of refused services."""
+    refused, state = local.ledger.refused, local.state
+    rows = []
+    for key, reason in refused.items():
+        kind, _, row_id = key.partition(" ")
+        check = state.checks.get(row_id) if kind == "check" else None
+        service_id = row_id if check is None else check.definition.service_id
+        if check is None or f"service {service_id}" not in refused:
+            rows.append((key, reason, state.services.get(service_id)))
+    for key, reason, service in rows[:ROWS_SHOWN_MAX]:
+        remedy = "Correct its definition, and register it again."
+        if service is not None and reason.startswith(_DENIALS):
+            owner = state.services.get(service.sidecar_of, service)
+            remedy = service_token_remedy(owner.row.name)
+        # The second sentence of a denial explains the anonymous token.
+        fact = f"The registry refuses the {key} ({reason.partition('. The anonymous')[0]})."
+        yield Problem("registration_refused", fact, remedy)
+    if len(rows) > ROWS_SHOWN_MAX:
+        fact = f"The registry refuses {len(rows) - ROWS_SHOWN_MAX} more services and checks."
+        yield Problem("registration_refused", fact, "The log of this agent names them.")
+
+
+def _loopback(local: LocalAgent, view: CatalogView | None) -> Iterator[Problem]:
+    """Yield a problem if this host announces a loopback address, and a server is on the network."""
+    node, catalog = local.node, local.catalog()
+    if not is_loopback(node.address):
+        return
+    servers = [catalog.nodes[row.node].address for row in catalog.instances(SERVER_SERVICE)]
+    if view is not None:
+        servers.append(urlsplit(view.address).hostname or "")
+    if any(_is_on_network(address) for address in servers):
+        yield Problem(
+            "loopback_announced",
+            f"{node.name} announces the address {node.address}, but its cluster is on the network: "
+            "other hosts can't reach its services.",
+            "Set `advertise` to an address of this host on that network, and restart the process.",
+        )
+
+
+def _is_on_network(host: str) -> bool:
+    """Return whether a host is an IP address other than loopback. A name may stand for either."""
+    try:
+        return not ip_address(host).is_loopback
+    except ValueError:
+        return False

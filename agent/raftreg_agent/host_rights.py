@@ -1,0 +1,178 @@
+"""Permissions that this host lacks for its next registration, by the agent's copy of the tables.
+
+Servers check a row only when it changes. So a service that was registered before access control, or
+with a token that is gone, is refused at the next restart of its agent and not before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from raftreg.client.api import RegistryClient
+from raftreg.core.access.principals import Principal
+from raftreg.core.access.records import Mode
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.rows import written_services
+from raftreg.errors import RaftregError
+from raftreg.http.authorizer import Authorizer
+from raftreg.http.denials import (
+    AGENT_SOURCE,
+    GROUPS_MAX,
+    LASTING_EVERY_S,
+    Denial,
+    Missing,
+    lasting_denial,
+    encode_report,
+)
+from raftreg.schema.node_sync import check_key, service_key
+from raftreg_agent.local import LocalAgent
+from raftreg_agent.problems import Problem, listed
+from raftreg_agent.view import CatalogView
+
+DENIALS_PATH: Final = "/v1/internal/denials"
+#: Time between reports of requests that lacked a permission.
+REPORT_EVERY_S: Final = 30.0
+#: Changes within this time are reported together.
+GATHER_S: Final = 0.5
+
+
+class Lack(NamedTuple):
+    """A permission that a registration needs and does not have.
+
+    Attributes:
+        principal: The token that would be checked.
+        row: `service_key` or `check_key`; "" for a need of the agent itself.
+    """
+
+    principal: Principal
+    missing: Missing
+    row: str = ""
+
+
+class HostRights:
+    """Compares the tokens of this host with its registrations, and reports to the leader.
+
+    Args:
+        local: The agent.
+        view: Has the tables of access control.
+        authorizer: Finds the rights of tokens, and counts denials.
+    """
+
+    def __init__(self, local: LocalAgent, view: CatalogView, authorizer: Authorizer) -> None:
+        self._local = local
+        self._authorizer = authorizer
+        self._changed = asyncio.Event()
+        view.on_access(self._changed.set)
+        local.tokens.on_change(self._changed.set)
+        local.on_change(self._changed.set)
+
+    def lacks(self) -> Iterator[Lack]:
+        """Yield what servers that enforce access control would refuse to this agent."""
+        agent = self._principal(self._local.tokens.agent) or self._principal("")
+        assert agent is not None, "the anonymous token always exists"
+        node = self._local.node.name
+        if not agent.rights.allows(Resource.NODE, node, Level.WRITE):
+            yield Lack(agent, Missing(Resource.NODE, node, Level.WRITE))
+        if not agent.rights.allows_below(Resource.SERVICE, "", Level.READ):
+            yield Lack(agent, Missing(Resource.SERVICE, "", Level.READ, below=True))
+        for row, name, secret in self._writes():
+            if not agent.rights.allows(Resource.SERVICE, name, Level.WRITE):
+                owner = (self._principal(secret) if secret else None) or agent
+                if not owner.rights.allows(Resource.SERVICE, name, Level.WRITE):
+                    yield Lack(owner, Missing(Resource.SERVICE, name, Level.WRITE), row)
+
+    def _principal(self, secret: str) -> Principal | None:
+        return self._authorizer.principals.find(secret, self._authorizer.now_ms())
+
+    def _writes(self) -> Iterator[tuple[str, str, str]]:
+        """Yield key, written service and secret of the rows that need `service:write`."""
+        state = self._local.state
+        services = state.service_rows()
+        rows = map(state.check_row, state.check_ids())
+        checks = [row for row in rows if row is not None and row.service_id in services]
+        secrets = self._local.row_tokens.of_rows(services.values(), checks)
+        for service in services.values():
+            key = service_key(service.id)
+            yield from ((key, name, secrets.get(key, "")) for name in written_services(service))
+        for check in checks:
+            key = check_key(check.check_id)
+            yield key, services[check.service_id].name, secrets.get(key, "")
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield warnings about what still works, but not after enforcement or a restart."""
+        mode, ledger = self._authorizer.settings.mode, self._local.ledger
+        lacks = [] if mode is Mode.OFF else list(self.lacks())
+        if any(not lack.row for lack in lacks):
+            if mode is Mode.ENFORCE:
+                return  # the servers refuse the whole host
+            yield Problem(
+                "token_insufficient",
+                f"The agent of {self._local.node.name} has no token with its node identity: after "
+                "`raftreg acl enforce` its services are not found.",
+                agent_token_remedy(self._local.node.name),
+                warning=True,
+            )
+        names = sorted(
+            {lack.missing.name for lack in lacks if lack.row and lack.row not in ledger.refused}
+        )
+        if names:
+            when = "" if mode is Mode.ENFORCE else "`raftreg acl enforce` and "
+            yield Problem(
+                "registration_at_risk",
+                f"No token of its registration may write the service {listed(names)}: it is lost "
+                f"after {when}the next restart of this agent.",
+                service_token_remedy(names[0]),
+                warning=True,
+            )
+
+    async def report(self, client: RegistryClient) -> None:
+        """Send the denials of this process to the leader until cancelled.
+
+        In audit mode a report also has the present `lacks`, and is sent as soon as they change.
+        """
+        sent: list[Denial] | None = None
+        sent_s, is_listed = self._local.now(), False
+        while True:
+            self._changed.clear()
+            lasting = self._lasting()
+            every_s = LASTING_EVERY_S if lasting else REPORT_EVERY_S
+            if lasting != sent or self._local.now() - sent_s >= every_s:
+                denials = [*lasting, *self._authorizer.denials.all()]
+                sent, sent_s = None, self._local.now()
+                with contextlib.suppress(RaftregError):  # the next report contains them again
+                    if self._authorizer.settings.mode is not Mode.OFF and (denials or is_listed):
+                        await client.request("PUT", DENIALS_PATH, data=encode_report(denials))
+                    sent, is_listed = lasting, bool(denials)
+            await asyncio.sleep(GATHER_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(every_s):
+                    await self._changed.wait()
+
+    def _lasting(self) -> list[Denial]:
+        """Return the `lacks` as denials; none unless the mode is audit."""
+        if self._authorizer.settings.mode is not Mode.AUDIT:
+            return []
+        groups = dict.fromkeys(
+            (lack.principal, "registration" if lack.row else AGENT_SOURCE, lack.missing)
+            for lack in self.lacks()
+        )
+        return [lasting_denial(*group) for group in list(groups)[:GROUPS_MAX]]
+
+
+def agent_token_remedy(node: str) -> str:
+    """Return how an agent gets the token that it needs."""
+    return (
+        f"Create one with `raftreg acl token create --node-identity {node}`, put its SecretID into "
+        "the file that acl.agent_token_file names, and reload the agent."
+    )
+
+
+def service_token_remedy(name: str) -> str:
+    """Return how a service gets the token that it needs."""
+    return (
+        f"Create a token with `raftreg acl token create --service-identity {name}`. Put it into the "
+        'definition file as "token" and reload the agent, or register again with it.'
+    )
