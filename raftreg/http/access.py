@@ -33,7 +33,7 @@ from raftreg.core.changes import Topic
 from raftreg.core.key_ranges import KeyRange, gaps, within
 from raftreg.core.kvstore import KVStore
 from raftreg.errors import Forbidden
-from raftreg.http.denials import Denials, Missing
+from raftreg.http.denials import AGENT_SOURCE, Denials, Missing
 
 _R = TypeVar("_R")
 OWN_NODE: Final = "@node"
@@ -211,8 +211,12 @@ class Authorization:
             raise self._refusal(resource, prefix, level)
 
     def _deny(self, principal: Principal, missing: Missing) -> bool:
-        """Count a denial. Return whether the request goes on nevertheless."""
-        if self._denials is not None:
+        """Count a denial. Return whether the request goes on nevertheless.
+
+        In audit mode agents report their own needs themselves, so that they leave the list as soon
+        as they are met.
+        """
+        if self._denials is not None and (self._enforces or self.source != AGENT_SOURCE):
             self._denials.count(principal, self.source, missing)
         return not self._enforces
 
@@ -318,8 +322,8 @@ class Authorization:
         return FILTERED if self.hidden() else b""
 
     def count_hidden(self) -> None:
-        """Count the hidden rows of the response as denials."""
-        if self.principal is not None:
+        """Count the hidden rows of the response as denials. An agent itself needs none of them."""
+        if self.principal is not None and self.source != AGENT_SOURCE:
             for missing in self.hidden():
                 self._deny(self.principal, missing)
 

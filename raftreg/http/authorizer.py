@@ -26,7 +26,7 @@ from raftreg.http.access import (
     PermissionDenied,
     authorization_of,
 )
-from raftreg.http.denials import Denials
+from raftreg.http.denials import AGENT_SOURCE, Denials
 from raftreg.http.guard import SAFE_METHODS
 from raftreg.http.operation import needs_of
 from raftreg.http.url_tokens import UrlTokens
@@ -45,7 +45,8 @@ class Token(NamedTuple):
     Attributes:
         secret: "" if the request has none.
         source: "query" (`?token=`, or that of a prepared query), "header", "bearer", "body", "dns",
-            "default" (the token of this process, or of the agent that forwards) or "none".
+            "default" (the token of this process, or of the agent that forwards), "agent" (a request
+            of an agent itself, with or without a token) or "none".
     """
 
     secret: str
@@ -78,8 +79,11 @@ def token_in(header: str, authorization: str, source: str = "") -> Token:
         header: Value of `X-Consul-Token`; "" if it is missing.
         authorization: Value of `Authorization`, likewise.
         source: Value of `X-Raftreg-Token-From`, likewise. An agent sends "default" if its client
-            has no token, and `X-Consul-Token` holds the default one of the agent.
+            has no token, and `X-Consul-Token` holds the default one of the agent. It sends "agent"
+            with its own requests.
     """
+    if source == AGENT_SOURCE:
+        return Token(header, source)
     if header:
         return Token(header, "default" if source == "default" else "header")
     is_bearer = authorization[: len(_BEARER)].lower() == _BEARER

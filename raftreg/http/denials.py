@@ -14,11 +14,17 @@ from raftreg.core.access.rights import Level, Resource
 GROUPS_MAX: Final = 1000
 #: Denials of which the last one is older are no longer listed.
 KEPT_S: Final = 24 * 3600.0
+#: Time between the reports of an agent that has lasting denials.
+LASTING_EVERY_S: Final = 10.0
+#: Source of the token in requests of an agent itself.
+AGENT_SOURCE: Final = "agent"
 #: Limit for a report in JSON.
 REPORT_BYTES_MAX: Final = 4 * 1024 * 1024
 #: Longer texts are cut.
 TEXT_CHARS_MAX: Final = 512
 _WORD_CHARS_MAX: Final = 64
+#: Servers replace a time in the future by the present one.
+_END_OF_TIME_MS: Final = 2**53
 
 
 class Missing(NamedTuple):
@@ -44,6 +50,7 @@ class Denial(msgspec.Struct, frozen=True, kw_only=True):
         resource, name, level, below: See `Missing`.
         times: Number of denials since the start of the process.
         last_ms: Time of the last one, in milliseconds since the Unix epoch.
+        lasting: No request was counted: the next registration of a host would lack the permission.
     """
 
     accessor: str
@@ -55,6 +62,7 @@ class Denial(msgspec.Struct, frozen=True, kw_only=True):
     below: bool = False
     times: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
     last_ms: int
+    lasting: bool = False
 
 
 class _Group(NamedTuple):
@@ -85,6 +93,11 @@ class Denials:
         if len(self._groups) > GROUPS_MAX:
             self._groups.popitem(last=False)
 
+    def forget(self, source: str) -> None:
+        """Drop the denials of a source that has another token now."""
+        for group in [group for group in self._groups if group.source == source]:
+            del self._groups[group]
+
     def all(self) -> list[Denial]:
         """Return the denials of the last day, the newest last."""
         since_ms = self._now_ms() - KEPT_S * 1000
@@ -104,6 +117,19 @@ class Denials:
     def report(self) -> bytes:
         """Return the denials as the JSON that `read_report` reads."""
         return encode_report(self.all())
+
+
+def lasting_denial(principal: Principal, source: str, missing: Missing) -> Denial:
+    """Return a lasting denial. The server that gets the report sets its time."""
+    return Denial(
+        accessor=principal.accessor,
+        description=principal.description,
+        source=source,
+        **missing._asdict(),
+        times=1,
+        last_ms=_END_OF_TIME_MS,
+        lasting=True,
+    )
 
 
 def encode_report(denials: Iterable[Denial]) -> bytes:

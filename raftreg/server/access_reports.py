@@ -3,13 +3,16 @@
 Each server reports its own denials and those agents that follow its feed. Agents report theirs to
 any server. A report is complete: it replaces the earlier one of the same process. So a new leader
 soon knows everything again.
+
+Most denials count requests. A *lasting* one is a permission that the next registration of a host
+would lack. It is listed while that host is alive and repeats it.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter, OrderedDict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from heapq import nlargest
 from typing import Final
@@ -21,6 +24,7 @@ from raftreg.clock import Clock
 from raftreg.core.changes import Topic
 from raftreg.errors import Conflict, RaftregError
 from raftreg.http.denials import GROUPS_MAX, KEPT_S, TEXT_CHARS_MAX, Denial, Denials
+from raftreg.model import SERF_HEALTH, Status
 from raftreg.raft.api import ReplicaAPI
 from raftreg.server.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.machine import RegistryMachine
@@ -31,6 +35,9 @@ PERIOD_S: Final = 10.0
 GATHER_S: Final = 0.2
 #: A server without a report for this long may have old agents that the leader does not know.
 SILENT_S: Final = 3 * PERIOD_S
+#: Wait for the report of an agent whose token was corrected just before the switch to enforcement.
+MENDED_WAIT_S: Final = 3.0
+_NAMES_SHOWN_MAX: Final = 20
 #: Limit for the denials of all nodes together. The nodes with the oldest reports are forgotten.
 ROWS_MAX: Final = 50 * GROUPS_MAX
 #: Limit for the denials in a response.
@@ -47,26 +54,30 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         denials: Its denials.
         old_agents: Nodes of agents without access control that follow the feed of this server.
         server: Id of the server; "" for an agent.
+        cleared_ms: Time at which an operator has cleared the list at this server; -1: never.
     """
 
     node: str
     denials: tuple[Denial, ...] = ()
     old_agents: tuple[str, ...] = ()
     server: str = ""
+    cleared_ms: int = -1
 
 
 class Known(msgspec.Struct, frozen=True):
     """Content of the reports that the leader has.
 
     Attributes:
-        denials: The newest denials with the names of their nodes, the newest first.
+        denials: Denials with the names of their nodes: lasting ones, then the newest first.
         old_agents: See `Report`.
         silent: Names of servers without a recent report.
+        denied_agents: Nodes of agents with lasting denials.
     """
 
     denials: tuple[tuple[str, Denial], ...]
     old_agents: tuple[str, ...]
     silent: tuple[str, ...]
+    denied_agents: tuple[str, ...] = ()
 
 
 _REPORT: Final = LeaderRequest(b"access-report\n", Report, bool)
@@ -105,6 +116,7 @@ class AccessReports:
         self._old_agents: Counter[str] = Counter()
         #: Reports by node, with the time of their arrival; the oldest first.
         self._reports: OrderedDict[str, tuple[float, Report]] = OrderedDict()
+        self._cleared_ms = -1
         self._rows = 0  # size of all reports together, see `_size`
         leader.handle(_REPORT, self._take)
         leader.handle(_KNOWN, self._known)
@@ -147,6 +159,32 @@ class AccessReports:
         await self.send(self._own())
         return await self._leader.send(_KNOWN, None)
 
+    async def clear(self) -> None:
+        """Leave all denials until now out of the list, except for lasting ones.
+
+        Raises:
+            NoLeader: No leader took it.
+        """
+        self._cleared_ms = int(self._clock.wall() * 1000)
+        await self.send(self._own())
+
+    async def require_permitted_agents(self) -> None:
+        """Check that enforcement would take no host or service out of the registry.
+
+        Raises:
+            Conflict: It would; the text names the hosts.
+            NoLeader: No leader answered.
+        """
+        for _ in range(round(MENDED_WAIT_S / GATHER_S) + 1):
+            denied = (await self.known()).denied_agents
+            if not denied:
+                return
+            await asyncio.sleep(GATHER_S)
+        raise Conflict(
+            f"refused: {_listed('agent', denied)} would lose registrations; `raftreg acl denials` "
+            "lists the missing permissions, and --force enforces anyway"
+        )
+
     async def require_new_agents(self) -> None:
         """Check that all agents know access control, and would enforce it.
 
@@ -184,6 +222,7 @@ class AccessReports:
             denials=tuple(self._denials.all()),
             old_agents=tuple(sorted(self._old_agents)),
             server=self._replica.status().id,
+            cleared_ms=self._cleared_ms,
         )
 
     # -- on the leader ---------------------------------------------------------------------------
@@ -210,13 +249,31 @@ class AccessReports:
         recent = {key for key, (at_s, _) in self._reports.items() if now_s - at_s <= SILENT_S}
         servers = self._replica.status().servers
         reports = [report for _, report in self._reports.values()]
-        denials = ((report.node, denial) for report in reports for denial in report.denials)
+        cleared_ms = max((report.cleared_ms for report in reports), default=-1)
+        counted = [
+            (report.node, denial)
+            for report in reports
+            for denial in report.denials
+            if not denial.lasting and denial.last_ms > cleared_ms
+        ]
+        lasting = self._lasting(self._reports[key][1] for key in recent)
+        newest = nlargest(SHOWN_MAX, counted, key=lambda row: row[1].last_ms)
         old = {name for key in recent for name in self._reports[key][1].old_agents}
         return Known(
-            denials=tuple(nlargest(SHOWN_MAX, denials, key=lambda row: row[1].last_ms)),
+            denials=tuple([*lasting, *newest][:SHOWN_MAX]),
             old_agents=tuple(sorted(old)),
             silent=tuple(sorted(server.name for server in servers if server.id not in recent)),
+            denied_agents=tuple(dict.fromkeys(node for node, _ in lasting)),
         )
+
+    def _lasting(self, reports: Iterable[Report]) -> list[tuple[str, Denial]]:
+        """Return the lasting denials in reports by node, without hosts whose lease has ended."""
+        found = []
+        for report in sorted(reports, key=lambda report: report.node):
+            lease = self._machine.state.catalog.check(report.node, SERF_HEALTH)
+            if lease is not None and lease.status is Status.PASSING:
+                found += [(report.node, denial) for denial in report.denials if denial.lasting]
+        return found
 
 
 def _size(report: Report) -> int:
@@ -228,4 +285,6 @@ def _listed(noun: str, names: tuple[str, ...]) -> str:
     """Return "agent a", or "agents a, b and c"."""
     if len(names) == 1:
         return f"{noun} {names[0]}"
+    if len(names) > _NAMES_SHOWN_MAX:
+        names = (*names[:_NAMES_SHOWN_MAX], f"{len(names) - _NAMES_SHOWN_MAX} more")
     return f"{noun}s {', '.join(names[:-1])} and {names[-1]}"

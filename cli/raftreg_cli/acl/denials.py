@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from raftreg.client.options import flag
 from raftreg.core.access.records import ANONYMOUS_ID
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.access.suggestions import Wanted, rules_for
@@ -32,17 +33,25 @@ _ID_SHOWN_CHARS = 8
     "characters, or `anonymous`.",
 )
 @click.option("--since", metavar="DURATION", help="Only those with a request since then, as in 1h.")
+@click.option(
+    "--clear",
+    is_flag=True,
+    help="Forget the requests until now. Those that go on are listed again.",
+)
 @with_client
-async def denials(call: Call, accessor: str | None, since: str | None) -> None:
+async def denials(call: Call, accessor: str | None, since: str | None, clear: bool) -> None:
     """List the requests that lacked a permission, the newest first.
 
-    In audit mode they were answered. Once none are left, `raftreg acl enforce` breaks nothing.
-    A `*` in column ON stands for all names that begin so.
+    In audit mode they were answered, and the list also has what agents would need at their next
+    start. Once none are left, `raftreg acl enforce` breaks nothing. A `*` in column ON stands for
+    all names that begin so.
     """
+    if clear:
+        await call.client.request("DELETE", _PATH)
     found: list[Row] = await call.get(_PATH)
     if since is not None:
         oldest_s = parse_duration(since)
-        found = [row for row in found if _age_s(row) <= oldest_s]
+        found = [row for row in found if row.get("Lasting") or _age_s(row) <= oldest_s]
     if accessor is not None:
         found = _of_token(found, accessor)
         rules = rules_for(map(_wanted, found))
@@ -54,8 +63,8 @@ async def denials(call: Call, accessor: str | None, since: str | None) -> None:
             "-" if row["TokenFrom"] == "none" else row["TokenFrom"],
             f"{row['Resource']}:{row['Access']}",
             f"{row['Name']}{'*' if row['Below'] else ''}" or "-",
-            row["Times"],
-            f"{duration_text(_age_s(row))} ago",
+            "-" if row.get("Lasting") else row["Times"],
+            "next start" if row.get("Lasting") else f"{duration_text(_age_s(row))} ago",
             row["Node"],
         )
         for row in found
@@ -65,15 +74,17 @@ async def denials(call: Call, accessor: str | None, since: str | None) -> None:
 
 @click.command()
 @click.option("--off", is_flag=True, help="Return to audit mode, which refuses nothing.")
+@click.option("--force", is_flag=True, help="Enforce although agents would lose registrations.")
 @yes_option
 @with_client
-async def enforce(call: Call, off: bool, yes: bool) -> None:
+async def enforce(call: Call, off: bool, force: bool, yes: bool) -> None:
     """Refuse requests without permission, on all servers and agents at once.
 
-    This fails while an agent is too old to check permissions, since it would answer everybody.
+    This fails while an agent is too old to check permissions, since it would answer everybody,
+    and while an agent lacks a permission for its host or for one of its services.
     """
     if not off:
-        found: list[Row] = await call.get(_PATH)
+        found = [row for row in await call.get(_PATH) if not row.get("Lasting")]
         if found:
             kinds = counted(len(found), "kind")
             question = (
@@ -82,7 +93,9 @@ async def enforce(call: Call, off: bool, yes: bool) -> None:
             )
             confirm(question, yes=yes)
     mode = "audit" if off else "enforce"
-    await call.client.request("PUT", "/v1/acl/mode", json={"Mode": mode})
+    await call.client.request(
+        "PUT", "/v1/acl/mode", params={"force": flag(force)}, json={"Mode": mode}
+    )
     refused = "No request is" if off else "Requests without permission are"
     call.show({"Mode": mode}, f"{refused} refused from now on.")
 

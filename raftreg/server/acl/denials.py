@@ -14,9 +14,10 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import Conflict, InvalidRequest
 from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.denials import REPORT_BYTES_MAX, Denial, read_report
-from raftreg.http.operation import DATACENTER, operation, undocumented
+from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
 from raftreg.http.problems import AclDisabled
 from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import agent_of
 from raftreg.schema.config_body import typed
 from raftreg.schema.json import dumps
@@ -28,8 +29,9 @@ class DenialJson(TypedDict):
     """Denials of a node that one rule would end.
 
     `Below` is true if the permission is missing for names that begin with `Name`. `TokenFrom` tells
-    where the requests had the token: `query`, `header`, `bearer`, `default` (that of the process)
-    or `none`.
+    where the requests had the token: `query`, `header`, `bearer`, `default` (that of the process),
+    `dns`, `agent` (its own requests), `registration` or `none`. `Lasting` is true if no request was
+    counted, but the next registration of `Node` would lack the permission.
     """
 
     AccessorID: str
@@ -42,6 +44,7 @@ class DenialJson(TypedDict):
     Times: int
     Last: str
     Node: str
+    Lasting: bool
 
 
 class ModeJson(TypedDict):
@@ -74,6 +77,7 @@ class AccessModes(Endpoints):
         """Return the routes."""
         return [
             web.get("/v1/acl/denials", self.denials),
+            web.delete("/v1/acl/denials", self.clear),
             web.get("/v1/acl/mode", self.mode),
             web.put("/v1/acl/mode", self.switch),
             web.put("/v1/internal/denials", self.report),
@@ -83,7 +87,7 @@ class AccessModes(Endpoints):
         "Lists the requests that lacked a permission",
         tag="acl",
         about="Of the last day, from all servers and agents, the newest first. In audit mode these "
-        "requests were answered.",
+        "requests were answered. Permissions that the token has by now are left out.",
         needs=Need(Resource.ACL, Level.READ),
         query=(DATACENTER,),
         answer=list[DenialJson],
@@ -93,7 +97,32 @@ class AccessModes(Endpoints):
         """Return the denials of all nodes."""
         self._check(request)
         known = await self._reports.known()
-        return Reply(dumps([_json(denial, node) for node, denial in known.denials]))
+        rows = (row for row in known.denials if not self._is_granted(row[1]))
+        return Reply(dumps([_json(denial, node) for node, denial in rows]))
+
+    def _is_granted(self, denial: Denial) -> bool:
+        """Return whether the token of a denial has the permission by now."""
+        authorizer = self._context.authorizer
+        principal = authorizer.principals.of_accessor(denial.accessor, authorizer.now_ms())
+        if principal is None:
+            return False
+        allows = principal.rights.allows_below if denial.below else principal.rights.allows
+        return allows(denial.resource, denial.name, denial.level)
+
+    @operation(
+        "Clears the list of requests that lacked a permission",
+        tag="acl",
+        about="A kind of request is listed again when it is repeated. Lasting denials stay.",
+        needs=Need(Resource.ACL, Level.WRITE),
+        query=(DATACENTER,),
+        answer=bool,
+        also={401: "ACL support disabled"},
+    )
+    async def clear(self, request: web.Request) -> Reply:
+        """Leave the denials until now out of the list."""
+        self._check(request)
+        await self._reports.clear()
+        return Reply(TRUE)
 
     @operation(
         "Shows the mode of access control",
@@ -119,12 +148,13 @@ class AccessModes(Endpoints):
         "Switches between counting missing permissions and refusing requests",
         tag="acl",
         about="For the whole cluster. `enforce` is refused while an agent follows that is too old "
-        "to check permissions, since it would answer everybody.",
+        "to check permissions, since it would answer everybody, and while a live agent would lose "
+        "registrations.",
         needs=Need(Resource.ACL, Level.WRITE),
-        query=(DATACENTER,),
+        query=(DATACENTER, Param("force", "enforce although agents lack permissions", Flag)),
         body=ModeJson,
         answer=bool,
-        also={401: "ACL support disabled", 409: "an agent is too old"},
+        also={401: "ACL support disabled", 409: "an agent is too old, or lacks a permission"},
     )
     async def switch(self, request: web.Request) -> Reply:
         """Change the mode. The result is true if it already was the wanted one."""
@@ -134,6 +164,8 @@ class AccessModes(Endpoints):
         present = self._context.machine.state.acl.settings.mode
         if wanted is Mode.ENFORCE and present is not wanted:
             await self._reports.require_new_agents()
+            if "force" not in query_of(request):
+                await self._reports.require_permitted_agents()
         command = AclConfigure(mode=wanted, expected_mode=present)
         outcome = await self._context.writes.run(request, command)
         if outcome.result is not True:
@@ -183,4 +215,5 @@ def _json(denial: Denial, node: str) -> DenialJson:
         "Times": denial.times,
         "Last": last.isoformat(timespec="seconds").replace("+00:00", "Z"),
         "Node": node,
+        "Lasting": denial.lasting,
     }
