@@ -24,8 +24,8 @@ from raftreg.http.denials import (
     LASTING_EVERY_S,
     Denial,
     Missing,
-    lasting_denial,
     encode_report,
+    lasting_denial,
 )
 from raftreg.schema.node_sync import check_key, service_key
 from raftreg_agent.local import LocalAgent
@@ -173,6 +173,6 @@ def agent_token_remedy(node: str) -> str:
 def service_token_remedy(name: str) -> str:
     """Return how a service gets the token that it needs."""
     return (
-        f"Create a token with `raftreg acl token create --service-identity {name}`. Put it into the "
-        'definition file as "token" and reload the agent, or register again with it.'
+        f"Create a token with `raftreg acl token create --service-identity {name}`. Put it into "
+        'the definition file as "token" and reload the agent, or register again with it.'
     )
