@@ -26,6 +26,7 @@ from raftreg.core.catalog import Catalog
 from raftreg.core.results import quoted
 from raftreg.errors import NotFound, NotProposed, RaftregError, Rejected
 from raftreg.model import (
+    FORGET_AFTER_META,
     NODE_MAINTENANCE,
     SERVICE_MAINTENANCE_PREFIX,
     Node,
@@ -571,14 +572,16 @@ def node_row(settings: AgentSettings, node_id: str) -> Node:
     address = settings.address
     kind = "ipv6" if ":" in address else "ipv4"
     places = dict.fromkeys(("lan", "wan"), address)
-    replaces = {REPLACES_META: "consul"} if settings.replace_consul else {}
+    own = {REPLACES_META: "consul"} if settings.replace_consul else {}
+    if settings.forget_after_s is not None:
+        own[FORGET_AFTER_META] = f"{settings.forget_after_s:g}"
     return Node(
         name=settings.node,
         id=node_id,
         address=address,
         datacenter=settings.datacenter,
         tagged_addresses=places | {f"{place}_{kind}": address for place in places},
-        meta={**settings.node_meta, **replaces, "consul-network-segment": ""},
+        meta={**settings.node_meta, **own, "consul-network-segment": ""},
     )
 
 

@@ -23,7 +23,7 @@ from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import Command, Deregister, SessionDestroy, SetLiveness
 from raftreg.core.digest import node_digest
 from raftreg.core.effort import effort
-from raftreg.core.lease import LeaseTable
+from raftreg.core.lease import LeaseTable, forget_after_s
 from raftreg.core.state import State
 from raftreg.errors import NoLeader, RaftregError, UnknownOutcome
 from raftreg.model import SERF_HEALTH, Session, Status
@@ -35,7 +35,7 @@ from raftreg.server.writes import propose_in_term
 
 NODE_TTL_MIN_S, NODE_TTL_MAX_S = 0.5, 3600.0
 SESSION_GRACE_S = 0.5  #: minimum: clients count the TTL from the response, not from their request
-REAP_EVERY_S = 30.0
+REAP_RETRY_S = 30.0
 IDLE_S = 1.0
 
 _log = structlog.get_logger("raftreg.server.leases")
@@ -49,7 +49,8 @@ class Leases:
         machine: Holds the state.
         clock: Source of time.
         node_ttl_s: Term of a node's lease until its first renewal, which names the term.
-        reap_after_s: Seconds after which a node that stays critical is deregistered.
+        reap_after_s: Seconds after which a node that stays critical is deregistered, unless its
+            metadata name another time.
         session_ttl_multiplier: Number of TTLs after which a session without renewal ends.
 
     Attributes:
@@ -77,7 +78,8 @@ class Leases:
         self._nodes = LeaseTable()
         self._sessions = LeaseTable()
         self._node_ttls_s: dict[str, float] = {}
-        self._critical_since_s: dict[str, float] = {}
+        #: Critical nodes, with the time of their removal.
+        self._dead = LeaseTable()
         self._digests: dict[str, str] = {}
         self._pending = PendingExpiries()
         self.timer = ExpiryTimer(clock)
@@ -113,13 +115,13 @@ class Leases:
         now = self._clock.monotonic()
         nodes: dict[str, float] = {}
         sessions: dict[str, float] = {}
-        self._critical_since_s = {}
+        dead: dict[str, float] = {}
         if self._term is not None:
             state = self._machine.state
-            for name in state.catalog.nodes:
+            for name, node in state.catalog.nodes.items():
                 status = _liveness(state, name)
                 if status is Status.CRITICAL:
-                    self._critical_since_s[name] = now
+                    dead[name] = forget_after_s(node, self._reap_after_s)
                 elif status is not None:
                     nodes[name] = self._node_ttls_s.get(name, self._node_ttl_s)
             sessions = {
@@ -128,6 +130,7 @@ class Leases:
                 if session.ttl_s > 0
             }
         self._nodes.promote(nodes, now)
+        self._dead.promote(dead, now)
         self._sessions.promote(sessions, now)
         self._pending.clear()
         self.timer.wake()
@@ -160,10 +163,11 @@ class Leases:
         elif name not in self._nodes:
             self._nodes.renew(name, self._node_ttls_s.get(name, self._node_ttl_s), now)
             self.timer.wake()
-        if status is Status.CRITICAL:
-            self._critical_since_s.setdefault(name, now)
-        else:
-            self._critical_since_s.pop(name, None)
+        if status is not Status.CRITICAL:
+            self._dead.forget(name)
+        elif name not in self._dead:
+            after_s = forget_after_s(state.catalog.nodes[name], self._reap_after_s)
+            self._dead.renew(name, after_s, now)
         if status is None:
             self._node_ttls_s.pop(name, None)
 
@@ -272,7 +276,6 @@ class Leases:
         Args:
             tasks: Runs the proposals.
         """
-        reap_at_s = self._clock.monotonic() + REAP_EVERY_S
         while True:
             due_s = (self._nodes.next_due(), self._sessions.next_due())
             next_s = min((at_s for at_s in due_s if at_s is not None), default=float("inf"))
@@ -280,10 +283,7 @@ class Leases:
             if self._term is None or self.timer.blocked:
                 continue
             self._expire(self._term, tasks)
-            now_s = self._clock.monotonic()
-            if now_s >= reap_at_s:
-                reap_at_s = now_s + REAP_EVERY_S
-                self._reap(self._term, tasks)
+            self._reap(self._term, tasks)
 
     def _expire(self, term: int, tasks: asyncio.TaskGroup) -> None:
         """Start a task for each lease that is due.
@@ -334,18 +334,17 @@ class Leases:
 
     def _reap(self, term: int, tasks: asyncio.TaskGroup) -> None:
         """Deregister nodes that have been critical for too long. A live one registers again."""
-        limit_s = self._clock.monotonic() - self._reap_after_s
-        for name, since_s in list(self._critical_since_s.items()):
-            if since_s <= limit_s:
-                tasks.create_task(self._reap_node(name, term), name=f"reap node {name}")
+        for name in self._dead.due(self._clock.monotonic()):
+            tasks.create_task(self._reap_node(name, term), name=f"reap node {name}")
 
     async def _reap_node(self, name: str, term: int) -> None:
-        """Deregister a node with everything on it. After an error the next `_reap` tries again."""
+        """Deregister a node with everything on it. After an error it is tried again later."""
         try:
             await self._propose(Deregister(node=name), term)
-            _log.warning("host_forgotten", node=name, critical_s=self._reap_after_s)
+            _log.warning("host_forgotten", node=name)
         except RaftregError as error:
             _log.warning("host_not_forgotten", node=name, reason=error.message)
+        self._dead.reopen(name, REAP_RETRY_S, self._clock.monotonic())
 
     async def _propose(self, command: Command, term: int) -> None:
         """Propose a command, but only as the leader of this term."""

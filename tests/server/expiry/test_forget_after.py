@@ -1,0 +1,43 @@
+"""A host may ask for its removal sooner or later than `reap_after_s` after its lease has ended."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftreg.config import AgentSettings
+from raftreg.core.lease import forget_after_s
+from raftreg.model import FORGET_AFTER_META, SERF_HEALTH, Node
+from raftreg_agent.local import node_row
+from tests.server.conftest import Running
+
+
+async def register(server: Running, name: str, status: str, after: str = "") -> None:
+    check = {"CheckID": SERF_HEALTH, "Name": "lease", "Status": status}
+    meta = {FORGET_AFTER_META: after} if after else {}
+    await server.register(name, "web", Check=check, NodeMeta=meta)
+
+
+async def test_each_host_is_forgotten_after_its_own_time(timed: Running) -> None:
+    """The time counts from the end of the last lease."""
+    nodes = timed.machine.state.catalog.nodes
+    await register(timed, "usual", "critical")
+    await register(timed, "returns", "critical", "5")
+    await register(timed, "first", "critical", "4")
+    await register(timed, "second", "critical", "6")
+    await timed.advance_until(lambda: "first" not in nodes)
+    await register(timed, "returns", "passing", "5")
+    await timed.advance_until(lambda: "second" not in nodes)
+    assert set(nodes) == {"usual", "returns"}
+    await timed.advance_until(lambda: "returns" not in nodes)
+    assert set(nodes) == {"usual"}
+
+
+@pytest.mark.parametrize("text", ["", "soon", "0", "-1", "nan", "inf"])
+def test_a_value_that_is_no_positive_number_is_ignored(text: str) -> None:
+    assert forget_after_s(Node(name="n", address="", meta={FORGET_AFTER_META: text}), 7.0) == 7.0
+
+
+@pytest.mark.parametrize(("setting_s", "used_s"), [(30.0, 30.0), (0.5, 0.5), (None, 7.0)])
+def test_an_agent_sends_its_setting(setting_s: float | None, used_s: float) -> None:
+    row = node_row(AgentSettings(node="n", forget_after_s=setting_s), "id")
+    assert forget_after_s(row, 7.0) == used_s
