@@ -49,6 +49,7 @@ class Admission:
         granted: Set while this host may register.
         refused: Set once the refusal is known to be permanent.
         refusal: The error that tells why; None before.
+        obstacle: Names the live host that has the name or id of this one; "" if there is none.
     """
 
     def __init__(
@@ -68,6 +69,7 @@ class Admission:
         self.granted = asyncio.Event()
         self.refused = asyncio.Event()
         self.refusal: NotAdmitted | None = None
+        self.obstacle = ""
 
     async def ask(self, node: Node) -> bool:
         """Return whether this host may register now, and set `granted` accordingly.
@@ -97,6 +99,7 @@ class Admission:
         if self._taken_since_s is not None:
             log.info("node_name_free", node=node.name)
             self._taken_since_s = None
+        self.obstacle = ""
         self.granted.set()
         return True
 
@@ -127,6 +130,7 @@ class Admission:
 
     def _wait_for_name(self, node: Node, holder: Node) -> None:
         """Record that another host has the name; refuse for good if it has it for too long."""
+        self.obstacle = f"{holder.address} (id {holder.id}) has the name {node.name} and is alive"
         now_s = self._clock.monotonic()
         if self._taken_since_s is None:
             self._taken_since_s = now_s
@@ -160,6 +164,7 @@ class Admission:
 
     async def _wait_for_id(self, node: Node, twin: Node) -> None:
         """Record that another host has the id; replace the id if it has it for too long."""
+        self.obstacle = f"{twin.name} ({twin.address}) has the id of this host and is alive"
         now_s = self._clock.monotonic()
         if self._taken_since_s is None:
             self._taken_since_s = now_s

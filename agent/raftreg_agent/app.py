@@ -24,7 +24,7 @@ from raftreg.dns.server import DnsServer
 from raftreg.dns.visible_view import VisibleView
 from raftreg.errors import ConfigurationError, NotProposed
 from raftreg.http.access import PUBLIC
-from raftreg.http.authorizer import AUTHORIZER, TOKEN_HEADER
+from raftreg.http.authorizer import AUTHORIZER, TOKEN_FROM_HEADER, TOKEN_HEADER
 from raftreg.http.exposure import warn_if_open
 from raftreg.http.fastpath.listener import HttpListener, http_listener
 from raftreg.http.fastpath.router import FastRouter
@@ -191,7 +191,7 @@ class AgentApp:
 
     def _identify(self) -> None:
         """Give the clients for the agent's own requests its name and token."""
-        headers = {AGENT_HEADER: quote(self.settings.node)}
+        headers = {AGENT_HEADER: quote(self.settings.node), TOKEN_FROM_HEADER: "agent"}
         if token := self.local.tokens.agent:
             headers[TOKEN_HEADER] = token
         self._sync_client.use_headers(headers)

@@ -76,7 +76,7 @@ class LeaseKeeper:
         self._clock_watch = ClockWatch(clock)
         self.admission = Admission(client, clock, ttl_s, replace_id)
         registrar.may_send = self.admission.granted
-        self._outage = Outage(
+        self.outage = Outage(
             log,
             clock,
             broken="lease_not_renewed",
@@ -88,7 +88,7 @@ class LeaseKeeper:
     @property
     def failing(self) -> bool:
         """True if the last renewal failed."""
-        return self._outage.lasts
+        return self.outage.lasts
 
     @property
     def held(self) -> bool:
@@ -153,7 +153,7 @@ class LeaseKeeper:
             self.chaos.take(body.get("orders"), asked_s)
         self.renewed_at_s = self._clock.monotonic()
         self.renewals_total += 1
-        self._outage.ends()
+        self.outage.ends()
         unchanged = (revision, syncs) == (self._ledger.revision, self._registrar.syncs_total)
         # A difference counts only if nothing was in flight during the request.
         differs = result != "ok" and quiet and unchanged and self._registrar.quiet
@@ -165,7 +165,7 @@ class LeaseKeeper:
 
     def _failed(self, error: RaftregError) -> None:
         self.failures_total += 1
-        self._outage.begins(error.message)
+        self.outage.begins(error.message)
 
 
 def _result(body: dict[str, object], name: str) -> str:

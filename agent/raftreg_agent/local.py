@@ -61,6 +61,7 @@ from raftreg_agent.coordinates import (
 )
 from raftreg_agent.lease import LeaseKeeper
 from raftreg_agent.mesh.reports import ReportForwarder
+from raftreg_agent.problems import Problems
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.registrar import Registrar
@@ -124,6 +125,7 @@ class LocalAgent:
 
     Attributes:
         catalog: See the argument.
+        problems: What is wrong on this host now.
         tokens: Tokens of this process.
         left: Set when the agent has deregistered this host.
     """
@@ -140,6 +142,7 @@ class LocalAgent:
         runners: Mapping[CheckKind, Runner] | None = None,
         damping: Damping | None = None,
     ) -> None:
+        self.problems = Problems()
         self.settings = settings
         self.client = client
         self.left = asyncio.Event()
@@ -155,14 +158,14 @@ class LocalAgent:
             node_row(settings, self._store.node_id(rng)), self.ledger, damping=damping
         )
         self._persistence = RegistrationPersistence(self._store, self.state)
-        row_tokens = RowTokens(
+        self.row_tokens = RowTokens(
             self.state,
             self._persistence,
             self.tokens,
             lambda: self.registrations.defined_tokens,
         )
         self.registrar = Registrar(
-            client, self.ledger, self.state, clock, rng, tokens=row_tokens.of_rows
+            client, self.ledger, self.state, clock, rng, tokens=self.row_tokens.of_rows
         )
         self.state.on_output(self.registrar.kick_soon)
         self.lease = LeaseKeeper(

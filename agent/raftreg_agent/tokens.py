@@ -74,6 +74,9 @@ class ProcessTokens:
         settings: Names the token files.
         data_dir: Directory for tokens set by the API; None keeps them in memory only.
         node: Name of this host, for the rights of the recovery token.
+
+    Attributes:
+        unreadable: Errors of the token files that can't be used now.
     """
 
     def __init__(self, settings: AccessSettings, data_dir: Path | None, node: str) -> None:
@@ -81,7 +84,7 @@ class ProcessTokens:
         self._kept_in = None if data_dir is None else data_dir / FILE_NAME
         self._from_settings: dict[TokenKind, str] = {}
         self._from_api: dict[TokenKind, str] = {}
-        self._problems: dict[TokenKind, str] = {}
+        self.unreadable: dict[TokenKind, str] = {}
         self._writing = asyncio.Lock()
         self._changed: list[Callable[[], None]] = []
         rules = (
@@ -151,10 +154,10 @@ class ProcessTokens:
         for kind in _SETTINGS:
             try:
                 self._from_settings[kind] = self._read(kind)
-                self._problems.pop(kind, None)
+                self.unreadable.pop(kind, None)
             except ConfigurationError as error:
-                if self._problems.get(kind) != error.message:
-                    self._problems[kind] = error.message
+                if self.unreadable.get(kind) != error.message:
+                    self.unreadable[kind] = error.message
                     log.error("token_not_reloaded", error=error.message)  # noqa: TRY400 - the text says it all
         if before != self._from_settings:
             log.info("tokens_reloaded")
