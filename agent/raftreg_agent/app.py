@@ -36,11 +36,13 @@ from raftreg.http.problems import path_not_found
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.ui.routes import page_routes
 from raftreg.tls.reloading import CertificateCollector
-from raftreg_agent.access import AgentAuthorizer, DnsIdentity, report_denials
+from raftreg_agent.access import AgentAuthorizer, DnsIdentity
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.discovery import ViewSource, agent_discovery_routes
 from raftreg_agent.dns_backends import IngressGatewayClient, PreparedQueryClient, ViewFreshness
 from raftreg_agent.fastpath import agent_router
+from raftreg_agent.host_problems import host_problems
+from raftreg_agent.host_rights import HostRights
 from raftreg_agent.joining import check_server, http_address
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
@@ -158,6 +160,11 @@ class AgentApp:
         self._http: HttpListener | None = None
 
         self._dns_identity = DnsIdentity(self.access, tokens, clock_ms)
+        self._rights = HostRights(self.local, self.view, self.access)
+        self.local.problems.add_source(partial(host_problems, self.local, self.view))
+        self.local.problems.add_source(self._rights.problems)
+        if settings.dns_port >= 0:
+            self.local.problems.add_source(self._dns_identity.problems)
         self._dns_view = VisibleView(lambda: self.view.catalog, self._dns_identity.rights)
         self._dns = self._dns_server(clock, rng, freshness)
         self.dns_ready = asyncio.Event()
@@ -248,7 +255,7 @@ class AgentApp:
             await self._listen()
         for name, run in (
             ("DNS token", partial(self._dns_identity.keep_fresh, self._dns_view)),
-            ("denials", partial(report_denials, self.access, self._sync_client)),
+            ("denials", partial(self._rights.report, self._sync_client)),
             ("view", self.view.run),
         ):
             self._keep_running(tasks, name, run)

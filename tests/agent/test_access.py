@@ -23,7 +23,7 @@ from raftreg.core.snapshot import snapshot
 from raftreg.http.access import UNDECLARED
 from raftreg.http.operation import needs_of
 from raftreg.model import Node, ServiceInstance, Status
-from raftreg_agent import access
+from raftreg_agent import host_rights
 from raftreg_agent.app import AgentApp
 from tests.agent.mesh import running, servers, settings_for
 from tests.agent.registry import Registry, agent_of, registry
@@ -293,7 +293,7 @@ async def test_audit_mode_refuses_nothing_and_reports(
     found: Registry, eventually: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader learns the permission that is missing at the agent."""
-    monkeypatch.setattr(access, "REPORT_EVERY_S", 0.1)
+    monkeypatch.setattr(host_rights, "REPORT_EVERY_S", 0.1)
     await found.server.write(AclConfigure(mode=Mode.AUDIT, expected_mode=Mode.ENFORCE))
     async with agent(found, MANAGEMENT) as (_, http):
         assert (await http("PUT", "agent/service/register", json={"Name": "web"}))[0] == 200

@@ -50,7 +50,7 @@ OF_BOTH = (
     "raftreg_agent.tokens:ProcessTokens.run",
 )
 OF_AGENTS = (
-    "raftreg_agent:app.report_denials",
+    "raftreg_agent.host_rights:HostRights.report",
     "raftreg_agent.saved_view:SavedView.run",
     "raftreg_agent.view:CatalogView.run",
 )

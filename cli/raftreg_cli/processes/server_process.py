@@ -30,6 +30,7 @@ from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access import DnsIdentity
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.fastpath import check_endpoints
+from raftreg_agent.host_problems import host_problems
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.metrics import AgentCollector, ExternalCollector
@@ -179,6 +180,7 @@ async def _start(
     )
     agent.tokens.on_change(server.authorizer.default_token_changed)
     server.metrics.register(AgentCollector(agent))
+    agent.problems.add_source(partial(host_problems, agent))
     # `begin` forms or joins a cluster after all ports are open: a failed start changes no data.
     await _start_part(stack, partial(replica.start, begin=False), replica.stop)
     await _start_part(stack, partial(server.start, tasks), server.stop)
@@ -193,6 +195,7 @@ async def _start(
     if settings.dns_port >= 0:
         tokens, wall = agent.tokens, parts.clock.wall
         identity = DnsIdentity(server.authorizer, tokens, lambda: int(wall() * 1000))
+        agent.problems.add_source(identity.problems)
         view = dns_view(machine, tokens, identity)
         refreshing = keep_running("DNS token", partial(identity.keep_fresh, view))
         stack.callback(tasks.create_task(refreshing).cancel)
