@@ -30,6 +30,7 @@ from raftreg.clock import Clock
 from raftreg.config import AgentSettings
 from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
+from raftreg.listening import socket_hosts
 from raftreg.model import Status
 from raftreg.schema.checks import CheckDefinition, CheckKind, check_definition
 from raftreg.schema.node_sync import check_key, service_key
@@ -110,6 +111,18 @@ class ConsulAgent:
         finally:
             task.cancel()
             await asyncio.wait([task])
+
+    async def until_http_is_free(self) -> None:
+        """Wait until Consul's agent has closed the ports of HTTP and HTTPS."""
+        at = self._settings
+        for hosts, port in ((at.http_hosts, at.http_port), (at.https_hosts, at.https_port)):
+            for host in socket_hosts(hosts):
+                await until_free(host, port, socket.SOCK_STREAM)
+
+    async def until_dns_is_free(self) -> None:
+        """Wait until Consul's agent has closed the port of DNS."""
+        for host in socket_hosts(self._settings.dns_hosts):
+            await until_free(host, self._settings.dns_port, socket.SOCK_STREAM, socket.SOCK_DGRAM)
 
     async def finish(self) -> None:
         """Store all registrations here, with the last changes: Consul's agent is replaced."""
@@ -306,11 +319,11 @@ async def until_free(host: str, port: int, *kinds: socket.SocketKind) -> None:
 def _is_taken(host: str, port: int, kind: socket.SocketKind) -> bool:
     """Return whether another process has a port. Other errors are for the one who listens."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    with closing(socket.socket(family, kind)) as sock:
-        if kind is socket.SOCK_STREAM:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
+    try:
+        with closing(socket.socket(family, kind)) as sock:
+            if kind is socket.SOCK_STREAM:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind((host, port))
-        except OSError as error:
-            return error.errno == errno.EADDRINUSE
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
     return False

@@ -14,6 +14,15 @@ from raftreg.errors import ConfigurationError
 _TEMPLATE = re.compile(r"\{\{\s*(.*?)\s*\}\}")
 
 
+def is_address(host: str) -> bool:
+    """Return whether a host is an IP address, not a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
 def is_wildcard(host: str) -> bool:
     """Return whether an address means all interfaces."""
     try:
@@ -27,7 +36,7 @@ def is_loopback(host: str) -> bool:
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
-        return host == "localhost"
+        return f".{host.lower().removesuffix('.')}".endswith(".localhost")  # RFC 6761, 6.3
 
 
 def reachable(host: str) -> str:
@@ -35,6 +44,17 @@ def reachable(host: str) -> str:
     if not is_wildcard(host):
         return host
     return "::1" if ":" in host else "127.0.0.1"
+
+
+def covers(listener: str, host: str) -> bool:
+    """Return whether a listener on the first address accepts connections to the second one.
+
+    `::` means all addresses. `0.0.0.0` means those of IPv4 and `::1`, but no IPv6 address that
+    other hosts reach: a host may have a firewall for IPv4 only.
+    """
+    return listener in (host, "::") or (
+        listener == "0.0.0.0" and (":" not in host or host == "::1")
+    )
 
 
 def join_host_port(host: str, port: int) -> str:
@@ -56,7 +76,7 @@ def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     plain = re.fullmatch(r"([^:\s/]+)(?::(\d+))?", text)
     match = bracketed or plain
     if match is None:
-        if text.count(":") > 1 and re.fullmatch(r"[0-9A-Fa-f:.]+", text):
+        if is_address(text):
             return text, default_port
         raise ConfigurationError(f"{text!r} is no address: write HOST or HOST:PORT")
     port = int(match[2]) if match[2] else default_port

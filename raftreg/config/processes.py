@@ -9,11 +9,12 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from raftreg.config.acl import AccessSettings
-from raftreg.config.addresses import is_wildcard, join_host_port, reachable
+from raftreg.config.addresses import covers, is_loopback, is_wildcard, join_host_port
 from raftreg.config.chaos import ChaosDevSettings, ChaosHostSettings
 from raftreg.config.dns import DnsSettings
 from raftreg.config.fields import Count, Flag, Label, NodeMeta, OptionalPort, Port, Seconds
 from raftreg.config.http import HttpLimits
+from raftreg.config.interfaces import is_local_only
 from raftreg.config.tls import TlsSettings
 from raftreg.quota import QUOTA_BYTES_DEFAULT
 
@@ -27,6 +28,7 @@ LogLevel = Annotated[
     Literal["debug", "info", "warning", "error"], Flag(help="Lowest level of log lines on stderr.")
 ]
 _JOIN = "Server to contact to join the cluster. Repeatable."
+_LISTEN = "Address that {} listens on. Repeatable."
 _DataDir = Annotated[
     str, Flag(help="Data directory. Do not share it between processes.", metavar="DIR")
 ]
@@ -77,6 +79,9 @@ class ConsulSettings(msgspec.Struct, frozen=True, kw_only=True):
 class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings that all processes share. Fields without a `Flag` are described here.
 
+    Of several addresses in `client`, `load` keeps the first one there. It puts all of them into
+    `http_listen`, `https_listen` and `dns_listen`, unless these are given.
+
     Attributes:
         renew_s: Interval at which the host's lease is renewed, in seconds.
         lease_ttl_s: Time after which a lease ends that was not renewed, in seconds.
@@ -93,9 +98,20 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         str,
         Flag(help="Address that other hosts connect to.", metavar="ADDR", default="--bind"),
     ] = ""
-    client: Annotated[str, Flag(help="Address that HTTP and DNS listen on.", metavar="ADDR")] = (
-        "127.0.0.1"
-    )
+    client: Annotated[
+        str,
+        Flag(help="Addresses that HTTP and DNS listen on, separated by commas.", metavar="ADDR"),
+    ] = "127.0.0.1"
+    http_listen: Annotated[
+        tuple[str, ...],
+        Flag(help=_LISTEN.format("HTTP"), metavar="ADDR|unix://PATH", default="--client"),
+    ] = ()
+    https_listen: Annotated[
+        tuple[str, ...], Flag(help=_LISTEN.format("HTTPS"), metavar="ADDR", default="--client")
+    ] = ()
+    dns_listen: Annotated[
+        tuple[str, ...], Flag(help=_LISTEN.format("DNS"), metavar="ADDR", default="--client")
+    ] = ()
     http_port: Annotated[OptionalPort, Flag(help="Port of the HTTP API; -1: no plain HTTP.")] = (
         HTTP_PORT_DEFAULT
     )
@@ -149,25 +165,69 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         return self.advertise or self.bind
 
     @property
+    def http_hosts(self) -> tuple[str, ...]:
+        """The addresses that plain HTTP listens on; none if it has no port."""
+        return self._hosts(self.http_listen, self.http_port)
+
+    @property
+    def https_hosts(self) -> tuple[str, ...]:
+        """The addresses that HTTPS listens on; none if it has no port."""
+        return self._hosts(self.https_listen, self.https_port)
+
+    @property
+    def dns_hosts(self) -> tuple[str, ...]:
+        """The addresses that DNS listens on; none if it has no port."""
+        return self._hosts(self.dns_listen, self.dns_port)
+
+    @property
     def local_http(self) -> str:
         """Address for connections of this host to the process's HTTP listener; see `public_http`.
 
         Without a port, the address is the URL of the Unix socket.
         """
-        return self._http_at(reachable(self.client)) or f"unix://{self.http.unix_socket}"
+        if self.http_hosts:
+            return join_host_port(local_host(self.http_hosts), self.http_port)
+        if self.https_hosts:
+            return f"https://{join_host_port(local_host(self.https_hosts), self.https_port)}"
+        return f"unix://{self.http.unix_socket}"
 
     @property
     def public_http(self) -> str:
-        """Address for connections of other hosts to the HTTP listener, if it accepts them.
+        """Address for connections of other hosts to the HTTP API.
 
-        Forms: "host:port"; "https://host:port" if there is no plain HTTP; "" without a port.
+        Forms: "host:port"; `public_https` if other hosts can't reach plain HTTP.
         """
-        return self._http_at(self.address if is_wildcard(self.client) else self.client)
+        return self._public(self.http_hosts, self.http_port) or self.public_https
 
-    def _http_at(self, host: str) -> str:
-        if self.http_port >= 0:
-            return join_host_port(host, self.http_port)
-        return f"https://{join_host_port(host, self.https_port)}" if self.https_port >= 0 else ""
+    @property
+    def public_https(self) -> str:
+        """URL of the HTTPS listener for other hosts, with its port; "" if they can't reach it."""
+        address = self._public(self.https_hosts, self.https_port)
+        return address and f"https://{address}"
+
+    def _hosts(self, listed: tuple[str, ...], port: int) -> tuple[str, ...]:
+        return () if port < 0 else listed or (self.client,)
+
+    def _public(self, hosts: tuple[str, ...], port: int) -> str:
+        """Return "host:port" at which other hosts reach a listener; "" if there is none.
+
+        A loopback address counts only if it is the host's own: the whole cluster runs there.
+        """
+        own = self.address
+        # `advertise` leads to `bind`, if need be through a router that translates addresses.
+        is_open = self.bind in hosts and not (is_loopback(self.bind) or is_wildcard(self.bind))
+        if is_open or any(covers(host, own) for host in hosts):
+            return join_host_port(own, port)
+        single = [host for host in hosts if not is_wildcard(host)]
+        usable = single if is_loopback(own) else [h for h in single if not is_local_only(h)]
+        return join_host_port(usable[0], port) if usable else ""
+
+
+def local_host(hosts: tuple[str, ...]) -> str:
+    """Return the address for connections of this host to a listener on these addresses."""
+    if any(map(is_wildcard, hosts)):
+        return "127.0.0.1"
+    return next(filter(is_loopback, hosts), hosts[0])
 
 
 class AgentSettings(ProcessSettings, frozen=True, kw_only=True):

@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import sys
 from collections.abc import Iterable
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 
+from raftreg.config import is_wildcard
 from raftreg.dns.answer import Transport
 from raftreg.dns.responder import ClientQuery, Responder
 from raftreg.dns.stream import QUERY_BYTES_MAX
@@ -20,7 +22,13 @@ from raftreg.dns.stream import QUERY_BYTES_MAX
 BURST_MAX = 64  #: datagrams handled before other tasks run
 BUFFER_BYTES = 1 << 20  #: socket buffers, so that a burst of queries is not dropped
 
+#: See ip(7). Python has the constant since version 3.12.
+_IP_PKTINFO = 8 if sys.platform == "linux" else getattr(socket, "IP_PKTINFO", 0)
+_PKTINFO_BYTES = socket.CMSG_SPACE(20)  #: `in6_pktinfo`, which is larger than `in_pktinfo`
+
 Address = tuple[Any, ...]
+#: Level, type and data of a control message; see cmsg(3).
+Control = tuple[int, int, bytes]
 
 
 def listen(
@@ -41,8 +49,9 @@ def listen(
     try:
         for tcp in tcp_sockets:
             address = tcp.getsockname()
-            sock = _bound(tcp.family, (address[0], port, *address[2:]))
-            opened.append(UdpListener(responder, sock, loop))
+            wildcard = is_wildcard(address[0]) and bool(_IP_PKTINFO)
+            sock = _bound(tcp.family, (address[0], port, *address[2:]), wildcard=wildcard)
+            opened.append((WildcardListener if wildcard else UdpListener)(responder, sock, loop))
     except BaseException:
         for one in opened:
             one.close()
@@ -50,13 +59,19 @@ def listen(
     return opened
 
 
-def _bound(family: int, address: Address) -> socket.socket:
-    """Open a UDP socket with large buffers. Raises `OSError` if the address can't be used."""
+def _bound(family: int, address: Address, *, wildcard: bool) -> socket.socket:
+    """Open a UDP socket with large buffers. Raises `OSError` if the address can't be used.
+
+    With `wildcard`, the socket reports the destination of each datagram.
+    """
     sock = socket.socket(family, socket.SOCK_DGRAM)
     try:
         sock.setblocking(False)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # as with TCP
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, wildcard)
+        elif wildcard:
+            sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
         for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
             with contextlib.suppress(OSError):
                 sock.setsockopt(socket.SOL_SOCKET, option, BUFFER_BYTES)
@@ -122,3 +137,52 @@ class UdpListener:
         if self._socket is not None:
             with contextlib.suppress(OSError):
                 self._socket.sendto(reply, address)
+
+
+class WildcardListener(UdpListener):
+    """Answers on all addresses of an IP family, each query from the address that was asked.
+
+    Resolvers drop a reply from another address (RFC 2181, section 4.1). The calls that carry the
+    address cost more, so a socket with one address does without them.
+    """
+
+    def _readable(self) -> None:
+        sock, respond = self._socket, self._respond
+        if sock is None:
+            return
+        receive, send = sock.recvmsg, sock.sendmsg
+        for _ in range(BURST_MAX):
+            try:
+                query, controls, _, address = receive(QUERY_BYTES_MAX, _PKTINFO_BYTES)
+            except BlockingIOError:
+                return
+            except OSError:
+                continue
+            found = respond(query)
+            if isinstance(found, bytes):
+                try:
+                    send((found,), _source(*controls), 0, address)
+                except OSError:
+                    continue
+            elif found is not None:
+                reply = partial(self._send_from, _source(*controls), address)
+                request = ClientQuery(query, Transport.UDP, address[0], reply)
+                self._responder.answer_later(request, found)
+
+    def _send_from(self, source: tuple[Control, ...], address: Address, reply: bytes) -> None:
+        """Send a reply from an address of this host; see `_send`."""
+        if self._socket is not None:
+            with contextlib.suppress(OSError):
+                self._socket.sendmsg((reply,), source, 0, address)
+
+
+@lru_cache(maxsize=256)
+def _source(*received: Control) -> tuple[Control, ...]:
+    """Return the control messages for a reply from the destination of a query.
+
+    The index of the interface is cleared, since the route back may use another interface.
+    """
+    return tuple(
+        (level, kind, bytes(4) + data[4:] if level == socket.IPPROTO_IP else data[:16] + bytes(4))
+        for level, kind, data in received
+    )

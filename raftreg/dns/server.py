@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 
 from prometheus_client import CollectorRegistry
 
 from raftreg.clock import Clock
-from raftreg.config import DnsSettings
+from raftreg.config import DnsSettings, join_host_port
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.core.catalog import Catalog
 from raftreg.dns import datagram
 from raftreg.dns.backends import Backends
 from raftreg.dns.responder import Responder
 from raftreg.dns.stream import QUERY_BYTES_MAX, Stream
-from raftreg.listening import stop_accepting
+from raftreg.errors import ConfigurationError
+from raftreg.listening import listen_on_all, listen_tcp, stop_accepting
 
 PORT_TRIES = 20
+_BACKLOG = 256
 
 
 class DnsServer:
@@ -28,7 +30,7 @@ class DnsServer:
     Args:
         view: Returns the current catalog.
         settings: DNS settings.
-        host: Address to listen on.
+        host: Address to listen on, or several.
         port: Port for UDP and TCP; 0 takes a port that is free for both.
         clock: Gives the serial of SOA records.
         rng: Source of randomness.
@@ -47,7 +49,7 @@ class DnsServer:
         view: Callable[[], Catalog],
         settings: DnsSettings,
         *,
-        host: str,
+        host: str | Sequence[str],
         port: int,
         clock: Clock,
         rng: Random,
@@ -55,28 +57,33 @@ class DnsServer:
         backends: Backends = Backends(),  # noqa: B008 (frozen)
     ) -> None:
         self._settings = settings
-        self._host = host
+        self._hosts = (host,) if isinstance(host, str) else tuple(host)
         self.port = port
         self._responder = Responder(view, settings, backends, clock, rng)
         self._streams: set[Stream] = set()
         #: Each connection takes a file descriptor, and the log needs some, too.
         self._streams_max = min(settings.tcp_connections_max, descriptor_limit() // 8)
         self._udp: list[datagram.UdpListener] = []
-        self._tcp: asyncio.Server | None = None
+        self._tcp: list[asyncio.Server] = []
         if registry is not None:
             registry.register(self._responder.counts)
+
+    @property
+    def address(self) -> str:
+        """The addresses with their port, for the log."""
+        return " ".join(join_host_port(host, self.port) for host in self._hosts)
 
     async def start(self) -> None:
         """Open the sockets.
 
         Raises:
-            OSError: The address can't be listened on.
-            ConfigurationError: A recursor is this very server.
+            ConfigurationError: An address can't be listened on, or a recursor is this very server.
         """
         await self._responder.start()
         try:
             await self._listen()
-            self._responder.recursors.refuse_self(self._host, self.port)
+            for host in self._hosts:
+                self._responder.recursors.refuse_self(host, self.port)
         except BaseException:
             await self.stop()
             raise
@@ -88,34 +95,46 @@ class DnsServer:
         """
         for last in range(PORT_TRIES - 1, -1, -1):
             port = self.port or _free_port()
-            tcp: asyncio.Server | None = None
             try:
-                tcp = await asyncio.start_server(
-                    self._connected, self._host, port, limit=QUERY_BYTES_MAX, backlog=256
-                )
-                self._udp = datagram.listen(self._responder, port, tcp.sockets)
-            except OSError:
-                if tcp is not None:
-                    tcp.close()
+                self.port = await listen_on_all("DNS", self._hosts, port, self._listen_on)
+            except ConfigurationError:
                 if self.port or not last:
                     raise
-                continue  # another program has the port now, or has it for UDP
-            self._tcp, self.port = tcp, port
-            return
+                await self._close()  # another program has the port now, or has it for UDP
+            else:
+                return
+
+    async def _listen_on(self, host: str, port: int) -> int:
+        """Listen for TCP and UDP on one address, and return the port. Raises `OSError`."""
+        tcp = await listen_tcp(self._protocol, host, port, _BACKLOG)
+        try:
+            self._udp += datagram.listen(self._responder, port, tcp.sockets)
+        except OSError:
+            tcp.close()
+            raise
+        self._tcp.append(tcp)
+        return port
 
     async def stop(self) -> None:
         """Close the sockets and cancel the queries in progress."""
-        for udp in self._udp:
-            udp.close()
-        self._udp = []
-        if self._tcp is not None:
-            await stop_accepting([self._tcp])
+        closed = await self._close()
         for stream in list(self._streams):
             stream.abort()
         await self._responder.stop()
-        if self._tcp is not None:
-            await self._tcp.wait_closed()
-        self._tcp = None
+        for tcp in closed:
+            await tcp.wait_closed()
+
+    async def _close(self) -> list[asyncio.Server]:
+        """Close the listening sockets, and return the former listeners of TCP."""
+        udp, tcp, self._udp, self._tcp = self._udp, self._tcp, [], []
+        for each in udp:
+            each.close()
+        await stop_accepting(tcp)
+        return tcp
+
+    def _protocol(self) -> asyncio.Protocol:
+        """Return the protocol of a new TCP connection."""
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(QUERY_BYTES_MAX), self._connected)
 
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve a TCP connection. It is closed at once if there are too many."""

@@ -189,8 +189,9 @@ def connection_kind(transport: Any) -> ConnectionKind:
 def edge_of(settings: ProcessSettings, meter: RequestMeter, now: Callable[[], float]) -> Edge:
     """Make the edge of a process from its settings; see `Edge` for the other arguments."""
     http = settings.http
+    own = (settings.node, settings.address, settings.client, *settings.http_hosts)
     guard = Guard(
-        names=(settings.node, settings.address, settings.client, *_joined(settings), *host_names()),
+        names=(*own, *_joined(settings), *host_names()),
         domains=(settings.dns.domain, settings.dns.alt_domain),
         allowed_hosts=http.allowed_hosts,
         allowed_origins=http.allowed_origins,

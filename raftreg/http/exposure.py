@@ -17,13 +17,8 @@ def is_open_to_everyone(settings: ProcessSettings, *, checks_permissions: bool) 
         settings: Settings of the process.
         checks_permissions: Access control is on.
     """
-    needs_certificate = settings.http_port == -1 and settings.tls.verify_client
-    return not (
-        checks_permissions
-        or needs_certificate
-        or is_loopback(settings.client)
-        or settings.http_port == settings.https_port == -1
-    )
+    hosts = (*settings.http_hosts, *(() if settings.tls.verify_client else settings.https_hosts))
+    return not checks_permissions and not all(map(is_loopback, hosts))
 
 
 def warn_if_open(settings: ProcessSettings, *, checks_permissions: bool) -> None:
@@ -34,7 +29,7 @@ def warn_if_open(settings: ProcessSettings, *, checks_permissions: bool) -> None
         return
     _log.warning(
         "api_is_open_to_everyone",
-        address=settings.public_http,
+        address=settings.public_http or " ".join((*settings.http_hosts, *settings.https_hosts)),
         consequence="every host that can connect may read and change everything",
         remedy="set enabled = true in the table [acl] of the servers, or open = true in that of "
         "this process to accept it",

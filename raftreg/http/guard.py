@@ -14,15 +14,30 @@ Other programs send neither a foreign `Host` nor these fields, so they are not a
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Iterable
 from typing import Final
 from urllib.parse import urlsplit
+
+from raftreg.config.addresses import is_address
 
 #: Requests with these methods change nothing (RFC 9110, section 9.2.1).
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 #: Values of `Sec-Fetch-Site` for requests by a page of this site, or by the user.
 _OWN_SITES: Final = frozenset({"same-origin", "none"})
+#: Names of this host on itself, and in its containers and virtual machines. Public DNS has no
+#: domains `internal` and `localdomain`.
+_LOCAL_NAMES: Final = frozenset(
+    {
+        "localhost.localdomain",
+        "localhost4.localdomain4",
+        "localhost6.localdomain6",
+        "host.docker.internal",
+        "gateway.docker.internal",
+        "host.containers.internal",
+        "host.lima.internal",
+        "host.minikube.internal",
+    }
+)
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _SHOWN_CHARS_MAX: Final = 80
 
@@ -31,8 +46,9 @@ class Guard:
     """Decides about requests by their header fields.
 
     Args:
-        names: Host names of this process. IP addresses, loopback names and names without a dot are
-            known without being listed: no page can be loaded from elsewhere under them.
+        names: Host names of this process. IP addresses, loopback names, names of the host in its
+            containers and names without a dot are known without being listed: no page can be loaded
+            from elsewhere under them.
         domains: Domains with only known names, such as the domain of the DNS interface.
         allowed_hosts: Further names; `*.corp.example` stands for all names below `corp.example`.
         allowed_origins: Origins whose pages may send changes, such as `https://ui.corp.example`.
@@ -49,7 +65,7 @@ class Guard:
         allowed_origins: Iterable[str] = (),
     ) -> None:
         allowed = [name.lower().rstrip(".") for name in allowed_hosts]
-        self._names = {name.lower().rstrip(".") for name in names if name}
+        self._names = {name.lower().rstrip(".") for name in (*names, *_LOCAL_NAMES) if name}
         self._names.update(name for name in allowed if not name.startswith("*."))
         self._endings = (
             ".localhost",
@@ -68,7 +84,7 @@ class Guard:
         name = host_name(host)
         if "." not in name and ":" not in name:
             return True
-        return name in self._names or name.endswith(self._endings) or _is_address(name)
+        return name in self._names or name.endswith(self._endings) or is_address(name)
 
     def allows_change(self, host: str, origin: str, site: str) -> bool:
         """Return whether a request that may change data was not sent by a page of another site.
@@ -110,14 +126,6 @@ def host_name(host: str) -> str:
     if colon and ":" not in name and (port.isdigit() or not port):
         text = name
     return text.rstrip(".")
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True
 
 
 def _is_same(origin: str, host: str) -> bool:

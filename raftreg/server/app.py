@@ -9,14 +9,12 @@ from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Final
 
-import structlog
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from raftreg.background import keep_running, run_logged
 from raftreg.clock import Clock, new_id
 from raftreg.config import ServerSettings
-from raftreg.config.addresses import why_not_bound
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import hash_secret
 from raftreg.core.access.rights import EVERYTHING
@@ -94,7 +92,6 @@ from raftreg.server.writes import Writes
 from raftreg.tls.reloading import CertificateCollector
 from raftreg.version import build
 
-_log = structlog.get_logger(__name__)
 #: The other parts of this process, such as the agent inside a server.
 _OWN: Final = Principal(accessor="", description="this server", rights=EVERYTHING)
 
@@ -303,17 +300,12 @@ class RegistryServer:
             settings, self.application(), router, self.meter, self._clock.monotonic
         )
         await self._http.setup()
-        host, port = settings.client, settings.http_port
         try:
-            await self._http.listen(host, port)
-        except OSError as error:
+            await self._http.listen()
+        except ConfigurationError:
             await self.stop()
-            raise ConfigurationError(
-                f"can't listen on {host}:{port} for HTTP: {why_not_bound(error)}"
-            ) from error
+            raise
         self.port = self._http.port
-        if self.port >= 0:
-            _log.info("http_listening", address=host, port=self.port)
 
     async def connect(self) -> socket.socket:
         """Open a connection to the HTTP API for this process; see `HttpListener.connect`."""

@@ -61,6 +61,7 @@ def debug_config(settings: AgentSettings, node: Node) -> dict[str, Any]:
     others join agents at `SerfAdvertiseAddrLAN`. Port -1 means that there is no such listener.
     """
     dns, serf = settings.dns, join_host_port(node.address, LAN_PORT)
+    unix = [f"unix://{path}"] if (path := settings.http.unix_socket) else []
     return {
         "ACLDatacenter": settings.datacenter,
         "AdvertiseAddrLAN": node.address,
@@ -68,7 +69,7 @@ def debug_config(settings: AgentSettings, node: Node) -> dict[str, Any]:
         "BindAddr": settings.bind,
         "ClientAddrs": [settings.client],
         "ConnectEnabled": True,
-        "DNSAddrs": _listeners(("tcp", "udp"), settings.client, settings.dns_port),
+        "DNSAddrs": _listeners(("tcp", "udp"), settings.dns_hosts, settings.dns_port),
         "DNSAllowStale": dns.allow_stale,
         "DNSAltDomain": dns.alt_domain and f"{dns.alt_domain}.",
         "DNSDomain": f"{dns.domain}.",
@@ -84,9 +85,9 @@ def debug_config(settings: AgentSettings, node: Node) -> dict[str, Any]:
         "EnableRemoteScriptChecks": settings.enable_script_checks,
         "GRPCAddrs": [],
         "GRPCPort": -1,
-        "HTTPAddrs": _listeners(("tcp",), settings.client, settings.http_port),
+        "HTTPAddrs": _listeners(("tcp",), settings.http_hosts, settings.http_port) + unix,
         "HTTPPort": settings.http_port,
-        "HTTPSAddrs": _listeners(("tcp",), settings.client, settings.https_port),
+        "HTTPSAddrs": _listeners(("tcp",), settings.https_hosts, settings.https_port),
         "HTTPSPort": settings.https_port,
         "KVMaxValueSize": KV_VALUE_BYTES_MAX,
         "NodeID": node.id,
@@ -106,11 +107,13 @@ def debug_config(settings: AgentSettings, node: Node) -> dict[str, Any]:
     }
 
 
-def _listeners(protocols: Iterable[str], host: str, port: int) -> list[str]:
+def _listeners(protocols: Iterable[str], hosts: Iterable[str], port: int) -> list[str]:
     """Return the URLs of a port's listeners; none if the port is 0 or -1."""
     if port <= 0:
         return []
-    return [f"{protocol}://{join_host_port(host, port)}" for protocol in protocols]
+    return [
+        f"{protocol}://{join_host_port(host, port)}" for host in hosts for protocol in protocols
+    ]
 
 
 def program_stats() -> Stats:

@@ -14,8 +14,8 @@ from raftreg.config import (
     DevSettings,
     ServerSettings,
     join_host_port,
-    reachable,
 )
+from raftreg.config.processes import local_host
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.server.machine import RegistryMachine
@@ -58,7 +58,6 @@ async def run_dev(settings: DevSettings) -> None:
 
 def welcome(settings: ServerSettings) -> str:
     """Return the first message of `raftreg dev`: its addresses, and commands to copy and try."""
-    host = reachable(settings.client)
     http = settings.local_http
     default = http == join_host_port("127.0.0.1", HTTP_PORT_DEFAULT)
     where = "" if default else f" --http-addr {http}"
@@ -68,7 +67,8 @@ def welcome(settings: ServerSettings) -> str:
         f"raftreg lookup web{where}",
         f"raftreg status{where}",
     ]
-    if settings.dns_port >= 0:
+    if settings.dns_hosts:
+        host = local_host(settings.dns_hosts)
         ready += f"  DNS: {join_host_port(host, settings.dns_port)}"
         name = f"web.service.{settings.dns.domain}"
         commands.insert(2, f"dig @{host} -p {settings.dns_port} {name} SRV")

@@ -7,7 +7,7 @@ import errno
 import logging
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -18,7 +18,6 @@ from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.web_protocol import RequestHandler
 
 from raftreg.config import HttpLimits, join_host_port
-from raftreg.config.addresses import why_not_bound
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
@@ -29,7 +28,7 @@ from raftreg.http.fastpath.limits import ConnectionLimits, RefusedConnection, la
 from raftreg.http.fastpath.router import FastRouter, HeaderCache
 from raftreg.http.fastpath.unix_socket import open_unix_socket, remove_unix_socket
 from raftreg.http.middleware import RequestMeter
-from raftreg.listening import AppRunner, stop_accepting
+from raftreg.listening import AppRunner, listen_on_all, listen_tcp, stop_accepting
 from raftreg.tls.reloading import certificate_files
 
 REQUEST_LINE_BYTES_MAX: Final = 64 * 1024  #: a key of 8 KiB with every byte escaped, and a query
@@ -89,7 +88,7 @@ def http_listener(
         http.keepalive_s,
         settings=http,
         edge=edge_of(settings, meter, now),
-        https_port=settings.https_port,
+        addresses=settings,
         tls=certificate_files(settings).incoming if secure else None,
     )
 
@@ -104,7 +103,7 @@ class HttpListener:
         keepalive_s: Time without progress after which a connection is closed.
         settings: Limits of connections, and the Unix socket.
         edge: Checks requests before they are routed. None accepts all of them.
-        https_port: Port for HTTPS, on the same address. 0 takes any free port.
+        addresses: Addresses and ports to listen on. A port of 0 takes any free one.
         tls: Returns the TLS context for a new connection. None: no HTTPS.
 
     Attributes:
@@ -123,7 +122,7 @@ class HttpListener:
         *,
         settings: HttpLimits | None = None,
         edge: Edge | None = None,
-        https_port: int = -1,
+        addresses: ProcessSettings | None = None,
         tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> None:
         self.router = router or FastRouter(())
@@ -133,7 +132,8 @@ class HttpListener:
         self._settings = settings or HttpLimits()
         self._edge = edge
         self.port = -1
-        self.https_port = https_port
+        self.https_port = -1
+        self._addresses = addresses or ProcessSettings()
         self._tls = tls
         self._limits = ConnectionLimits(self._settings, descriptor_limit())
         #: One cache for each kind of connection, since the accepted hosts differ.
@@ -177,26 +177,33 @@ class HttpListener:
         """Prepare the application. `server` is available afterwards."""
         await self._runner.setup()
 
-    async def listen(self, host: str, port: int) -> None:
-        """Start to listen, also for HTTPS and on the Unix socket if there are settings for them.
+    async def listen(self, host: str | None = None, port: int | None = None) -> None:
+        """Start to listen for HTTP, for HTTPS and on the Unix socket, as the settings say.
 
         Args:
-            host: The address.
-            port: Port for plain HTTP. 0 takes any free port, -1 none.
+            host: The address, instead of those of the settings.
+            port: Port for plain HTTP, instead of that of the settings. 0 takes any free port, -1
+                none.
 
         Raises:
-            OSError: The address can't be used.
-            ConfigurationError: The HTTPS port or the Unix socket can't be used.
+            ConfigurationError: An address can't be used. The listener is stopped then.
         """
         if self._edge is not None:
             # Outside the application, whose middleware does not see all requests.
             self.server.request_handler = self._edge.before(self.server.request_handler)
-        if port >= 0:
-            self.port = await self._listen_on(host, port, self.protocol)
-        if self._tls is not None:
-            await self._listen_on_https(host)
-        if self._settings.unix_socket:
-            await self._listen_on_unix_socket(self._settings.unix_socket)
+        at = self._addresses
+        port = at.http_port if port is None else port
+        try:
+            if port >= 0:
+                self.port = await self._listen_on("http", [host] if host else at.http_hosts, port)
+            if self._tls is not None:
+                hosts = [host] if host else at.https_hosts
+                self.https_port = await self._listen_on("https", hosts, at.https_port)
+            if self._settings.unix_socket:
+                await self._listen_on_unix_socket(self._settings.unix_socket)
+        except ConfigurationError:
+            await self.stop()
+            raise
         self._sweep_on()
 
     async def connect(self) -> socket.socket:
@@ -220,36 +227,25 @@ class HttpListener:
             raise
         return connected
 
-    async def _listen_on(
-        self, host: str, port: int, protocol: Callable[[], asyncio.Protocol]
-    ) -> int:
-        """Open a port and return its number."""
-        loop = asyncio.get_running_loop()
-        listener = await loop.create_server(
-            protocol, host, port, backlog=LISTEN_BACKLOG, reuse_address=True
-        )
-        self._listeners.append(listener)
-        return int(listener.sockets[0].getsockname()[1])
+    async def _listen_on(self, scheme: str, hosts: Sequence[str], port: int) -> int:
+        """Open a port on several addresses and return its number; see `listen_on_all`."""
+        protocol = self.protocol if scheme == "http" else self.secured_protocol
 
-    async def _listen_on_https(self, host: str) -> None:
-        try:
-            self.https_port = await self._listen_on(host, self.https_port, self.secured_protocol)
-        except OSError as error:
-            await self.stop()
-            address = join_host_port(host, self.https_port)
-            raise ConfigurationError(
-                f"can't listen on {address} for HTTPS: {why_not_bound(error)}"
-            ) from error
-        _log.info("http_listening", address=f"https://{join_host_port(host, self.https_port)}")
+        async def listen(host: str, port: int) -> int:
+            self._listeners.append(await listen_tcp(protocol, host, port, LISTEN_BACKLOG))
+            return int(self._listeners[-1].sockets[0].getsockname()[1])
+
+        port = await listen_on_all(scheme.upper(), hosts, port, listen)
+        for host in hosts:
+            if scheme == "http":
+                _log.info("http_listening", address=host, port=port)
+            else:
+                _log.info("http_listening", address=f"https://{join_host_port(host, port)}")
+        return port
 
     async def _listen_on_unix_socket(self, path: str) -> None:
-        """Start to listen on the Unix socket as well. If that fails, stop the whole listener."""
-        mode = int(self._settings.unix_socket_mode, 8)
-        try:
-            sock = open_unix_socket(path, mode)
-        except ConfigurationError:
-            await self.stop()
-            raise
+        """Start to listen on the Unix socket as well."""
+        sock = open_unix_socket(path, int(self._settings.unix_socket_mode, 8))
         self._unix_socket = path
         loop = asyncio.get_running_loop()
         listener = await loop.create_unix_server(self.protocol, sock=sock, backlog=LISTEN_BACKLOG)
@@ -262,6 +258,7 @@ class HttpListener:
         self._listeners.clear()
         if self._unix_socket:
             remove_unix_socket(self._unix_socket)
+            self._unix_socket = ""
         for connection in list(self._connections):
             connection.finish()
         with suppress(TimeoutError):
