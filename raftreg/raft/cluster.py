@@ -115,6 +115,7 @@ class Cluster:
         self._waiting_for = ""
         self._announced: dict[str, Any] = {}
         self._removed_at = 0
+        self._sweep_at_s = 0.0
 
     # --- hellos
 
@@ -219,16 +220,17 @@ class Cluster:
         """Pass the addresses of all known servers to the transport."""
         servers = self._node.configuration.servers
         addresses = {server.id: Address.parse(server.address, 0) for server in servers}
-        if not servers:
-            # A server that joins may know only a follower, but only the leader can add it. The
-            # first servers of a new cluster may all know only one of them.
-            for hello in self.hellos.values():
+        # A server that joins or has moved may know only a follower, but needs the leader. The first
+        # servers of a new cluster may all know only one of them.
+        position = self._node.configuration_tracker.position
+        for hello in sorted(self.hellos.values(), key=lambda hello: number(hello, "members_at")):
+            if not servers or number(hello, "members_at") > position:
                 addresses |= known_to(hello)
         addresses |= {
             peer: Address.parse(hello["address"], 0) for peer, hello in self.hellos.items()
         }
         addresses.pop(self._node.server.id, None)
-        self._transport.set_peers(addresses)
+        self._transport.set_peers(addresses, seeks=not servers)
 
     # --- bootstrap
 
@@ -278,6 +280,8 @@ class Cluster:
                 log.info("feature_level_raised", feature_level=configuration.level)
             self._seen_configuration = configuration
             self.connect_known()
+        if self._runner.now() >= self._sweep_at_s:
+            self._sweep()
         leader_id = self._node.leader_id
         # Ticks are frequent, and the leader is usually the same.
         if leader_id is None or leader_id != self._seen_leader_id:
@@ -286,6 +290,15 @@ class Cluster:
                 leader = self._name_of(leader_id)
                 self._leader_log.observe(self._runner.now(), leader, self._why_no_leader)
         return changed
+
+    def _sweep(self) -> None:
+        """Forget the servers that are neither members nor connected, such as removed ones."""
+        self._sweep_at_s = self._runner.now() + self._settings.transport.ping_s
+        configuration = self._node.configuration
+        for peer in list(self.hellos) if configuration.servers else ():
+            if configuration.get(peer) is None and self._transport.hello_of(peer) is None:
+                del self.hellos[peer]
+                self.connect_known()
 
     def _name_of(self, server_id: str | None) -> str | None:
         """Return the name of a member; for an unknown server its id, and None for None."""

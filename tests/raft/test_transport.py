@@ -139,7 +139,7 @@ async def test_two_addresses_of_one_peer_make_one_connection() -> None:
         assert a.events == [("connected", "b")]
         assert list(a.peers()) == ["b"]
         a.transport.set_peers({})
-        await eventually(lambda: a.events[1:] == [("disconnected", "b"), ("connected", "b")])
+        await eventually(lambda: a.is_connected(b))
 
 
 async def test_a_restarted_peer_is_connected_again_on_the_same_address() -> None:

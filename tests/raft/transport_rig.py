@@ -10,6 +10,8 @@ import time
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
+import msgspec
+
 from raftreg.raft.network.handshake import NONCE_BYTES, Handshake, Mode, Side
 from raftreg.raft.network.hello import advertised_address, refusal
 from raftreg.raft.network.security import Security
@@ -28,6 +30,8 @@ FAST = TransportLimits(
     backoff_s_max=0.05,
 )
 """Short intervals, so that what must happen after a while happens soon."""
+PATIENT = msgspec.structs.replace(FAST, silence_s_max=30.0, handshake_s_max=30.0)
+"""For tests in which no connection may end because the machine is busy."""
 
 
 class PeerInfo(NamedTuple):

@@ -122,6 +122,11 @@ class Connection(asyncio.Protocol):
         return self._handshake.peer_id
 
     @property
+    def is_authenticated(self) -> bool:
+        """True once the handshake has succeeded."""
+        return self._channel is not None
+
+    @property
     def was_made(self) -> bool:
         """True once there was a socket: `closed` will then resolve."""
         return self._transport is not None

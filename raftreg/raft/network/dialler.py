@@ -1,4 +1,4 @@
-"""Keeps the connection to one address: dials, waits for the hello, and dials again after a loss."""
+"""Keeps one IP address connected: dials, waits for the hello, and dials again after a loss."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ class Redundant(RaftregError):
 class Dialler:
     """Keeps one wanted address connected.
 
-    `PeerTransport` has one for each address.
+    `PeerTransport` has one for each IP address. No address is ever given up: another server may
+    answer there later, also where this server has reached itself, as behind a load balancer.
 
     Args:
         address: Address to dial.
         limits: See `TransportLimits`.
         make_connection: Creates the dialling side of a connection.
         tls_context: Returns the TLS context for a new connection; None without TLS.
-        is_redundant: Returns whether the last peer at this address is connected through another
-            one.
+        is_complete: Returns whether all servers are connected; dials are then rare.
         give_up: Closes a connection and reports the error.
         clock: Monotonic seconds.
         rng: Source of the jitter.
@@ -51,7 +51,7 @@ class Dialler:
         limits: TransportLimits,
         make_connection: Callable[[Dialler], Connection],
         tls_context: Callable[[], ssl.SSLContext | None],
-        is_redundant: Callable[[Dialler], bool],
+        is_complete: Callable[[], bool],
         give_up: Callable[[Connection, str, RaftregError], None],
         clock: Callable[[], float],
         rng: random.Random,
@@ -63,7 +63,7 @@ class Dialler:
         self._limits = limits
         self._make_connection = make_connection
         self._tls_context = tls_context
-        self._is_redundant = is_redundant
+        self._is_complete = is_complete
         self._give_up = give_up
         self._clock = clock
         self._rng = rng
@@ -81,20 +81,15 @@ class Dialler:
             self.connection.close(reason)
 
     async def run(self) -> None:
-        """Dial for ever; return only if the address turns out to be this server's own."""
-        failures = 0
+        """Dial until cancelled."""
+        failures, limits = 0, self._limits
         while True:
-            if self._is_redundant(self):
-                await self._pause(self._limits.backoff_s_max)
-                continue
             began_s = self._clock()
             error = await self._hold_connection()
-            if isinstance(error, SelfConnected):
-                return
             # A peer that accepts and closes at once must not be dialled in a tight loop.
-            lasted = self._clock() - began_s >= self._limits.backoff_s_max
+            lasted = self._clock() - began_s >= limits.backoff_s_max
             failures = 0 if lasted and isinstance(error, Disconnected) else failures + 1
-            await self._pause(self._backoff_s(failures))
+            await self._pause(limits.idle_s if self._is_complete() else self._backoff_s(failures))
 
     def _backoff_s(self, failures: int) -> float:
         """Return the next pause: doubled after each failure, with jitter."""

@@ -66,7 +66,8 @@ class TransportLimits(msgspec.Struct, frozen=True, kw_only=True):
         connect_s_max: Time limit for the TCP connection.
         handshake_s_max: Time limit from the TCP connection to the accepted hello.
         backoff_s_min: Pause before the first repetition of a failed dial; it doubles each time.
-        backoff_s_max: Longest pause between dials.
+        backoff_s_max: Longest pause between dials, and the pause between lookups of a name, while
+            a server is missing.
         unauthenticated_max: Number of inbound connections without an accepted hello; the oldest one
             above it is closed.
         inbound_max: Number of all inbound connections; further ones are refused.
@@ -87,3 +88,8 @@ class TransportLimits(msgspec.Struct, frozen=True, kw_only=True):
     unauthenticated_max: int = 64
     inbound_max: int = 256
     log_interval_s: float = 60.0
+
+    @property
+    def idle_s(self) -> float:
+        """Pause between dials of an unused address, and between lookups, while none is missing."""
+        return 10 * self.backoff_s_max

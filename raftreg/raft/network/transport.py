@@ -17,6 +17,8 @@ dial at once. On a connection::
 The listener sends its hello first. The dialler can then drop a connection to itself, to a peer that
 is already connected through another address, or to a refused peer, before it replaces anything.
 
+Each IP address of a host name is dialled by itself (`names.py`).
+
 Invalid data from a peer closes its connection and affects nothing else. Each queue has a limit:
 beyond it `send` returns False and drops the message, since Raft repeats what matters.
 """
@@ -36,6 +38,7 @@ from raftreg.raft.network.dialler import Dialler, Redundant, SelfConnected
 from raftreg.raft.network.handshake import MAC_BYTES, Side
 from raftreg.raft.network.hello import HelloExchange, advertised_address
 from raftreg.raft.network.listener import Listener
+from raftreg.raft.network.names import Names
 from raftreg.raft.network.peer_errors import PeerErrorLog
 from raftreg.raft.network.peers import Address, TransportLimits
 from raftreg.raft.network.security import Security
@@ -133,7 +136,14 @@ class PeerTransport:
         self._tasks: set[asyncio.Task[None]] = set()
         self._wanted: dict[str, Address] = {}
         self._seeds: frozenset[Address] = frozenset()
-        self._own_addresses: set[Address] = set()
+        self._seeks = True
+        self._names = Names(
+            pause=self._until_lookup,
+            in_use=self._is_in_use,
+            on_change=self._update_diallers,
+            on_failure=self._note,
+            spawn=self._spawn,
+        )
         self._diallers: dict[Address, Dialler] = {}
         self._dialled_by: dict[Connection, Dialler] = {}
         self._connections: set[Connection] = set()
@@ -192,23 +202,26 @@ class PeerTransport:
 
     # --- wanted peers
 
-    def set_peers(self, peers: Mapping[str, Address]) -> None:
-        """Replace the set of peers, by id, that this server connects to.
+    def set_peers(self, peers: Mapping[str, Address], *, seeks: bool = False) -> None:
+        """Replace the set of peers that this server connects to.
 
-        Connections to addresses that are no longer wanted are closed. This server's own id is
-        ignored.
+        Connections to addresses that are no longer wanted are closed.
+
+        Args:
+            peers: Addresses by id. This server's own id is ignored.
+            seeks: Further servers are expected, whose ids are unknown.
         """
-        added = set(peers.values()) - set(self._wanted.values())
+        before = self._wanted
         self._wanted = {key: peers[key] for key in peers if key != self._self_id}
-        self._update_diallers()
-        for address in added & self._diallers.keys():
-            self._diallers[address].wake()
+        self._seeks = seeks
+        if self._wanted != before:
+            self._wake_diallers()
+            self._update_diallers()
 
     def set_seeds(self, seeds: Iterable[Address]) -> None:
         """Replace the set of addresses that are dialled without knowing which server is there.
 
-        Messages can be sent to any server that answers. An address that leads back to this server
-        is recognised and no longer dialled.
+        Messages can be sent to any server that answers, other than this server itself.
         """
         self._seeds = frozenset(seeds)
         self._update_diallers()
@@ -261,6 +274,11 @@ class PeerTransport:
     def connected(self, peer_id: str) -> bool:
         """Return whether messages can be sent to a peer."""
         return peer_id in self._outbound
+
+    def hello_of(self, peer_id: str) -> dict[str, Any] | None:
+        """Return the last hello of a peer; None if there is no connection in either direction."""
+        connection = self._outbound.get(peer_id) or self._inbound.get(peer_id)
+        return connection.hello if connection is not None else None
 
     def _has_room(self, connection: Connection, size_bytes: int) -> bool:
         return connection.buffered_bytes + size_bytes <= self._limits.outbound_bytes_max
@@ -315,7 +333,9 @@ class PeerTransport:
         self._connections.discard(connection)
         dialler = self._dialled_by.pop(connection, None)
         self._forget(connection)
-        if connection.error is not None:
+        # A dialler hangs up before its hello if it has no use for the connection.
+        declined = dialler is None and connection.is_authenticated and connection.hello is None
+        if connection.error and not (declined and isinstance(connection.error, Disconnected)):
             remote = connection.remote.rpartition(":")[0]
             self._note(str(dialler.address) if dialler else remote, connection.error)
 
@@ -344,9 +364,8 @@ class PeerTransport:
         connection.set_limit(self._limits.frame_bytes_max + MAC_BYTES)
         connection.establish()
         self._send_hello_if_changed(connection)
-        for dialler in self._diallers.values():
-            if peer_id == dialler.peer_id or self._wanted.get(peer_id) == dialler.address:
-                dialler.wake()
+        if peer_id not in self._outbound:
+            self._wake_diallers()
 
     def _accept_outbound(self, connection: Connection, hello: dict[str, Any]) -> None:
         """Use a connection that this server has opened: messages can now be sent to the peer.
@@ -361,7 +380,7 @@ class PeerTransport:
         dialler.peer_id = peer_id
         if peer_id in self._outbound:
             raise Redundant("connected already by another address")
-        if peer_id not in self._wanted and dialler.address not in self._seeds:
+        if peer_id not in self._wanted and dialler.address not in self._names.expand(self._seeds):
             # The hello tells that a peer has moved, and which server has its address now.
             self._report_hello(connection, hello)
             raise Unwanted(f"{dialler.address} is now {peer_id}, which is not wanted")
@@ -420,18 +439,19 @@ class PeerTransport:
         if not connection.was_made:
             # Otherwise `lost` does this.
             self._connections.discard(connection)
-            self._dialled_by.pop(connection, None)
-            self._note(remote, error)
+            dialler = self._dialled_by.pop(connection, None)
+            # An unused address may be unreachable for good, as the IPv6 address of a name is.
+            unused = dialler is not None and isinstance(error, Disconnected) and self._is_complete()
+            self._note("" if unused else remote, error)
 
     def _forget(self, connection: Connection) -> None:
         """Stop using a connection for its peer, and report that the peer is disconnected."""
         peer_id = connection.peer_id
         if self._outbound.get(peer_id) is connection:
+            if self._is_complete():
+                self._wake_diallers()
             del self._outbound[peer_id]
             self._call_soon(self._on_disconnected, peer_id)
-            for dialler in self._diallers.values():
-                if dialler.peer_id == peer_id and dialler.connection is not connection:
-                    dialler.wake()
         if self._inbound.get(peer_id) is connection:
             del self._inbound[peer_id]
 
@@ -439,7 +459,9 @@ class PeerTransport:
         """Start a dialler for each new wanted address; stop those of other addresses."""
         if not self._running:
             return
-        addresses = (self._seeds | set(self._wanted.values())) - self._own_addresses
+        wanted = self._seeds | set(self._wanted.values())
+        self._names.follow(wanted)
+        addresses = self._names.expand(wanted)
         for address in self._diallers.keys() - addresses:
             dialler = self._diallers.pop(address)
             connection = dialler.connection
@@ -456,28 +478,34 @@ class PeerTransport:
             limits=self._limits,
             make_connection=self._make_dialled,
             tls_context=lambda: self._security.tls_context(Side.DIALLER),
-            is_redundant=self._is_redundant,
+            is_complete=self._is_complete,
             give_up=self._give_up,
             clock=self._clock,
             rng=self._rng,
         )
         self._diallers[address] = dialler
-        dialler.task = self._spawn(self._run_dialler(dialler), f"peer-dial-{address}")
+        dialler.task = self._spawn(dialler.run(), f"peer-dial-{address}")
 
-    async def _run_dialler(self, dialler: Dialler) -> None:
-        """Run a dialler.
+    def _wake_diallers(self) -> None:
+        """Dial all unused addresses now: a missing peer may be at any of them."""
+        for dialler in self._diallers.values():
+            if dialler.connection not in self._outbound.values():
+                dialler.wake()
 
-        It only ends at an address of this server, which is then no longer dialled.
-        """
-        await dialler.run()
-        self._own_addresses.add(dialler.address)
-        if self._diallers.get(dialler.address) is dialler:
-            del self._diallers[dialler.address]
-        log.info("own_address_recognised", address=str(dialler.address))
+    def _is_complete(self) -> bool:
+        """Return True if all servers are known and connected."""
+        return not self._seeks and self._wanted.keys() <= self._outbound.keys()
 
-    def _is_redundant(self, dialler: Dialler) -> bool:
-        """Return True if the last peer at this address is connected."""
-        return dialler.peer_id is not None and dialler.peer_id in self._outbound
+    def _is_in_use(self, address: Address) -> bool:
+        return any(self._dialled_by[used].address == address for used in self._outbound.values())
+
+    async def _until_lookup(self) -> None:
+        """Wait for `backoff_s_max` while a server is missing, otherwise for `idle_s`."""
+        due_s = self._clock() + self._limits.idle_s
+        while True:
+            await asyncio.sleep(self._limits.backoff_s_max)
+            if not self._is_complete() or self._clock() >= due_s:
+                return
 
     # --- liveness
 
