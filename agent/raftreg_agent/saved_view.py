@@ -20,6 +20,7 @@ import structlog
 from raftreg.clock import Clock
 from raftreg.durable import replacing
 from raftreg.schema.view_frames import content_frames, reset_frame
+from raftreg_agent.problems import Problem
 from raftreg_agent.view import CatalogView
 
 FILE_NAME: Final = "view.saved"
@@ -70,6 +71,17 @@ class SavedView:
         else:
             log.info("saved_view_read", age_s=round(age_s), index=self._view.catalog.index)
 
+    def problems(self) -> Iterator[Problem]:
+        """Yield a warning if the last save failed."""
+        if self._problem:
+            yield Problem(
+                "view_not_saved",
+                f"The copy of the catalog can't be saved to {self._path}: {self._problem}. After a "
+                "restart without servers, this host would have an older copy, or none.",
+                "Free space there, or make it writable.",
+                warning=True,
+            )
+
     async def run(self) -> None:
         """Save the view when it has content, and then every `pause_s`, until cancelled."""
         await self._view.ready.wait()
@@ -90,6 +102,7 @@ class SavedView:
         try:
             if version == self._saved:
                 await asyncio.to_thread(_write_time, self._path, time)
+                self._problem = ""
                 return
             index = view.catalog.index
             frames = content_frames(index, view.catalog, view.config, view.acl)

@@ -16,7 +16,7 @@ Three rules apply between the result of a probe and the published status:
    thresholds or damping.
 
 A check starts critical unless its definition names another status, or its former status is known
-(the check was registered again, or the agent restarted).
+(the check was registered again, or the agent restarted while its last result still counts).
 """
 
 from __future__ import annotations
@@ -158,11 +158,11 @@ class CheckMachine:
         self._settled = status  # after thresholds, before damping
         self._worst_held = Status.PASSING
 
-    def reconfigure(self, thresholds: Thresholds, ttl_s: float, now_s: float) -> None:
-        """Apply a new definition. Status, counters and penalty stay."""
+    def reconfigure(self, thresholds: Thresholds, ttl_s: float, from_s: float) -> None:
+        """Apply a new definition; its TTL starts at `from_s`. Status, counters and penalty stay."""
         self._thresholds = thresholds
         self._ttl_s = ttl_s
-        self.ttl_deadline_s = now_s + ttl_s if ttl_s > 0 else None
+        self.ttl_deadline_s = from_s + ttl_s if ttl_s > 0 else None
 
     def observe(self, result: CheckResult, now_s: float) -> bool:
         """Apply the result of a probe. Return True if the published status changed."""
@@ -189,8 +189,12 @@ class CheckMachine:
         """Make a TTL check critical if its TTL is over. Return True if the status changed."""
         if self.ttl_deadline_s is None or now_s < self.ttl_deadline_s:
             return False
+        return self.outdate(now_s)
+
+    def outdate(self, now_s: float) -> bool:
+        """Make the check critical, as its last result is too old. Return True if that is new."""
         self.ttl_deadline_s = None
-        self.output = TTL_EXPIRED
+        self.output = TTL_EXPIRED if self._ttl_s else ""
         self._settled = Status.CRITICAL
         return self._publish(Status.CRITICAL, now_s)
 

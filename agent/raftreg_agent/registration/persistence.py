@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 
 import structlog
 
+from raftreg.clock import Clock
 from raftreg.model import Status
 from raftreg.schema.checks import CheckDefinition
 from raftreg.schema.node_sync import check_key, service_key
 from raftreg.schema.service_definition import ServiceDefinition
+from raftreg_agent.problems import Problem
+from raftreg_agent.registration.last_results import LastResult
 from raftreg_agent.registration.state import KnownStatus, LocalState, Source
-from raftreg_agent.registration.store import RowToken, Store, Table
+from raftreg_agent.registration.store import RowToken, Store, StoredRegistrations, Table
 
 RETRY_S = 30.0
+#: Pause after a write of statuses and results, so that a busy agent writes them in groups.
+PAUSE_S = 0.1
 SECRET_CHARS_MAX = 128
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # random(4)
 
@@ -41,21 +47,44 @@ class RegistrationPersistence:
         self.tokens: dict[str, str] = {}
         self._store = store
         self._state = state
+        # Ids of the checks with a stored status, and of those with a stored time of a result.
         self._kept: set[str] = set()
+        self._timed: set[str] = set()
         #: For each stored check, the instance whose record has it; "" for a record of its own.
         self._places: dict[str, str] = {}
         self._changed = asyncio.Event()
         self._boot = boot_id()
         state.on_edge(self._edge)
 
-    def recall(self, statuses: Iterable[KnownStatus]) -> None:
-        """Restore statuses from the store, for checks that are registered after this.
+    def recall(self, stored: StoredRegistrations, clock: Clock) -> None:
+        """Restore statuses and their ages, for checks that are registered after this.
 
-        Those from before a reboot of the host are dropped: its services have ended since.
+        From now on the time of each result is stored.
+
+        Statuses from before a reboot of the host are dropped: its services have ended since. Checks
+        of API clients are critical then, and those of files begin as they are defined.
         """
-        statuses = tuple(statuses)
-        self._kept.update(known.check_id for known in statuses)
-        self._state.recall(known for known in statuses if known.boot in {"", self._boot})
+        self._kept.update(known.check_id for known in stored.statuses)
+        self._timed.update(row.check_id for row in stored.results)
+        this_boot = {"", self._boot}
+        of_clients = StoredRegistrations(stored.services, stored.checks).check_ids()
+        ages_s = {
+            row.check_id: row.age_s(clock, self._boot)
+            for row in stored.results
+            if row.boot in this_boot or row.check_id in of_clients
+        }
+        now_s = clock.monotonic()
+        self._state.recall(
+            (known for known in stored.statuses if known.boot in this_boot),
+            {check_id: now_s - age_s for check_id, age_s in ages_s.items()},
+        )
+        self._state.on_result(partial(self._put_result, clock))
+
+    def _put_result(self, clock: Clock, check_id: str, at_s: float) -> None:
+        wall_s = clock.wall() - (clock.monotonic() - at_s)
+        self._timed.add(check_id)
+        self._store.put(Table.RESULTS, check_id, LastResult(check_id, wall_s, at_s, self._boot))
+        self._changed.set()
 
     def recall_tokens(self, tokens: Mapping[str, str]) -> None:
         """Restore the tokens from the store."""
@@ -97,8 +126,8 @@ class RegistrationPersistence:
 
     def forget_lost(self) -> None:
         """Remove the statuses of checks that are not registered any more."""
-        self._state.recall(())
-        for check_id in self._kept - self._state.checks.keys():
+        self._state.recall((), {})
+        for check_id in (self._kept | self._timed) - self._state.checks.keys():
             self._edge(check_id)
 
     def put_service(self, service_id: str) -> None:
@@ -152,21 +181,35 @@ class RegistrationPersistence:
 
         Return the error if they can't be written, else None. The next call tries again.
         """
+        failed = self._store.error is not None
         try:
             await self._store.flush()
         except OSError as error:
             log.error("registrations_not_written", error=str(error))  # noqa: TRY400  # the error says it all
             return error
+        if failed:
+            log.info("registrations_written_again")
         return None
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem while the data directory can't be written."""
+        if (error := self._store.error) is not None:
+            yield Problem(
+                "data_dir_not_writable",
+                f"The agent can't write to {self._store.directory}: {error.strerror}. Changes of "
+                "registrations take effect, but get an error and are lost at a restart.",
+                f"Free space there, or make it writable. The agent tries every {RETRY_S:g} s.",
+            )
 
     async def run(self) -> None:
         """Write changed statuses until cancelled; retry every `RETRY_S` after an error."""
         while True:
-            await self._changed.wait()
             self._changed.clear()
-            if await self.flush() is not None:
+            if await self.flush() is None:
+                await asyncio.sleep(PAUSE_S)
+                await self._changed.wait()
+            else:
                 await asyncio.sleep(RETRY_S)
-                self._changed.set()
 
     def _edge(self, check_id: str) -> None:
         """Store the status of a check that was added, removed or changed.
@@ -176,10 +219,11 @@ class RegistrationPersistence:
         """
         check = self._state.checks.get(check_id)
         if check is None:
-            if check_id in self._kept:
-                self._kept.discard(check_id)
-                self._store.remove(Table.STATUSES, check_id)
-                self._changed.set()
+            for table, ids in ((Table.STATUSES, self._kept), (Table.RESULTS, self._timed)):
+                if check_id in ids:
+                    ids.discard(check_id)
+                    self._store.remove(table, check_id)
+                    self._changed.set()
             return
         status = check.machine.status
         if status is (check.definition.status or Status.CRITICAL) and check_id not in self._kept:

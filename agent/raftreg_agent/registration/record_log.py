@@ -11,6 +11,7 @@ Not thread-safe: use it from one thread at a time.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import zlib
 from collections.abc import Mapping
@@ -38,10 +39,12 @@ class RecordLog:
 
     Args:
         path: The file. Its directory must exist.
+        synced: False appends without a sync. Such records outlast the process, but no power loss.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, synced: bool = True) -> None:
         self._path = path
+        self._synced = synced
         self._live: dict[Key, bytes] = {}
         self._live_bytes = 0
         self._file_bytes = 0
@@ -59,7 +62,8 @@ class RecordLog:
         Raises:
             OSError: The file can't be read.
         """
-        self._path.with_suffix(".tmp").unlink(missing_ok=True)
+        with contextlib.suppress(OSError):  # there is none, or the disk is read-only
+            self._path.with_suffix(".tmp").unlink()
         if not self._path.exists():
             return {}, []
         damaged: list[bytes] = []
@@ -94,7 +98,7 @@ class RecordLog:
             self._rewrite = False
 
     def write(self, group: Mapping[Key, bytes | None]) -> None:
-        """Write a group of records; they are durable on return.
+        """Write a group of records; if the log is synced, they are durable on return.
 
         Args:
             group: JSON values by key; None removes the key.
@@ -103,6 +107,8 @@ class RecordLog:
             OSError: Some records may be on disk, others not. The next call writes everything to a
                 new file.
         """
+        if not group and not (self._rewrite and self._path.exists()):
+            return
         lines = b"".join(_line(key, value) for key, value in group.items())
         for key, value in group.items():
             self._keep(key, value)
@@ -128,7 +134,8 @@ class RecordLog:
         handle = os.open(self._path, os.O_WRONLY | os.O_APPEND)
         try:
             _write_all(handle, lines)
-            sync_data(handle)
+            if self._synced:
+                sync_data(handle)
         finally:
             os.close(handle)
         self._file_bytes += len(lines)

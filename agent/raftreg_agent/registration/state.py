@@ -6,6 +6,7 @@ Time is an argument. Each change marks the changed rows in the ledger. The calle
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 
@@ -25,6 +26,7 @@ from raftreg.schema.checks import CheckDefinition
 from raftreg.schema.proxies import sidecar_id
 from raftreg.schema.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckMachine, CheckResult, Damping, thresholds_of
+from raftreg_agent.registration.last_results import STORE_AFTER_SHARE, lifetime_s
 from raftreg_agent.registration.ledger import SyncLedger
 
 NOTE_BYTES_MAX = 4096
@@ -76,15 +78,17 @@ class LocalCheck:
         source: Origin of the registration.
         machine: Its health. Maintenance checks have one that never changes.
         row: The row as last built; None if it must be built again.
+        store_at_s: From this time on, a result is passed to the callbacks of `on_result`.
     """
 
-    __slots__ = ("definition", "machine", "row", "source")
+    __slots__ = ("definition", "machine", "row", "source", "store_at_s")
 
     def __init__(self, definition: CheckDefinition, source: Source, machine: CheckMachine) -> None:
         self.definition = definition
         self.source = source
         self.machine = machine
         self.row: Check | None = None
+        self.store_at_s = math.inf
 
 
 class LocalState:
@@ -109,6 +113,8 @@ class LocalState:
         self._damping = damping or Damping()
         self._of_service: dict[str, dict[str, None]] = {}
         self._known: dict[str, KnownStatus] = {}
+        self._results_at_s: Mapping[str, float] = {}
+        self._on_result: list[Callable[[str, float], None]] = []
         self._on_edge: list[Callable[[str], None]] = []
         self._on_service: list[Callable[[], None]] = []
         self._on_registered: list[Callable[[ServiceInstance], None]] = []
@@ -132,9 +138,22 @@ class LocalState:
         """Add a callback for changed outputs that should be sent soon."""
         self._on_output.append(callback)
 
-    def recall(self, known: Iterable[KnownStatus]) -> None:
-        """Set the statuses from before a restart, for checks that are registered after this."""
+    def on_result(self, callback: Callable[[str, float], None]) -> None:
+        """Add a callback for the id of a check that is not critical, and the time of its result.
+
+        Results that follow each other closely are left out; see `STORE_AFTER_SHARE`.
+        """
+        self._on_result.append(callback)
+
+    def recall(self, known: Iterable[KnownStatus], results_at_s: Mapping[str, float]) -> None:
+        """Set the health from before a restart, for checks that are registered after this.
+
+        Args:
+            known: The statuses.
+            results_at_s: Time of the last result by check id. Other checks count as current.
+        """
         self._known = {status.check_id: status for status in known}
+        self._results_at_s = results_at_s
 
     # -- `HostRegistrations` of the ledger -----------------------------------------------------
 
@@ -339,16 +358,34 @@ class LocalState:
     # -- inside ------------------------------------------------------------------------------
 
     def _put(self, definition: CheckDefinition, source: Source, now_s: float) -> None:
-        """Add a check, or change its definition and keep its health."""
-        present = self.checks.get(definition.check_id)
-        if present is None:
-            self.checks[definition.check_id] = self._new_check(definition, source, now_s)
+        """Add a check, or change its definition and keep its health.
+
+        That restarts its TTL, unless the check is only restored or read from its file again.
+        """
+        check = self.checks.get(definition.check_id)
+        if check is None:
+            check = self.checks[definition.check_id] = self._new_check(definition, source, now_s)
+        elif source is check.source is Source.CONFIG and definition == check.definition:
+            return
         else:
-            self._unlink(present)
-            present.machine.reconfigure(thresholds_of(definition), definition.ttl_s, now_s)
-            present.definition, present.source, present.row = definition, source, None
+            self._unlink(check)
+            check.definition, check.source = definition, source
+        at_s = self._results_at_s.get(definition.check_id, now_s)
+        if check.machine.status is Status.CRITICAL:
+            at_s = now_s
+        check.machine.reconfigure(thresholds_of(definition), definition.ttl_s, at_s)
+        if now_s - at_s > lifetime_s(definition):
+            check.machine.outdate(now_s)
+        self._had_result(check, at_s)
         self._of_service.setdefault(definition.service_id, {})[definition.check_id] = None
         self._changed(definition.check_id)
+
+    def _had_result(self, check: LocalCheck, at_s: float) -> None:
+        """Call the callbacks of `on_result`, if the status is one that can become too old."""
+        check.store_at_s = at_s + lifetime_s(check.definition) * STORE_AFTER_SHARE
+        if check.machine.status is not Status.CRITICAL and math.isfinite(check.store_at_s):
+            for callback in self._on_result:
+                callback(check.definition.check_id, at_s)
 
     def _new_check(self, definition: CheckDefinition, source: Source, now_s: float) -> LocalCheck:
         """Create a check. It starts with its status from before a restart, if that is known."""
@@ -367,6 +404,8 @@ class LocalState:
     def _after_result(self, check: LocalCheck, *, edge: bool, now_s: float) -> bool:
         """Mark a check for the next sync if its status or reason changed. Return `edge`."""
         check_id, machine = check.definition.check_id, check.machine
+        if edge or now_s >= check.store_at_s:
+            self._had_result(check, now_s)
         if edge:
             self._changed(check_id)
         elif self._ledger.touch_output(check_id, machine.status, machine.output, now_s):

@@ -4,10 +4,13 @@
     data_dir/registrations.log    one line per change, of four tables: services registered by API
                                   with their checks, other checks, last status of each check, and
                                   tokens of services and checks
+    data_dir/results.log          time of the last result of each check; appended without a sync,
+                                  since it does not count after a reboot
 
 Only the agent's user can read these files, since they hold secrets.
 Changes that arrive while a group is being written form the next group (group commit). A line that
 can't be read is moved to `registrations.corrupt` and logged. The agent starts without it.
+It also starts on a disk that is full or read-only, and writes once that is possible again.
 """
 
 from __future__ import annotations
@@ -15,9 +18,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import enum
+import errno
 import os
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
@@ -37,11 +41,14 @@ from raftreg.durable import (
 from raftreg.errors import ConfigurationError
 from raftreg.schema.checks import CheckDefinition
 from raftreg.schema.service_definition import ServiceDefinition
+from raftreg_agent.registration.last_results import LastResult
 from raftreg_agent.registration.record_log import Key, RecordLog
 from raftreg_agent.registration.state import KnownStatus
 
 LOG_NAME = "registrations.log"
 ASIDE_NAME = "registrations.corrupt"
+RESULTS_NAME = "results.log"
+_NOT_WRITABLE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS})
 _T = TypeVar("_T")
 
 log = structlog.get_logger(__name__)
@@ -54,6 +61,7 @@ class Table(enum.Enum):
     CHECKS = "checks"
     STATUSES = "check-state"
     TOKENS = "tokens"
+    RESULTS = "results"
 
 
 class RowToken(msgspec.Struct, frozen=True):
@@ -78,17 +86,27 @@ class StoredRegistrations(msgspec.Struct, frozen=True):
     checks: tuple[CheckDefinition, ...] = ()
     statuses: tuple[KnownStatus, ...] = ()
     tokens: tuple[RowToken, ...] = ()
+    results: tuple[LastResult, ...] = ()
+
+    def check_ids(self) -> set[str]:
+        """Return the ids of the checks that have a definition or a status here."""
+        of_services = (check for service in self.services for check in service.checks)
+        return {row.check_id for row in (*self.checks, *of_services)} | {
+            known.check_id for known in self.statuses
+        }
 
     def merged(self, found: StoredRegistrations) -> StoredRegistrations:
         """Return all registrations of both; of two with the same id, that in `found`."""
         services = {row.service.id: row for row in (*self.services, *found.services)}
         checks = {row.check_id: row for row in (*self.checks, *found.checks)}
         tokens = {row.key: row for row in (*self.tokens, *found.tokens)}
+        current = found.check_ids()
         return StoredRegistrations(
             services=tuple(services.values()),
             checks=tuple(checks.values()),
             statuses=(*self.statuses, *found.statuses),
             tokens=tuple(tokens.values()),
+            results=tuple(row for row in self.results if row.check_id not in current),
         )
 
 
@@ -97,11 +115,17 @@ class Store:
 
     Args:
         data_dir: Directory that only this agent uses; created if missing. None stores nothing.
+
+    Attributes:
+        directory: See `data_dir`.
+        error: Why the last write failed; None if it succeeded.
     """
 
     def __init__(self, data_dir: Path | None) -> None:
-        self._dir = data_dir
+        self.directory = data_dir
         self._log = RecordLog((data_dir or Path()) / LOG_NAME)
+        self._results = RecordLog((data_dir or Path()) / RESULTS_NAME, synced=False)
+        self.error: OSError | None = None
         self._pending: dict[Key, bytes | None] = {}
         # Number of changes so far, and number of those on disk.
         self._changes = 0
@@ -114,15 +138,17 @@ class Store:
     def open(self) -> StoredRegistrations:
         """Create the directory and read its files.
 
-        The content is written to a new file before it is used; see `RecordLog.prove`.
+        The content is written to a new file before it is used; see `RecordLog.prove`. If the disk
+        is full or read-only, that is left to `flush`, and `error` is set.
 
         Raises:
             ConfigurationError: The directory can't be used.
         """
-        if self._dir is None:
+        if self.directory is None:
             return StoredRegistrations()
         try:
-            make_directory_durably(self._dir)
+            with self._may_fail():
+                make_directory_durably(self.directory)
             values, damaged = self._log.load()
             for line in damaged:
                 self._move_line_aside(line, "the line is damaged")
@@ -132,11 +158,37 @@ class Store:
                 statuses=tuple(self._decoded(values, Table.STATUSES, KnownStatus)),
                 tokens=tuple(self._decoded(values, Table.TOKENS, RowToken)),
             )
-            self._log.prove()
-            sync_directory(self._dir)  # the node id was renamed into it
+            results = self._last_results(self.directory, remembered.check_ids())
+            with self._may_fail():
+                self._log.prove()
+                sync_directory(self.directory)  # the node id was renamed into it
         except OSError as error:
             raise self._unusable(error) from error
-        return remembered
+        return msgspec.structs.replace(remembered, results=results)
+
+    def _last_results(self, directory: Path, check_ids: set[str]) -> tuple[LastResult, ...]:
+        """Read the times of the last results.
+
+        Versions up to 0.2 stored none. A check without one gets the time at which the agent last
+        wrote any file: its status held until then.
+        """
+        rows = list(self._decoded(self._results.load()[0], Table.RESULTS, LastResult))
+        written_s = max((path.lstat().st_mtime for path in directory.iterdir()), default=0.0)
+        for check_id in check_ids - {row.check_id for row in rows}:
+            rows.append(LastResult(check_id, written_s))
+            self.put(Table.RESULTS, check_id, rows[-1])
+        return tuple(rows)
+
+    @contextlib.contextmanager
+    def _may_fail(self) -> Iterator[None]:
+        """Go on after a write that a full or read-only disk refuses; `flush` tries again."""
+        try:
+            yield
+        except OSError as error:
+            if error.errno not in _NOT_WRITABLE:
+                raise
+            self.error = error
+            self._changes += 1
 
     def node_id(self, rng: Random | None = None) -> str:
         """Return the UUID of this host. Create it if the file is missing or damaged.
@@ -146,9 +198,9 @@ class Store:
         Raises:
             ConfigurationError: The file can't be written.
         """
-        if self._dir is None:
+        if self.directory is None:
             return new_id(rng)
-        path = self._dir / "node-id"
+        path = self.directory / "node-id"
         if path.exists():
             try:
                 return str(uuid.UUID(path.read_text(encoding="ascii").strip()))
@@ -163,22 +215,22 @@ class Store:
             ConfigurationError: The file can't be written.
         """
         made = new_id(rng)
-        if self._dir is None:
+        if self.directory is None:
             return made
         try:
-            write_durably(self._dir / "node-id", made.encode() + b"\n")
+            write_durably(self.directory / "node-id", made.encode() + b"\n")
         except OSError as error:
             raise self._unusable(error) from error
         return made
 
     def put(self, table: Table, key: str, value: msgspec.Struct) -> None:
         """Set a value; `flush` writes it to disk."""
-        if self._dir is not None:
+        if self.directory is not None:
             self._add((table.value, key), msgspec.json.encode(value))
 
     def remove(self, table: Table, key: str) -> None:
         """Remove a value; `flush` writes the removal to disk."""
-        if self._dir is not None:
+        if self.directory is not None:
             self._add((table.value, key), None)
 
     async def flush(self) -> None:
@@ -196,11 +248,15 @@ class Store:
             upto = self._changes
             loop = asyncio.get_running_loop()
             try:
-                await loop.run_in_executor(self._writer, _write_group, self._log, group)
-            except (OSError, asyncio.CancelledError):
+                await loop.run_in_executor(
+                    self._writer, _write_group, self._log, self._results, group
+                )
+            except (OSError, asyncio.CancelledError) as error:
                 self._pending = group | self._pending
+                if isinstance(error, OSError):
+                    self.error = error
                 raise
-            self._written = upto
+            self._written, self.error = upto, None
 
     async def close(self) -> None:
         """Write the remaining changes and end the thread. Further calls do nothing."""
@@ -210,13 +266,13 @@ class Store:
         try:
             await self.flush()
         except OSError as error:
-            log.warning("registrations_not_written", dir=str(self._dir), error=str(error))
+            log.warning("registrations_not_written", dir=str(self.directory), error=str(error))
         # The thread may still write a group whose caller was cancelled.
         await asyncio.get_running_loop().run_in_executor(self._writer, _nothing)
         self._writer.shutdown(wait=False)
 
     def _unusable(self, error: OSError) -> ConfigurationError:
-        return ConfigurationError(f"data directory {self._dir}: {error.strerror}")
+        return ConfigurationError(f"data directory {self.directory}: {error.strerror}")
 
     def _add(self, key: Key, value: bytes | None) -> None:
         self._pending[key] = value
@@ -234,8 +290,8 @@ class Store:
                 self._add((name, key), None)
 
     def _move_line_aside(self, line: bytes, why: str) -> None:
-        aside = (self._dir or Path()) / ASIDE_NAME
-        path = str((self._dir or Path()) / LOG_NAME)
+        aside = (self.directory or Path()) / ASIDE_NAME
+        path = str((self.directory or Path()) / LOG_NAME)
         log.error("damaged_line_moved", path=path, aside=str(aside), error=why)
         with contextlib.suppress(OSError), open(aside, "ab", opener=_private) as file:
             os.fchmod(file.fileno(), FILE_MODE)  # earlier versions created it for all users
@@ -259,6 +315,9 @@ def _nothing() -> None:
     """Do nothing: a job for the thread that ends after all others."""
 
 
-def _write_group(records: RecordLog, group: dict[Key, bytes | None]) -> None:
+def _write_group(records: RecordLog, results: RecordLog, group: dict[Key, bytes | None]) -> None:
     """Write a group of changes; runs in the thread."""
-    records.write(group)
+    table = Table.RESULTS.value
+    records.write({key: value for key, value in group.items() if key[0] != table})
+    if times := {key: value for key, value in group.items() if key[0] == table}:
+        results.write(times)
