@@ -24,6 +24,7 @@ from raftreg.schema.filter import Predicate, compile_filter, selected
 from raftreg.schema.filter_fields import CATALOG_SERVICE, CHECK, HEALTH_ENTRY, NODE, SERVICE
 from raftreg.schema.json import Members
 
+_INSTANCES: tuple[Topic, ...] = (("instances", ""),)
 _Name = tuple[str, list[str]]
 FindInstances = Callable[[Catalog, str, Sequence[str], MetaFilter], Found[list[ServiceEntry]]]
 FindHealth = Callable[[Catalog, str, Sequence[str], bool, MetaFilter], Found[list[ServiceEntry]]]
@@ -59,17 +60,21 @@ class CatalogQuery(msgspec.Struct, frozen=True):
 
     Attributes:
         key: Identifies the query. Equal queries share rendered responses.
-        topics: Topics that the result depends on. Their last change is its index.
+        topics: Topics that the result depends on. Their last change is its version.
         json: Runs the query and returns the result as JSON, which may make its rows on demand
             (`raftreg.schema.json.pieces`). The catalog changes meanwhile, so these come from rows
             that were found at once, or from a `frozen` copy.
         rows: The rows of the result; None if clients can't follow them.
+        signals: Further topics that raise the index and end a blocking query, although the result
+            stays the same. Gateways watch a list to learn when to read the instances again, since
+            Consul's index of a list is that of a whole table.
     """
 
     key: Hashable
     topics: tuple[Topic, ...]
     json: Callable[[Catalog], Any]
     rows: Rows | None = None
+    signals: tuple[Topic, ...] = ()
 
 
 def instances_query(
@@ -173,7 +178,7 @@ def _names_query(
 ) -> CatalogQuery:
     """Return a query whose rows consist of a name and its tags."""
     rows = Rows(find, lambda row: row[0], lambda row: {"Name": row[0], "Tags": row[1]})
-    return CatalogQuery(key, topics, lambda catalog: Members(find(catalog)), rows)
+    return CatalogQuery(key, topics, lambda catalog: Members(find(catalog)), rows, _INSTANCES)
 
 
 def service_query(name: str, options: ReadOptions) -> CatalogQuery:
@@ -223,6 +228,7 @@ def health_node_query(name: str, options: ReadOptions) -> CatalogQuery:
         ("health-node", name, options.filter),
         reads.topics_checks_of_node(name),
         lambda catalog: checks(reads.checks_of_node(catalog, name).value),
+        signals=reads.topics_node(name),
     )
 
 
@@ -239,6 +245,7 @@ def health_state_query(state: str, options: ReadOptions) -> CatalogQuery:
         ("health-state", state, options.node_meta, options.filter),
         reads.topics_checks_in_state(state, meta),
         lambda catalog: checks(reads.checks_in_state(catalog, state, meta).value),
+        signals=(*reads.topics_instances(), *reads.topics_checks_in_state(reads.ANY_STATE)),
     )
 
 

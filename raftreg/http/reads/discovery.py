@@ -185,8 +185,7 @@ async def answer(
     if options.index or authorization_of(request) is not UNCHECKED:
         at = await _wait(source, request, options, query)
     else:
-        index = source.catalog().last_change(query.topics)
-        at = _At(index, index)
+        at = _at(source, query, UNCHECKED)
     access = authorization_of(request)
     head = answer_head(at.index, source.head(options), options)
     body = await awaited(
@@ -206,17 +205,24 @@ async def _wait(
         index = blocking_index(index, source.catalog().index, options)
 
     def find() -> _At:
-        version = version_for(source, query, caller.check())
-        return _At(caller.index(version, source.catalog().index), version)
+        at = _at(source, query, caller.check())
+        return _At(caller.index(at.index, source.catalog().index), at.version)
 
     return await block(
         source.hub,
         find,
-        (*query.topics, *caller.topics),
+        (*query.topics, *query.signals, *caller.topics),
         index=index,
         wait_s=options.wait_s * (1 + source.jitter() / 16),
         now=source.now,
     )
+
+
+def _at(source: CatalogSource, query: CatalogQuery, access: Authorization) -> _At:
+    version = version_for(source, query, access)
+    if not query.signals:
+        return _At(version, version)
+    return _At(max(version, access.visible(source.catalog()).last_change(query.signals)), version)
 
 
 def version_for(source: CatalogSource, query: CatalogQuery, access: Authorization) -> int:
