@@ -75,7 +75,7 @@ def test_another_key_is_refused_by_the_listener_before_it_proves_anything() -> N
     _deliver(listener, dialler)
     with pytest.raises(AuthenticationFailed, match="shared key"):
         _deliver(dialler, listener)
-    assert listener.outgoing == []
+    assert listener.outgoing == [bytes(32)]
     assert listener.channel is None
 
 

@@ -11,10 +11,21 @@ import pytest
 import structlog
 from structlog.testing import capture_logs
 
+from raftreg.raft.network.handshake import Side
+from raftreg.raft.network.peers import Address
 from raftreg.raft.network.security import Security
 from raftreg.raft.network.transport import TransportLimits
 from raftreg.raft.network.wire import Kind, encode_map, encode_message
-from tests.raft.transport_rig import FAST, KEY, Node, RawConnection, hello_of, running, seal
+from tests.raft.transport_rig import (
+    FAST,
+    KEY,
+    PATIENT,
+    Node,
+    RawConnection,
+    hello_of,
+    running,
+    seal,
+)
 from tests.support.waiting import eventually
 
 _MESSAGE = encode_message({"type": "x"})
@@ -88,11 +99,28 @@ async def test_a_wrong_key_is_refused_by_both_sides() -> None:
         assert a.events == b.events == []
         assert a.hellos == b.hellos == []
     reasons = {entry["reason"] for entry in logged if entry["code"] == "authentication_failed"}
-    assert reasons == {
-        "the peer has another shared key than this server: compare encrypt_key_file",
-        "the peer hung up at this server's proof, so it has another shared key: compare "
-        "encrypt_key_file",
-    }
+    assert reasons == {"the peer has another shared key than this server: compare encrypt_key_file"}
+
+
+async def test_a_connection_lost_in_the_handshake_is_no_wrong_key() -> None:
+    """The peer ends while this server waits for the answer to its proof."""
+
+    async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        peer, handshake = (
+            RawConnection(reader, writer),
+            Security.shared_key(KEY).handshake(Side.LISTENER, "b"),
+        )
+        with contextlib.closing(writer), contextlib.suppress(EOFError, ConnectionError):
+            handshake.receive(await peer.receive())
+            peer.send(handshake.outgoing[0])
+            await peer.receive()
+
+    a = Node("a", security=Security.shared_key(KEY), limits=PATIENT)
+    with structlog.testing.capture_logs() as logged:
+        async with await asyncio.start_server(hang_up, "127.0.0.1") as server, running(a):
+            a.transport.set_peers({"b": Address(*server.sockets[0].getsockname())})
+            await eventually(lambda: logged)
+    assert {entry["code"] for entry in logged} == {"disconnected"}
 
 
 async def test_a_server_without_a_key_is_refused_by_those_with_one() -> None:

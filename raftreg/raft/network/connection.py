@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol, cast
 
 from raftreg.errors import RaftregError
-from raftreg.raft.network.handshake import AuthenticationFailed, Channel, Handshake, Side
+from raftreg.raft.network.handshake import Channel, Handshake, Side
 from raftreg.raft.network.security import tls_failure
 from raftreg.raft.network.wire import LENGTH, FrameDecoder, Kind, OversizeFrame, WireError
 
@@ -153,7 +153,7 @@ class Connection(asyncio.Protocol):
         # uvloop's class has these methods without inheriting them.
         self._transport = cast("asyncio.Transport", transport)
         if self.error is not None:
-            self._transport.abort()
+            self.abort(self.error)
             return
         self.remote = _address_text(transport.get_extra_info("peername"))
         self.heard_at_s = self._clock()
@@ -175,20 +175,16 @@ class Connection(asyncio.Protocol):
             self.close(error)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Set the reason, resolve the futures and notify the owner."""
+        """Set the reason, resolve the futures and notify the owner, once."""
+        if self.closed.done():
+            return
         if self._abort_timer is not None:
             self._abort_timer.cancel()
-        if self.error is None and self._handshake.proof_unanswered:
-            self.error = AuthenticationFailed(
-                "the peer hung up at this server's proof, so it has another shared key: compare "
-                "encrypt_key_file"
-            )
         if self.error is None:
             self.error = _error_of_loss(exc)
         self._discard_pending()
         self._settle(self.error)
-        if not self.closed.done():
-            self.closed.set_result(None)
+        self.closed.set_result(None)
         self._owner.lost(self)
 
     # --- called by the owner
@@ -233,7 +229,7 @@ class Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.close()
             if not self.closed.done():
-                self._abort_timer = self._loop.call_later(_CLOSE_S_MAX, self._transport.abort)
+                self._abort_timer = self._loop.call_later(_CLOSE_S_MAX, self.abort, error)
 
     def abort(self, error: RaftregError) -> None:
         """Close at once and drop queued frames."""
@@ -243,6 +239,9 @@ class Connection(asyncio.Protocol):
             self._settle(error)
         if self._transport is not None:
             self._transport.abort()
+            # If a dial or accept is cancelled just after `connection_made`, uvloop closes the
+            # socket and never reports the loss.
+            self._loop.call_soon(self.connection_lost, None)
 
     # --- internal
 

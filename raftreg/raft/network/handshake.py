@@ -187,14 +187,6 @@ class Handshake:
         self.peer_id = ""
         self.channel: Channel | None = None
 
-    @property
-    def proof_unanswered(self) -> bool:
-        """True while this dialler waits for the answer to its proof.
-
-        A listener with another key closes the connection instead of answering.
-        """
-        return self._side is Side.DIALLER and self._step is _Step.PROOF
-
     def receive(self, payload: bytes) -> None:
         """Process the next payload of the peer.
 
@@ -271,6 +263,9 @@ class Handshake:
     def _receive_proof(self, proof: bytes) -> _Step:
         """Check the peer's proof and complete the handshake. Errors are those of `receive`."""
         if not hmac.compare_digest(proof, self._expected_proof):
+            if self._side is Side.LISTENER:
+                # Zeros in place of a proof: the dialler can tell this from a lost connection.
+                self.outgoing.append(bytes(len(self._own_proof)))
             raise AuthenticationFailed(
                 "the peer has another shared key than this server: compare encrypt_key_file"
             )

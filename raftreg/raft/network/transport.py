@@ -189,16 +189,16 @@ class PeerTransport:
             task.cancel()
         if self._tasks:
             await asyncio.wait(list(self._tasks))
-        await self._await_closed(_FLUSH_S_MAX)
+        await self._await_closed()
         for connection in list(self._connections):
             connection.abort(reason)
-        await self._await_closed(None)
+        await self._await_closed()
 
-    async def _await_closed(self, timeout_s: float | None) -> None:
-        """Wait until all sockets are closed, or for this time; None: without a limit."""
+    async def _await_closed(self) -> None:
+        """Wait until all sockets are closed, for `_FLUSH_S_MAX` at most."""
         waiting = [connection.closed for connection in self._connections if connection.was_made]
         if waiting:
-            await asyncio.wait(waiting, timeout=timeout_s)
+            await asyncio.wait(waiting, timeout=_FLUSH_S_MAX)
 
     # --- wanted peers
 
