@@ -71,6 +71,21 @@ async def test_messages_travel_over_tls_1_3(files: Files) -> None:
         assert transport.get_extra_info("ssl_object").version() == "TLSv1.3"
 
 
+async def test_an_intermediate_ca_is_trusted_without_its_root(files: Files) -> None:
+    """Its sibling, which the same root has signed, is not."""
+    trusted, sibling = (files.authority.create_child_ca() for _ in range(2))
+    trusted.cert_pem.write_to_path(files.folder / "ca.pem")
+    files.issue("trusted", _ROLE, authority=trusted)
+    files.issue("sibling", _ROLE, authority=sibling)
+    a, b = (Node(name, security=files.security("trusted"), limits=_LIMITS) for name in "ab")
+    c = Node("c", security=files.security("sibling"), limits=_LIMITS)
+    async with running(a, b, c):
+        await connect(a, b)
+        a.transport.set_peers({"c": c.address})
+        await eventually(lambda: a.transport.counters["auth_failures"])
+        assert not a.is_connected(c)
+
+
 @pytest.mark.parametrize("file", ["foreign", "agent"])
 async def test_a_certificate_of_another_authority_or_role_is_refused(
     files: Files, file: str

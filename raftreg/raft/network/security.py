@@ -181,6 +181,8 @@ def _tls_context(protocol: int, paths: TlsPaths) -> ssl.SSLContext:
     # Servers are dialled by address, so names are checked against role and node, not host.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
+    # Trust every certificate in the CA file, also an intermediate CA, as Go and curl do.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
         context.load_verify_locations(paths.ca)
     except (OSError, ssl.SSLError) as error:
