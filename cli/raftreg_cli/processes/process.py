@@ -23,18 +23,35 @@ def collect_rarely() -> None:
     gc.set_threshold(*_GC_THRESHOLDS)
 
 
-def run(main: Coroutine[Any, Any, _T], *, stays: bool = False) -> _T:
+def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | None = None) -> _T:
     """Run a coroutine on uvloop if that is installed, else on asyncio's own loop.
 
     Args:
         main: The coroutine.
         stays: The process is long-running. The garbage collector then ignores the objects that
             exist now (modules, classes, functions).
+        stop_s: Time limit for the stop, from SIGTERM, SIGINT or the end of the coroutine; the
+            process then exits with code 1. None: there is no limit.
     """
     if stays:
         gc.freeze()
-    with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-        return runner.run(main)
+    runner = asyncio.Runner(loop_factory=_loop_factory())
+    if stop_s is None:
+        with runner:
+            return runner.run(main)
+    from raftreg_agent.stopping import StopDeadline  # noqa: PLC0415  # heavy; not for commands
+
+    deadline = StopDeadline(stop_s, runner.get_loop())
+
+    async def watched() -> _T:
+        deadline.watch()
+        try:
+            return await main
+        finally:
+            deadline.begin()  # closing the loop waits for tasks and threads
+
+    with contextlib.closing(deadline), runner:
+        return runner.run(watched())
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
