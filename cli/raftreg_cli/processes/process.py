@@ -15,6 +15,11 @@ from typing import Any, TypeVar
 #: structs, of which the registry's rows consist.
 _GC_THRESHOLDS = (10_000, 10, 10)
 
+#: Time limit for the stop of a server or agent. systemd and Kubernetes kill a process after 30 s.
+STOP_S = 20.0
+#: Time limit for the stop of a sidecar and its program, in addition to its `drain_s`.
+AFTER_DRAIN_S = 13.0
+
 _T = TypeVar("_T")
 
 

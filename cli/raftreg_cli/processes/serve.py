@@ -9,9 +9,6 @@ from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg_cli.processes import logs, process
 from raftreg_cli.processes.settings_options import settings_options
 
-#: Time limit for a stop. systemd and Kubernetes kill a process after 30 s.
-STOP_S = 20.0
-
 
 @click.command()
 @settings_options(ServerSettings)
@@ -26,7 +23,7 @@ def server(settings: ServerSettings) -> None:
     from raftreg_cli.processes.run_server import run_server  # noqa: PLC0415  # heavy; not for --help
 
     logs.configure(settings.log_format, settings.log_level)
-    process.run(run_server(settings), stays=True, stop_s=STOP_S)
+    process.run(run_server(settings), stays=True, stop_s=process.STOP_S)
 
 
 @click.command()
@@ -41,7 +38,7 @@ def agent(settings: AgentSettings) -> None:
     from raftreg_agent.main import run_agent  # noqa: PLC0415  # heavy; not for --help
 
     logs.configure(settings.log_format, settings.log_level)
-    process.run(run_agent(settings), stays=True, stop_s=STOP_S)
+    process.run(run_agent(settings), stays=True, stop_s=process.STOP_S)
 
 
 @click.command()
@@ -53,4 +50,4 @@ def dev(settings: DevSettings) -> None:
     from raftreg_cli.processes.run_dev import run_dev  # noqa: PLC0415  # heavy; not for --help
 
     logs.configure(settings.log_format, settings.log_level)
-    process.run(run_dev(settings), stays=True, stop_s=STOP_S)
+    process.run(run_dev(settings), stays=True, stop_s=process.STOP_S)
