@@ -51,6 +51,7 @@ from raftreg_agent.proxy import WATCHES_MAX, ServerProxy
 from raftreg_agent.replace_consul import ConsulAgent, until_free
 from raftreg_agent.saved_view import SavedView
 from raftreg_agent.server_tls import server_tls
+from raftreg_agent.servers import ServerFinder
 from raftreg_agent.view import CatalogView
 
 #: Time limit for one server to answer a sync; then the next server is tried.
@@ -71,6 +72,7 @@ class AgentApp:
     Attributes:
         view: Copy of the catalog; discovery and DNS read it.
         local: Services and checks of this host.
+        servers: Finds the servers.
         access: Decides what callers may do.
         proxy: Forwards all other requests to servers.
         dns_ready: Set once the DNS listener is open.
@@ -112,6 +114,18 @@ class AgentApp:
             lease_client=self._lease_client,
             catalog=lambda: self.view.catalog,
         )
+        data_dir = Path(settings.data_dir) if settings.data_dir else None
+        self.servers = ServerFinder(
+            settings.join,
+            self._clients,
+            self.view,
+            in_contact=lambda: self.view.leader_known and not self.local.lease.failing,
+            tls=self._tls,
+            data_dir=data_dir,
+            clock=clock,
+            rng=rng,
+        )
+        self.local.servers = lambda: self.servers.urls
         self.proxy_configs = ProxyConfigService(
             self.local,
             Registry(
@@ -147,9 +161,7 @@ class AgentApp:
         self._consul = (
             ConsulAgent(settings, self.local, clock, rng) if settings.replace_consul else None
         )
-        self._saved = (
-            SavedView(Path(settings.data_dir), self.view, clock) if settings.data_dir else None
-        )
+        self._saved = SavedView(data_dir, self.view, clock) if data_dir else None
         self.metrics = CollectorRegistry()
         self._meter = HttpMeter()
         self.metrics.register(self._meter)
@@ -241,6 +253,7 @@ class AgentApp:
         Raises:
             ConfigurationError: A definition file can't be used, or the HTTP address is taken.
         """
+        self.servers.load()
         if self._saved is not None:
             self._saved.load()
             self._keep_running(tasks, "saved view", self._saved.run)
@@ -257,6 +270,7 @@ class AgentApp:
             ("DNS token", partial(self._dns_identity.keep_fresh, self._dns_view)),
             ("denials", partial(self._rights.report, self._sync_client)),
             ("view", self.view.run),
+            ("servers", self.servers.run),
         ):
             self._keep_running(tasks, name, run)
         self._loops.append(tasks.create_task(self._end_when_refused()))
@@ -264,7 +278,7 @@ class AgentApp:
             self._loops.append(tasks.create_task(self._serve_dns()))
         self._loops.append(tasks.create_task(self._log_ready()))
         log.info("agent_started", node=self.settings.node, http=self.http_address)
-        if not self.settings.join:
+        if not self.servers.knows_any:
             log.warning(
                 "no_server_configured",
                 consequence="nothing is registered or resolved yet",
@@ -419,8 +433,7 @@ class AgentApp:
     async def _join(self, address: str) -> None:
         """Add a server for all requests, after a check that it is a server of this datacenter."""
         await check_server(address, self.settings.datacenter, self._tls)
-        for client in self._clients:
-            client.add(http_address(address))
+        self.servers.add(http_address(address))
 
 
 @undocumented(needs=PUBLIC)

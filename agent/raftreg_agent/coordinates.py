@@ -27,8 +27,10 @@ from raftreg.clock import Clock
 from raftreg.core.catalog import Catalog
 from raftreg.core.vivaldi import Position
 from raftreg.errors import RaftregError
+from raftreg.model import SERVER_SERVICE as SERVER_SERVICE  # noqa: PLC0414
 from raftreg.model import Coordinate
 from raftreg.schema.coordinate_json import coord_json
+from raftreg.schema.servers import HTTP_META as HTTP_META  # noqa: PLC0414
 
 PING_PATH = "/v1/internal/ping"
 UPDATE_PATH = "/v1/coordinate/update"
@@ -47,10 +49,6 @@ STIRRED_S = 50e-6
 STIRRED_ERROR = 0.1
 REPORT_EVERY_S = 60.0
 REPORT_YOUNG_EVERY_S = 4.0
-#: Metadata of the servers' own service with the address of their HTTP API.
-HTTP_META = "raftreg-http"
-#: Service under which the servers register.
-SERVER_SERVICE = "consul"
 
 log = structlog.get_logger(__name__)
 

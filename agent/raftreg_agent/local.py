@@ -7,7 +7,7 @@ the server in that process.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from difflib import get_close_matches
 from itertools import islice
 from pathlib import Path
@@ -28,6 +28,7 @@ from raftreg.errors import NotFound, NotProposed, RaftregError, Rejected
 from raftreg.model import (
     FORGET_AFTER_META,
     NODE_MAINTENANCE,
+    SERVER_SERVICE,
     SERVICE_MAINTENANCE_PREFIX,
     Node,
     ServiceInstance,
@@ -35,6 +36,7 @@ from raftreg.model import (
 )
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.node_sync import check_key, service_key
+from raftreg.schema.servers import HTTP_META
 from raftreg.schema.service_definition import ServiceDefinition
 from raftreg.tls.reloading import certificate_files
 from raftreg.version import CONSUL_API_VERSION
@@ -53,8 +55,6 @@ from raftreg_agent.checks.scheduler import CheckScheduler
 from raftreg_agent.checks.script import ScriptRunner
 from raftreg_agent.checks.tcp import TcpRunner, UdpRunner
 from raftreg_agent.coordinates import (
-    HTTP_META,
-    SERVER_SERVICE,
     CoordinateKeeper,
     HttpProber,
     servers_of,
@@ -126,6 +126,7 @@ class LocalAgent:
     Attributes:
         catalog: See the argument.
         problems: What is wrong on this host now.
+        servers: Returns the HTTP addresses of the servers whose distance is measured.
         tokens: Tokens of this process.
         left: Set when the agent has deregistered this host.
     """
@@ -203,10 +204,11 @@ class LocalAgent:
         )
         self.lease.chaos = self.chaos
         self.catalog = catalog or Catalog
+        self.servers: Callable[[], Iterable[str]] = self._fellow_servers
         self.coordinates = CoordinateKeeper(
             settings.node,
             client,
-            self._servers,
+            lambda: self.servers(),  # noqa: PLW0108 (it may be replaced)
             HttpProber(settings.node, clock, rng, server_tls(settings)),
             clock,
             rng,
@@ -287,11 +289,8 @@ class LocalAgent:
             "chaos orders": self.chaos.run,
         }
 
-    def _servers(self) -> list[str]:
-        """List the HTTP addresses of the servers to measure.
-
-        These are the servers in `join`, and on a server also all others in the catalog.
-        """
+    def _fellow_servers(self) -> list[str]:
+        """List the HTTP addresses in `join`, and on a server those of all others in the catalog."""
         fellows = servers_of(self.catalog()) if self.settings.server else []
         return list(dict.fromkeys((*self.settings.join, *fellows)))
 

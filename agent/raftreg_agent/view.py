@@ -30,6 +30,7 @@ from raftreg.core.delta import decode_config, decode_deltas
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import ConnectionLost, RaftregError
 from raftreg.http.reads.watch import WatchHub
+from raftreg.schema.servers import ListedServer
 from raftreg.schema.view_frames import DECIDES
 from raftreg_agent.tokens import lacks_permission
 
@@ -64,6 +65,7 @@ class Frame(msgspec.Struct):
     acl: bool = False
     leader: bool = False
     last_contact_ms: int | None = None
+    servers: tuple[ListedServer, ...] = ()
 
 
 _frames = MsgpackDecoder[Frame](Frame)
@@ -101,6 +103,7 @@ class CatalogView:
         hub: Wakes blocking queries when the view changes.
         ready: Set once the view has content.
         address: Server that feeds the view; "" while there is none.
+        servers: The members of the cluster, as that server lists them; empty until it does.
         resets_total: Number of times that `catalog` and `config` were replaced.
         refusal: Why the servers refuse to feed this view, if it lacks a permission; "" otherwise.
     """
@@ -114,6 +117,7 @@ class CatalogView:
         self.hub = hub or WatchHub()
         self.ready = asyncio.Event()
         self.address = ""
+        self.servers: tuple[ListedServer, ...] = ()
         self.resets_total = 0
         self.refusal = ""
         self._on_access: list[Callable[[], None]] = []
@@ -199,6 +203,7 @@ class CatalogView:
         Raises:
             RaftregError: Always, when the stream ends or fails.
         """
+        self.servers = ()
         params: dict[str, ParamValue] = {DECIDES: ""}
         # Earlier versions send no configuration entries or no rows of access control. Then ask the
         # next server for the whole content, with them.
@@ -216,6 +221,8 @@ class CatalogView:
                         f"{stream.address}: invalid frame in the view stream: {error}"
                     ) from error
                 if frame.kind == "beat":
+                    if not self._client.uses(stream.address):
+                        raise ConnectionLost(f"{stream.address}: the agent uses other addresses")
                     await self._leave_if_lagging(frame, stream)
             raise ConnectionLost(f"{stream.address}: the view stream ended")
 
@@ -277,6 +284,7 @@ class CatalogView:
         self._replace_content()
         self._set_refusal("")
         self.address = address
+        self.servers = frame.servers or self.servers
         self.catalog.index = max(self.catalog.index, frame.index)
         self._leader_known = frame.last_contact_ms is not None
         if frame.last_contact_ms is not None:

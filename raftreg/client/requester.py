@@ -19,6 +19,7 @@ from collections.abc import (
     Container,
     Iterator,
     Mapping,
+    Sequence,
 )
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from random import Random
@@ -239,6 +240,18 @@ class Requester:
             ConfigurationError: The address is malformed, or there are too many.
         """
         self._pool.add(address)
+
+    def use(self, addresses: Sequence[str]) -> None:
+        """Replace the servers. They are tried in this order, but the last good one first.
+
+        Raises:
+            ConfigurationError: An address is malformed, or there are too many.
+        """
+        self._pool.use(addresses)
+
+    def uses(self, url: str) -> bool:
+        """Return whether a server (a URL as in `Response.address`) is among the present ones."""
+        return url in self._pool
 
     def use_headers(self, headers: Mapping[str, str]) -> None:
         """Replace the headers, with the token, that all later requests have."""

@@ -47,7 +47,7 @@ class Backoff(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def base_url(address: str, *, tls: bool = False, https_port: int = DEFAULT_HTTPS_PORT) -> str:
-    """Convert "host", "host:port", "[::1]:port", "http(s)://…" or "unix://PATH" to a URL.
+    """Convert "host", "host:port", "::1", "[::1]:port", "http(s)://…" or "unix://PATH" to a URL.
 
     Args:
         address: The address.
@@ -63,7 +63,7 @@ def base_url(address: str, *, tls: bool = False, https_port: int = DEFAULT_HTTPS
             raise ConfigurationError(f"address {address!r}: write unix:///PATH/OF/SOCKET")
         return text
     if "://" not in text:
-        text = f"{'https' if tls else 'http'}://{text}"
+        text = f"{'https' if tls else 'http'}://{_bracketed(text)}"
     try:
         parts = urlsplit(text)
         host, port = parts.hostname, parts.port
@@ -77,6 +77,11 @@ def base_url(address: str, *, tls: bool = False, https_port: int = DEFAULT_HTTPS
     if port is None:
         port = https_port if parts.scheme == "https" else DEFAULT_PORT
     return f"{parts.scheme}://{shown}:{port}"
+
+
+def _bracketed(address: str) -> str:
+    """Put brackets around an IPv6 address that has none, and so no port."""
+    return f"[{address}]" if address.count(":") > 1 and "[" not in address else address
 
 
 def socket_path(url: str) -> str | None:
@@ -129,6 +134,9 @@ class AddressPool:
     def __len__(self) -> int:
         return len(self._urls)
 
+    def __contains__(self, url: str) -> bool:
+        return url in self._urls
+
     @property
     def last_good(self) -> str | None:
         """URL of the server that answered last; None if there is none or it failed since."""
@@ -146,6 +154,19 @@ class AddressPool:
         if len(self._urls) >= ADDRESSES_MAX:
             raise ConfigurationError(f"a client takes 1 to {ADDRESSES_MAX} server addresses")
         self._urls.append(url)
+
+    def use(self, addresses: Sequence[str]) -> None:
+        """Replace the servers. Among those that are equally good, this order holds.
+
+        Raises:
+            ConfigurationError: An address is malformed, or there are more than 64.
+        """
+        urls = list(dict.fromkeys(map(self._url, addresses)))
+        if len(urls) > ADDRESSES_MAX:
+            raise ConfigurationError(f"a client takes 1 to {ADDRESSES_MAX} server addresses")
+        self._urls = urls
+        self._failed_at = {url: at for url, at in self._failed_at.items() if url in urls}
+        self._silent.intersection_update(urls)
 
     def order(self, now: float) -> list[str]:
         """Return all URLs in the order to try them.

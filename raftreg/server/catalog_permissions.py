@@ -31,6 +31,7 @@ from raftreg.core.results import TxnItem
 from raftreg.core.rows import written_services
 from raftreg.http.access import Authorization
 from raftreg.model import Check, Node, ServiceInstance
+from raftreg.schema.servers import HTTP_META, HTTPS_META
 
 # Attributes of an enum are slow in Python 3.11.
 READ, WRITE = Level.READ, Level.WRITE
@@ -210,6 +211,8 @@ class CatalogPermissions:
         """Check the write of an instance, which may replace one of another service."""
         for name in written_services(row):
             self._access.require(SERVICE, name, WRITE)
+        if HTTP_META in row.meta or HTTPS_META in row.meta:  # agents send their tokens there
+            self._access.require(NODE, node, WRITE)
         former = self._rows.service_name(node, row.id)
         if former is not None and former != row.name:
             self._access.require(SERVICE, former, WRITE, (SERVICE, row.id))

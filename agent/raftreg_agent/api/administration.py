@@ -226,8 +226,8 @@ class Administration:
         tag="agent",
         needs=WRITE_AGENT,
         about="The address is that of its HTTP API (default port 8500; Consul's gossip "
-        "port 8301 stands for it). The agent uses it until it stops. Joining a host that is a "
-        "member already succeeds. A server refuses: it joins a cluster when it starts.",
+        "port 8301 stands for it). The agent learns the other servers from it. Joining a host "
+        "that is a member already succeeds. A server refuses: it joins a cluster when it starts.",
         query=(Param("wan", "refused: datacenters are not joined", Flag),),
     )
     async def join(self, request: web.Request) -> web.Response:

@@ -12,10 +12,12 @@ import msgspec
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
+from raftreg.core.catalog import Catalog
 from raftreg.decoding import JsonDecoder, MsgpackDecoder
 from raftreg.errors import InvalidRequest, NoLeader
 from raftreg.http.access import (
     BY_HANDLER,
+    PUBLIC,
     AclNotFound,
     Authorization,
     PermissionDenied,
@@ -29,9 +31,11 @@ from raftreg.http.params import parse_uint
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
-from raftreg.model import Node
+from raftreg.model import SERVER_SERVICE, Node
+from raftreg.raft.api import ReplicaStatus
 from raftreg.schema.json import dumps
 from raftreg.schema.node_sync import NodeSyncReply, NodeSyncRequest
+from raftreg.schema.servers import HTTP_META, HTTPS_META, IDENTITY_PATH, Identity, ListedServer
 from raftreg.schema.view_frames import DECIDES, frame
 from raftreg.server.api.base import Context, Endpoints, read_body
 from raftreg.server.expiry.renewals import BATCH_MAX, Renewal
@@ -58,6 +62,7 @@ class Internal(Endpoints):
             web.put("/v1/internal/node-sync", self.node_sync),
             web.get("/v1/internal/view", self.view, allow_head=False),
             web.get("/v1/internal/view-index", self.view_index, allow_head=False),
+            web.get(IDENTITY_PATH, self.identity, allow_head=False),
         ]
 
     @undocumented(needs=BY_HANDLER)
@@ -169,6 +174,13 @@ class Internal(Endpoints):
         await self._context.replica.read_index(self._context.settings.http.read_timeout_s)
         return Reply(dumps({"index": self._context.feed.newest}))
 
+    @undocumented(needs=PUBLIC)
+    async def identity(self, request: web.Request) -> Reply:
+        """Tell an agent which server it has found, before it sends a token there."""
+        del request
+        status = self._context.replica.status()
+        return Reply(msgspec.json.encode(Identity(status.id, _knows_leader(status))))
+
     def _require_agent(self, request: web.Request) -> str:
         """Check that the caller may write its node, and return the name of the node.
 
@@ -228,6 +240,7 @@ class _Stream:
         self._feed = context.feed
         self._response = response
         self._beat_at_s = context.clock.monotonic()
+        self._servers: list[ListedServer] = []  # as they were sent last
 
     async def run(self, index: int, epoch: str) -> None:
         """Send frames until the client disconnects or the task is cancelled."""
@@ -252,17 +265,22 @@ class _Stream:
                 await self._feed.wait(self._beat_at_s - now)
 
     def _beat(self, index: int) -> bytes:
-        """Return a frame that shows that this server is alive, and how old its state may be."""
+        """Return a frame that shows that this server is alive, and how old its state may be.
+
+        It lists the servers if they have changed.
+        """
         status = self._context.replica.status()
         age_s = status.leader_contact_age_s
-        return frame(
-            {
-                "kind": "beat",
-                "index": index,
-                "leader": status.leader_id is not None,
-                "last_contact_ms": None if age_s is None else round(age_s * 1000),
-            }
-        )
+        beat: dict[str, Any] = {
+            "kind": "beat",
+            "index": index,
+            "leader": status.leader_id is not None,
+            "last_contact_ms": None if age_s is None else round(age_s * 1000),
+        }
+        servers = _listed(status, self._context.machine.state.catalog)
+        if servers != self._servers and _knows_leader(status):
+            self._servers, beat["servers"] = servers, msgspec.to_builtins(servers)
+        return frame(beat)
 
     def _check_rights(self) -> None:
         """Check the rights if they may have changed. Each change is written to all agents."""
@@ -280,6 +298,23 @@ class _Stream:
             for start in range(0, len(frames), 64):
                 self._check_rights()
                 await self._response.write(b"".join(frames[start : start + 64]))
+
+
+def _knows_leader(status: ReplicaStatus) -> bool:
+    return status.leader_id is not None and not status.removed
+
+
+def _listed(status: ReplicaStatus, catalog: Catalog) -> list[ListedServer]:
+    """List the members of the Raft configuration with the addresses that they have registered.
+
+    Other instances of their service don't count: agents send tokens to these addresses.
+    """
+    listed = []
+    for server in status.servers:
+        row = catalog.service(server.name, SERVER_SERVICE)
+        meta = row.meta if row is not None else {}
+        listed.append(ListedServer(server.id, meta.get(HTTP_META, ""), meta.get(HTTPS_META, "")))
+    return listed
 
 
 def _require_view(caller: WaitingCaller, node: str) -> None:

@@ -1,0 +1,351 @@
+"""The servers that an agent uses: it starts with `join`, and then follows the registry's list.
+
+The view stream lists the members of the cluster, and the list is kept on disk. An address of the
+list is used once the listed server has answered there. So an agent sends nothing to another cluster
+that has got the address, and behind NAT or a load balancer it stays with `join`.
+
+The addresses of `join` are used until all listed servers have answered. While the agent has no
+contact with a leader, it asks all servers again, and then every address of the names in `join`.
+Requests therefore wait neither for DNS nor for servers that have left the cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from random import Random
+from typing import Final
+from urllib.parse import urlsplit
+
+import msgspec
+import structlog
+
+from raftreg.client.api import RegistryClient
+from raftreg.client.retry import ADDRESSES_MAX, Backoff, base_url
+from raftreg.client.tls import ClientTls
+from raftreg.clock import Clock
+from raftreg.config import join_host_port
+from raftreg.durable import write_durably
+from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
+from raftreg_agent.view import CatalogView
+
+FILE_NAME: Final = "servers.json"
+#: Seconds between two looks at the view's list and at the contact with a leader.
+LOOK_EVERY_S: Final = 0.5
+#: Time limit for the response of a server, and for that of DNS.
+ASK_S: Final = 2.0
+#: Waits between searches without contact, and between questions to servers that have not answered.
+SEARCH_BACKOFF: Final = Backoff(first_s=1.0, max_s=5.0)
+CONFIRM_BACKOFF: Final = Backoff(first_s=1.0, max_s=60.0)
+
+log = structlog.get_logger(__name__)
+
+
+class Member(msgspec.Struct, frozen=True):
+    """A listed server, with the URL at which this agent would call it; "" if there is none."""
+
+    id: str
+    url: str
+
+
+class _Saved(msgspec.Struct, frozen=True):
+    """Content of the file: the members, and the `join` under which they were learned."""
+
+    join: frozenset[str]
+    members: tuple[Member, ...]
+
+
+class KnownServers:
+    """Decides which servers an agent calls. Pure.
+
+    Args:
+        seeds: URLs of `join`.
+
+    Attributes:
+        seeds: See the argument.
+        members: The registry's list.
+        confirmed: Members that have answered at their URL.
+        reached: Addresses behind the seeds at which the last search found a leader's cluster.
+    """
+
+    def __init__(self, seeds: Sequence[str]) -> None:
+        self.seeds = list(seeds)
+        self.members: tuple[Member, ...] = ()
+        self.confirmed: set[Member] = set()
+        self.reached: list[str] = []
+
+    def learn(self, members: Iterable[Member]) -> None:
+        """Replace the list of members."""
+        self.members = tuple(members)
+        self.confirmed &= set(self.members)
+
+    @property
+    def unconfirmed(self) -> list[Member]:
+        """Members that have not answered yet."""
+        return [member for member in self.members if member not in self.confirmed]
+
+    @property
+    def is_complete(self) -> bool:
+        """True if there are members, and all of them have answered."""
+        return bool(self.members) and not self.unconfirmed
+
+    def urls(self) -> list[str]:
+        """Return the URLs to call, the most promising ones first."""
+        confirmed = [member.url for member in self.members if member in self.confirmed]
+        seeds = () if self.is_complete else self.seeds
+        return list(dict.fromkeys((*self.reached, *confirmed, *seeds)))[:ADDRESSES_MAX]
+
+
+class ServerFinder:
+    """Keeps the addresses of an agent's clients up to date.
+
+    Args:
+        join: The setting.
+        clients: The agent's clients; they were made with `join`.
+        view: Has the registry's list.
+        in_contact: Returns whether the agent reaches a cluster with a leader.
+        tls: TLS of connections to servers.
+        data_dir: Directory for the list; None keeps it in memory only.
+        clock: Source of time.
+        rng: Source of jitter, and of the order of servers.
+    """
+
+    def __init__(
+        self,
+        join: Sequence[str],
+        clients: Sequence[RegistryClient],
+        view: CatalogView,
+        *,
+        in_contact: Callable[[], bool],
+        tls: ClientTls,
+        data_dir: Path | None,
+        clock: Clock,
+        rng: Random,
+    ) -> None:
+        self._clients = clients
+        self._view = view
+        self._in_contact = in_contact
+        self._tls = tls
+        self._path = None if data_dir is None else data_dir / FILE_NAME
+        self._clock = clock
+        self._rng = rng
+        self._join = frozenset(map(self._url, join))
+        self._known = KnownServers(self._shuffled(self._join))
+        self._saved: _Saved | None = None
+        self._save_failed = False
+        self._lookups: dict[str, asyncio.Future[list[str]]] = {}
+
+    @property
+    def urls(self) -> list[str]:
+        """URLs of the servers that the agent calls."""
+        return self._known.urls()
+
+    @property
+    def knows_any(self) -> bool:
+        """True if there is an address to begin with."""
+        return bool(self._known.seeds or self._known.members)
+
+    def load(self) -> None:
+        """Read the list from disk. It is ignored if it is damaged, or if `join` has changed."""
+        if self._path is None or not self._path.exists():
+            return
+        try:
+            saved = msgspec.json.decode(self._path.read_bytes(), type=_Saved)
+        except (OSError, ValueError) as error:
+            log.warning("saved_servers_ignored", path=str(self._path), reason=str(error))
+            return
+        if saved.join != self._join:
+            log.info("saved_servers_ignored", path=str(self._path), reason="join has changed")
+            return
+        self._saved = saved
+        # The list may be older than the setting that demands HTTPS.
+        members = (Member(each.id, self._usable(each.url, secure=False)) for each in saved.members)
+        self._known.learn(members)
+
+    def add(self, address: str) -> None:
+        """Use a server that was just seen to answer, as if it were in `join`."""
+        url = self._url(address)
+        if url not in self._known.seeds:
+            self._known.seeds = [url, *self._known.seeds][:ADDRESSES_MAX]
+        self._reach(url)
+
+    async def use_join(self, join: Sequence[str]) -> None:
+        """Apply another value of `join`.
+
+        If one of its servers answers, the list is learned anew from there: it may be another
+        cluster. Otherwise the present servers stay, so that a wrong address cuts no host off.
+        """
+        urls = frozenset(map(self._url, join))
+        self._known.seeds = self._shuffled(urls)
+        if found := await self._search_seeds(lambda _: None):
+            self._join = urls
+            self._known.learn(())
+            self._known.reached = found
+        self._apply()
+
+    async def run(self) -> None:
+        """Follow the list, and search for servers while there is no contact, until cancelled."""
+        rounds, due_s, was_in_contact = 0, 0.0, False
+        if not self._known.members:  # give the requests to `join` their time first
+            due_s = self._clock.monotonic() + ASK_S
+        while True:
+            in_contact = self._in_contact()
+            if self._learn() or in_contact != was_in_contact:
+                rounds, due_s, was_in_contact = 0, 0.0, in_contact
+            if self._clock.monotonic() >= due_s:
+                await (self._confirm(self._known.unconfirmed) if in_contact else self._search())
+                await self._save()
+                backoff = CONFIRM_BACKOFF if in_contact else SEARCH_BACKOFF
+                due_s = self._clock.monotonic() + backoff.delay_s(rounds, self._rng)
+                rounds += 1
+            await asyncio.sleep(LOOK_EVERY_S)
+
+    def _learn(self) -> bool:
+        """Take the list of the server that feeds the view; return whether it has changed."""
+        source, listed = self._view.address, self._view.servers
+        if not listed or source not in self._known.urls():
+            return False
+        secure = source.startswith("https:")
+        members = {self._member(server, secure=secure) for server in listed}
+        if members == set(self._known.members):
+            return False
+        self._known.learn(self._rng.sample(sorted(members, key=str), len(members)))
+        log.info("servers_learned", servers=sorted(each.url for each in members if each.url))
+        return True
+
+    def _member(self, server: ListedServer, *, secure: bool) -> Member:
+        """Choose the URL of a listed server: HTTPS if `secure`, otherwise plain HTTP if it can."""
+        urls = (self._usable(each, secure=secure) for each in (server.http, server.https))
+        return Member(server.id, next(filter(None, urls), ""))
+
+    def _usable(self, address: str, *, secure: bool) -> str:
+        """Return the URL of a listed address; "" if it is invalid, or lacks the TLS that is due."""
+        schemes = ("https:",) if secure or self._tls.enabled else ("https:", "http:")
+        with contextlib.suppress(ConfigurationError):
+            if (url := base_url(address)).startswith(schemes):
+                return url
+        return ""
+
+    async def _search(self) -> None:
+        """Look for a cluster with a leader: among the members, and then behind the seeds."""
+        if await self._confirm(self._known.members):
+            return
+        if found := await self._search_seeds(self._reach):
+            self._known.reached = found
+            self._apply()
+
+    async def _confirm(self, members: Iterable[Member]) -> bool:
+        """Ask members who they are, and use those that answer; return whether one has a leader."""
+        known = self._known
+
+        async def confirm(member: Member) -> bool:
+            identity = await self._ask(member.url)
+            if identity is None or member not in known.members:
+                return False
+            if identity.id != member.id:
+                known.confirmed.discard(member)
+                return False
+            known.confirmed.add(member)
+            self._apply()
+            return identity.knows_leader
+
+        led = any(await asyncio.gather(*(confirm(each) for each in members if each.url)))
+        if led and known.is_complete:
+            known.reached = []
+        self._apply()
+        return led
+
+    async def _search_seeds(self, found: Callable[[str], None]) -> list[str]:
+        """Return the addresses behind the seeds whose server knows a leader.
+
+        Args:
+            found: Called with each of them as soon as it has answered.
+        """
+        urls: list[str] = []
+
+        async def ask(url: str) -> None:
+            identity = await self._ask(url)
+            if identity is not None and identity.knows_leader:
+                urls.append(url)
+                found(url)
+
+        async def search(seed: str) -> None:
+            await asyncio.gather(*map(ask, await self._addresses(seed)))
+
+        await asyncio.gather(*map(search, self._known.seeds))
+        return urls
+
+    async def _addresses(self, seed: str) -> list[str]:
+        """Return a seed and a URL for each of its addresses; nothing if DNS gives none in time.
+
+        A lookup that is late goes on for the next search: each one occupies a thread.
+        """
+        if seed not in self._lookups:
+            self._lookups[seed] = asyncio.get_running_loop().run_in_executor(None, _resolved, seed)
+        lookup = self._lookups[seed]
+        await asyncio.wait([lookup], timeout=ASK_S)
+        if not lookup.done():
+            return []
+        self._lookups.pop(seed, None)
+        return lookup.result()
+
+    async def _ask(self, url: str) -> Identity | None:
+        """Return the server at a URL; None if nothing answers, or an agent, or an older version."""
+        try:
+            async with RegistryClient(
+                [url], token="", tls=self._tls, clock=self._clock, rng=self._rng
+            ) as client:
+                response = await client.request("GET", IDENTITY_PATH, deadline_s=ASK_S, repeat_s=0)
+            identity: Identity = response.json(Identity)
+        except RaftregError as error:
+            log.debug("server_not_reached", server=url, error=error.message)
+            return None
+        return identity
+
+    def _reach(self, url: str) -> None:
+        """Use an address at which a server has just answered."""
+        self._known.reached = list(dict.fromkeys((url, *self._known.reached)))[:ADDRESSES_MAX]
+        self._apply()
+
+    def _apply(self) -> None:
+        """Hand the present URLs to the clients."""
+        for client in self._clients:
+            client.use(self._known.urls())
+
+    async def _save(self) -> None:
+        """Write the list to disk if it has changed. An error is logged once."""
+        saved = _Saved(self._join, self._known.members)
+        if self._path is None or not saved.members or saved == self._saved:
+            return
+        try:
+            await asyncio.to_thread(write_durably, self._path, msgspec.json.encode(saved))
+        except OSError as error:
+            if not self._save_failed:
+                log.warning("servers_not_saved", path=str(self._path), error=error.strerror)
+            self._save_failed = True
+        else:
+            self._saved, self._save_failed = saved, False
+
+    def _url(self, address: str) -> str:
+        return base_url(address, tls=self._tls.enabled)
+
+    def _shuffled(self, urls: frozenset[str]) -> list[str]:
+        return self._rng.sample(sorted(urls), len(urls))
+
+
+def _resolved(url: str) -> list[str]:
+    """Return a URL and one for each address of its host; nothing for an unknown name. Blocks."""
+    parts = urlsplit(url)
+    if parts.hostname is None or parts.port is None:  # a Unix socket
+        return [url]
+    try:
+        found = socket.getaddrinfo(parts.hostname, parts.port, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        return []
+    hosts = (join_host_port(str(address[0]), parts.port) for *_, address in found[:ADDRESSES_MAX])
+    # The name itself, too: a reverse proxy may need it.
+    return list(dict.fromkeys((url, *(f"{parts.scheme}://{host}" for host in hosts))))

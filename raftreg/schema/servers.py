@@ -1,0 +1,43 @@
+"""What servers tell agents about the members of the cluster.
+
+Each server registers the addresses of its HTTP API as metadata of the service `consul`. The view
+stream lists those of the members of the Raft configuration.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+#: Metadata with the address of a server's HTTP API, in the forms of `ProcessSettings.public_http`.
+HTTP_META: Final = "raftreg-http"
+#: Metadata with the URL of its HTTPS listener, if it has one.
+HTTPS_META: Final = "raftreg-https"
+#: Route that answers with an `Identity`, without any permission.
+IDENTITY_PATH: Final = "/v1/internal/identity"
+
+
+class ListedServer(msgspec.Struct, frozen=True):
+    """A member of the cluster.
+
+    Attributes:
+        id: Its id in the Raft configuration.
+        http, https: See `HTTP_META` and `HTTPS_META`; "" if it has registered none.
+    """
+
+    id: str
+    http: str = ""
+    https: str = ""
+
+
+class Identity(msgspec.Struct, frozen=True):
+    """The server that answers at an address.
+
+    Attributes:
+        id: Its id in the Raft configuration.
+        knows_leader: It is a member of a cluster that has a leader.
+    """
+
+    id: str
+    knows_leader: bool
