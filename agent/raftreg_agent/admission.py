@@ -3,8 +3,9 @@
 The registry itself refuses a second agent with the same name (`raftreg.core.registration`). Servers
 of version 0.1 do not: the second agent would overwrite the first one's registration.
 
-Two hosts with one id are copies of each other, data directory included. The registry takes them for
-one host that is renamed again and again, and deletes the other one's services each time.
+Two hosts with one id are copies of each other, data directory included. The registry would take
+them for one host that is renamed or moved again and again. So a copy with a name of its own takes a
+new id, and one with the same name is refused (`raftreg.core.twins`).
 """
 
 from __future__ import annotations
@@ -22,10 +23,13 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.http import Response
 from raftreg.clock import Clock
+from raftreg.core.twins import Twins
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.model import SERF_HEALTH, Node, Status
+from raftreg_agent.problems import Problem
 
 _DEADLINE_S: Final = 5.0
+COPY_REMEDY: Final = "give the copy another --node, and an empty data directory"
 
 log = structlog.get_logger(__name__)
 
@@ -44,12 +48,14 @@ class Admission:
         clock: Source of time.
         lease_ttl_s: Duration of a lease in seconds.
         replace_id: Gives this host a new id.
+        ask_for_twins: Asks the leader whether another address renews this host's lease.
 
     Attributes:
         granted: Set while this host may register.
         refused: Set once the refusal is known to be permanent.
         refusal: The error that tells why; None before.
         obstacle: Names the live host that has the name or id of this one; "" if there is none.
+        copy: Address of a copy of this host that is refused; "" if there is none.
     """
 
     def __init__(
@@ -58,10 +64,12 @@ class Admission:
         clock: Clock,
         lease_ttl_s: float,
         replace_id: Callable[[], Awaitable[None]],
+        ask_for_twins: Callable[[], Awaitable[Twins | None]],
     ) -> None:
         self._client = client
         self._clock = clock
         self._replace_id = replace_id
+        self._ask_for_twins = ask_for_twins
         # A lease that is not renewed ends within this time, even if the leader changes meanwhile.
         self._patience_s = 1.5 * lease_ttl_s + 1.0
         self._taken_since_s: float | None = None
@@ -69,6 +77,7 @@ class Admission:
         self.granted = asyncio.Event()
         self.refused = asyncio.Event()
         self.refusal: NotAdmitted | None = None
+        self.copy = ""
         self.obstacle = ""
 
     async def ask(self, node: Node) -> bool:
@@ -84,12 +93,8 @@ class Admission:
         """
         if not self.granted.is_set() and not await self._is_of_datacenter(node):
             return False
-        holder = await registered_as(self._client, node.name)
-        if holder is not None and holder.id == node.id:
-            self._compare_address(node, holder)
-        elif holder is not None and holder.id and await is_alive(self._client, holder):
+        if not await self._is_name_free(node):
             self.granted.clear()
-            self._wait_for_name(node, holder)
             return False
         twin = await other_with_id(self._client, node)
         if twin is not None:
@@ -99,8 +104,64 @@ class Admission:
         if self._taken_since_s is not None:
             log.info("node_name_free", node=node.name)
             self._taken_since_s = None
-        self.obstacle = ""
+        self.obstacle, self.refusal = "", None
+        self.refused.clear()
         self.granted.set()
+        return True
+
+    async def renewed(self, node: Node, twins: Twins | None, *, id_taken: bool) -> bool:
+        """Act on the response to a renewal; return False if the lease is not that of this host.
+
+        Args:
+            node: This host.
+            twins: The two addresses that renew the lease; None if there is only one.
+            id_taken: Another node has the id, and this agent may not replace that node.
+        """
+        if id_taken:
+            await self._take_new_id(f"another node has the id {node.id}")
+            return False
+        return self._holds_name(node, twins)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the problem that there is a copy of this host, if there is one."""
+        if self.copy:
+            fact = f"{self.copy} is a copy of this host, with its name and id. It is refused."
+            yield Problem("host_cloned", fact, f"{COPY_REMEDY.capitalize()}.")
+
+    def _holds_name(self, node: Node, twins: Twins | None) -> bool:
+        """Return False, and end the permission, if a copy of this host holds the name."""
+        if twins is None or twins.holder == node.address:
+            copy = "" if twins is None or not twins.certain else twins.other
+            if copy and not self.copy:
+                log.warning("host_cloned", node=node.name, copy=copy, remedy=COPY_REMEDY)
+            self.copy = copy
+            return True
+        self.granted.clear()
+        self.obstacle = f"{twins.holder} has the name and the id of this host and is alive"
+        if twins.certain:
+            self._refuse(
+                f"this host is a copy of {node.name!r} at {twins.holder}, which is alive: "
+                f"{COPY_REMEDY}"
+            )
+        return False
+
+    async def _is_name_free(self, node: Node) -> bool:
+        """Return whether no other live agent has the name of this host.
+
+        Raises:
+            RaftregError: No server answered.
+        """
+        holder = await registered_as(self._client, node.name)
+        if holder is None or not holder.id:
+            return True
+        if holder.id != node.id:
+            if taken := await is_alive(self._client, holder):
+                self._wait_for_name(node, holder)
+            return not taken
+        if holder.address != node.address:
+            if not self._holds_name(node, await self._ask_for_twins()):
+                return False
+            self._log_overwritten(node, holder)
         return True
 
     async def _is_of_datacenter(self, node: Node) -> bool:
@@ -147,12 +208,12 @@ class Admission:
                 f"{holder.id}), which is alive: give this one another --node"
             )
 
-    def _compare_address(self, node: Node, registered: Node) -> None:
+    def _log_overwritten(self, node: Node, registered: Node) -> None:
         """Log once if somebody else has written another address for this host since it registered.
 
         The writer may be a client of the catalog, so this host writes its own address again.
         """
-        if self.granted.is_set() and registered.address not in {node.address, self._overwritten}:
+        if self.granted.is_set() and registered.address != self._overwritten:
             self._overwritten = registered.address
             log.warning(
                 "node_address_overwritten",
@@ -169,15 +230,20 @@ class Admission:
         if self._taken_since_s is None:
             self._taken_since_s = now_s
         elif now_s - self._taken_since_s > self._patience_s:
-            log.warning(
-                "node_id_replaced",
-                reason=f"{twin.name!r} ({twin.address}) has the same id {node.id} and is alive",
-                consequence="this data directory is a copy: services that API clients registered "
-                "on the other host are registered here, too",
-                remedy="deregister them here, and copy hosts without the data directory",
+            await self._take_new_id(
+                f"{twin.name!r} ({twin.address}) has the same id {node.id} and is alive"
             )
-            self._taken_since_s = None
-            await self._replace_id()
+
+    async def _take_new_id(self, reason: str) -> None:
+        log.warning(
+            "node_id_replaced",
+            reason=reason,
+            consequence="if this data directory is a copy, services that API clients registered "
+            "on the other host are registered here, too",
+            remedy="deregister them here, and copy hosts without the data directory",
+        )
+        self._taken_since_s = None
+        await self._replace_id()
 
     def _refuse(self, reason: str) -> None:
         if not self.refused.is_set():

@@ -11,12 +11,15 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from email.utils import parsedate_to_datetime
+from typing import Literal
 
+import msgspec
 import structlog
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer
 from raftreg.clock import Clock
+from raftreg.core.twins import Twins
 from raftreg.errors import RaftregError
 from raftreg.mesh.clock_offset import OFF_S, offset_text
 from raftreg_agent.admission import Admission
@@ -28,6 +31,15 @@ from raftreg_agent.registration.registrar import Registrar
 RENEW_PATH = "/v1/internal/renew"
 
 log = structlog.get_logger(__name__)
+
+
+class _Answer(msgspec.Struct, frozen=True):
+    """Response to a renewal; see `raftreg.server.api.internal`."""
+
+    nodes: dict[str, Literal["ok", "sync", "unknown"]] = {}
+    orders: object = None
+    twins: Twins | None = None
+    id_taken: bool = False
 
 
 class LeaseKeeper:
@@ -74,7 +86,7 @@ class LeaseKeeper:
         self.renewals_total = 0
         self.failures_total = 0
         self._clock_watch = ClockWatch(clock)
-        self.admission = Admission(client, clock, ttl_s, replace_id)
+        self.admission = Admission(client, clock, ttl_s, replace_id, self._ask_for_twins)
         registrar.may_send = self.admission.granted
         self.outage = Outage(
             log,
@@ -128,29 +140,17 @@ class LeaseKeeper:
         node = self._host.node
         quiet = self._registrar.quiet
         revision, syncs = self._ledger.revision, self._registrar.syncs_total
-        claim = {
-            "name": node.name,
-            "id": node.id,
-            # While a sync is in flight the digests differ anyway, so it is not worth computing.
-            "digest": (self._ledger.digest() or "") if quiet else "",
-            "ttl_s": self._ttl_s,
-        }
+        # While a sync is in flight the digests differ anyway, so it is not worth computing.
+        claim: dict[str, object] = {"digest": (self._ledger.digest() or "") if quiet else ""}
         if self.chaos is not None and (report := self.chaos.report()) is not None:
             claim["chaos"] = report
         asked_s = self._clock.monotonic()
-        response = await self._client.request(
-            "PUT",
-            RENEW_PATH,
-            json={"nodes": [claim], "sessions": []},
-            # The client tries the next server after `attempt_timeout_s`, so that one server that
-            # hangs does not cost the lease.
-            deadline_s=0.75 * self._ttl_s,
-        )
-        self._clock_watch.compare(response.headers)
-        body = response.json(dict)
-        result = _result(body, node.name)
+        answer = await self._send(claim)
+        result = answer.nodes[node.name]
+        if not await self.admission.renewed(node, answer.twins, id_taken=answer.id_taken):
+            return result
         if self.chaos is not None:
-            self.chaos.take(body.get("orders"), asked_s)
+            self.chaos.take(answer.orders, asked_s)
         self.renewed_at_s = self._clock.monotonic()
         self.renewals_total += 1
         self.outage.ends()
@@ -163,17 +163,35 @@ class LeaseKeeper:
             self._registrar.require_full()
         return result
 
+    async def _ask_for_twins(self) -> Twins | None:
+        """Ask the leader whether the registered address of this host renews its lease, too."""
+        return (await self._send({})).twins
+
+    async def _send(self, claim: Mapping[str, object]) -> _Answer:
+        """Send a renewal with these further fields.
+
+        Raises:
+            RaftregError: It failed.
+        """
+        node = self._host.node
+        own = {"name": node.name, "id": node.id, "address": node.address, "ttl_s": self._ttl_s}
+        response = await self._client.request(
+            "PUT",
+            RENEW_PATH,
+            json={"nodes": [{**own, **claim}], "sessions": []},
+            # The client tries the next server after `attempt_timeout_s`, so that one server that
+            # hangs does not cost the lease.
+            deadline_s=0.75 * self._ttl_s,
+        )
+        self._clock_watch.compare(response.headers)
+        answer: _Answer = response.json(_Answer)
+        if node.name not in answer.nodes:
+            raise BadAnswer("the response to a renewal does not name this host")
+        return answer
+
     def _failed(self, error: RaftregError) -> None:
         self.failures_total += 1
         self.outage.begins(error.message)
-
-
-def _result(body: dict[str, object], name: str) -> str:
-    nodes = body.get("nodes")
-    result = nodes.get(name) if isinstance(nodes, dict) else None
-    if result not in {"ok", "sync", "unknown"}:
-        raise BadAnswer("the response to a renewal does not name this host")
-    return str(result)
 
 
 class ClockWatch:

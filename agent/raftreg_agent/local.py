@@ -179,6 +179,7 @@ class LocalAgent:
             ttl_s=settings.lease_ttl_s,
             replace_id=self._replace_id,
         )
+        self.problems.add_source(self.lease.admission.problems)
         self.scheduler = CheckScheduler(
             default_runners(programs=settings.enable_script_checks) if runners is None else runners,
             clock,

@@ -10,12 +10,15 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from raftreg.config import AccessSettings
+from raftreg.config.acl import AclTokens
 from raftreg.core import levels
 from raftreg.model import ServiceInstance
 from raftreg.schema.service_definition import ServiceDefinition
 from raftreg_agent.admission import NotAdmitted
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
+from tests.server.access_rig import token, turn_on
 
 #: A running agent may rename these files while they are copied.
 BEING_WRITTEN = shutil.ignore_patterns("*.tmp")
@@ -111,17 +114,51 @@ async def test_a_copied_data_directory_gets_an_id_of_its_own(
             assert again.local.node.id == made
 
 
-async def test_a_copy_with_the_same_name_is_told(tmp_path: Path, eventually: Any) -> None:
+async def test_a_copy_with_the_same_name_ends_and_leaves_the_original_alone(
+    tmp_path: Path, eventually: Any
+) -> None:
     """Name and id are those of this host, so only the address shows that there are two."""
     async with (
         registry() as found,
         running(agent_of(found, data_dir=str(tmp_path / "a"))) as first,
     ):
-        await eventually(lambda: first.local.lease.renewals_total)
+        await eventually(lambda: first.local.lease.renewals_total >= 2)
         shutil.copytree(tmp_path / "a", tmp_path / "b", ignore=BEING_WRITTEN)
         copy = agent_of(found, data_dir=str(tmp_path / "b"), bind="127.0.0.2")
-        with capture_logs() as logs:
-            async with running(copy):
-                await eventually(lambda: [row for row in logs if row.get("remedy")])
-        told = next(row for row in logs if row.get("remedy"))
-        assert (told["event"], told["node"]) == ("node_address_overwritten", "n1")
+        with pytest.RaisesGroup(NotAdmitted, flatten_subgroups=True) as refused:
+            async with running(copy, leave=True) as second:
+                await eventually(lambda: False)
+        assert "a copy of 'n1' at 127.0.0.1" in str(refused.value.exceptions[0])
+        assert second.local.registrar.syncs_total == 0
+        assert found.machine.state.catalog.nodes["n1"].address == "127.0.0.1"
+        await eventually(lambda: "host_cloned" in [row.code for row in first.local.problems.all()])
+
+
+async def test_a_host_that_has_moved_is_no_copy(tmp_path: Path, eventually: Any) -> None:
+    async with registry() as found:
+        nodes = found.machine.state.catalog.nodes
+        for address in ("127.0.0.1", "127.0.0.2"):
+            async with running(agent_of(found, data_dir=str(tmp_path), bind=address)) as app:
+                await eventually(lambda app=app: app.local.lease.renewals_total >= 2)
+                await eventually(lambda address=address: nodes["n1"].address == address)
+
+
+async def test_a_copy_with_a_name_and_a_token_of_its_own_takes_a_new_id(
+    tmp_path: Path, eventually: Any
+) -> None:
+    """Its token can neither see nor replace the node that has its id."""
+
+    async def settings(node: str) -> Any:
+        rules = f'node "{node}" {{ policy = "write" }} service_prefix "" {{ policy = "read" }}'
+        acl = AccessSettings(tokens=AclTokens(agent=await token(found, rules)))
+        return agent_of(found, node=node, data_dir=str(tmp_path / node), acl=acl)
+
+    async with registry(acl=AccessSettings(enabled=True)) as found:
+        await turn_on(found)
+        nodes = found.machine.state.catalog.nodes
+        async with running(await settings("n1")):
+            await eventually(lambda: "n1" in nodes)
+            shutil.copytree(tmp_path / "n1", tmp_path / "n2", ignore=BEING_WRITTEN)
+            async with running(await settings("n2")):
+                await eventually(lambda: "n2" in nodes)
+                assert nodes["n1"].id != nodes["n2"].id

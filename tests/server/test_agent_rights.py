@@ -169,3 +169,15 @@ async def test_the_leader_keeps_a_limited_part_of_reported_denials(api):
     assert max(len(str(value)) for row in rows for value in row.values()) == TEXT_CHARS_MAX
     data = encode_report([msgspec.structs.replace(short, times=2**70)])
     assert (await api.ask("PUT", "/v1/internal/denials", data=data, **by(MANAGEMENT)))[0] == 400
+
+
+async def test_only_the_host_of_a_server_may_name_its_http_address(api):
+    """Agents send their tokens there."""
+    await api.register("s1", "db")
+    await turn_on(api)
+    secret = await token(api, 'service_prefix "" { policy = "write" }')
+    for meta, expected in (("other", 200), ("raftreg-http", 403), ("raftreg-https", 403)):
+        service = {"Service": "consul", "Meta": {meta: "10.6.6.6:8500"}}
+        body = {"Node": "s1", "Address": "10.0.0.1", "SkipNodeUpdate": True, "Service": service}
+        status, text, _ = await api.ask("PUT", "/v1/catalog/register", json=body, **by(secret))
+        assert status == expected, text

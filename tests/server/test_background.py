@@ -52,6 +52,7 @@ OF_BOTH = (
 OF_AGENTS = (
     "raftreg_agent.host_rights:HostRights.report",
     "raftreg_agent.saved_view:SavedView.run",
+    "raftreg_agent.servers:ServerFinder.run",
     "raftreg_agent.view:CatalogView.run",
 )
 EXTERNAL = ExternalCheckSettings(enabled=True)

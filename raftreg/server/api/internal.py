@@ -38,7 +38,7 @@ from raftreg.schema.node_sync import NodeSyncReply, NodeSyncRequest
 from raftreg.schema.servers import HTTP_META, HTTPS_META, IDENTITY_PATH, Identity, ListedServer
 from raftreg.schema.view_frames import DECIDES, frame
 from raftreg.server.api.base import Context, Endpoints, read_body
-from raftreg.server.expiry.renewals import BATCH_MAX, Renewal
+from raftreg.server.expiry.renewals import BATCH_MAX, NodeRenewal, Renewal, RenewalResponse
 from raftreg.server.sync_permissions import FindDenial, permitted
 
 BEAT_S = 1.0
@@ -87,6 +87,12 @@ class Internal(Endpoints):
                 told = (Resource.SESSION, session_id)  # its node may be hidden
                 authorization_of(request).require(Resource.SESSION, session.node, Level.WRITE, told)
         answer = await self._context.renewals.renew(renewal)
+        return Reply(dumps(self._renewal_json(request, renewal, answer)))
+
+    def _renewal_json(
+        self, request: web.Request, renewal: Renewal, answer: RenewalResponse
+    ) -> dict[str, Any]:
+        """Build the response to a renewal. `orders`, `twins` and `id_taken` are for agents."""
         # The response may cover more leases, since renewals are sent in batches.
         unknown = "unknown"
         body_out: dict[str, Any] = {
@@ -97,7 +103,19 @@ class Internal(Endpoints):
         orders = [order for claim in renewal.nodes for order in answer.orders.get(claim.name, ())]
         if orders:
             body_out["orders"] = msgspec.to_builtins(orders)
-        return Reply(dumps(body_out))
+        for claim in renewal.nodes:
+            if claim.name in answer.twins:
+                body_out["twins"] = msgspec.to_builtins(answer.twins[claim.name])
+            elif body_out["nodes"][claim.name] == unknown and self._is_id_taken(request, claim):
+                body_out["id_taken"] = True
+        return body_out
+
+    def _is_id_taken(self, request: web.Request, claim: NodeRenewal) -> bool:
+        """Return whether the id in a renewal is that of a node which the caller may not replace."""
+        holder = self._context.machine.state.catalog.node_by_id(claim.id) if claim.id else None
+        return holder is not None and not authorization_of(request).has(
+            Resource.NODE, holder.name, Level.WRITE
+        )
 
     @undocumented(needs=BY_HANDLER)
     async def node_sync(self, request: web.Request) -> Reply:

@@ -25,6 +25,7 @@ from raftreg.core.digest import node_digest
 from raftreg.core.effort import effort
 from raftreg.core.lease import LeaseTable, forget_after_s
 from raftreg.core.state import State
+from raftreg.core.twins import Twins, TwinWatch
 from raftreg.errors import NoLeader, RaftregError, UnknownOutcome
 from raftreg.model import SERF_HEALTH, Session, Status
 from raftreg.raft.api import ReplicaAPI, Role
@@ -81,6 +82,7 @@ class Leases:
         #: Critical nodes, with the time of their removal.
         self._dead = LeaseTable()
         self._digests: dict[str, str] = {}
+        self._twins = TwinWatch(clock.monotonic())
         self._pending = PendingExpiries()
         self.timer = ExpiryTimer(clock)
         self.expired_nodes = 0
@@ -131,6 +133,7 @@ class Leases:
             }
         self._nodes.promote(nodes, now)
         self._dead.promote(dead, now)
+        self._twins = TwinWatch(now)
         self._sessions.promote(sessions, now)
         self._pending.clear()
         self.timer.wake()
@@ -170,6 +173,7 @@ class Leases:
             self._dead.renew(name, after_s, now)
         if status is None:
             self._node_ttls_s.pop(name, None)
+            self._twins.forget(name)
 
     def _follow_session(self, session_id: str) -> None:
         """Update the lease of a session that was created or destroyed."""
@@ -215,7 +219,17 @@ class Leases:
                 for session in renewal.sessions
             },
             index=state.index,
+            twins={node.name: twins for node in renewal.nodes if (twins := self._twins_of(node))},
         )
+
+    def _twins_of(self, renewal: NodeRenewal) -> Twins | None:
+        """Record the address in a renewal; return it with the other one if there are two."""
+        node = self._machine.state.catalog.nodes.get(renewal.name)
+        if node is None or node.id != renewal.id:
+            return None
+        ttl_s = self._node_ttls_s.get(node.name, self._node_ttl_s)
+        now_s = self._clock.monotonic()
+        return self._twins.observe(node.name, node.address, renewal.address, ttl_s, now_s)
 
     def _extend(self, renewal: Renewal) -> None:
         """Start the terms of these leases again, except for nodes that belong to another agent."""

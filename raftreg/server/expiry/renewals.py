@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
+from raftreg.core.twins import Twins
 from raftreg.errors import NotProposed, RaftregError
 from raftreg.mesh.chaos.orders import HostReport, Order
 from raftreg.server.leader_channel import LeaderChannel, LeaderRequest
@@ -22,6 +23,7 @@ BATCH_MAX = 2_000  #: renewals in one request to the leader
 WAITING_MAX = 50_000
 RESPONSE_TIMEOUT_S = 2.0  #: less than an agent waits, so that it gets the leader's error
 REQUESTS_MAX = 4
+ADDRESS_CHARS_MAX = 512
 
 LeaseStatus = Literal["ok", "sync", "unknown"]
 
@@ -35,6 +37,7 @@ class NodeRenewal(msgspec.Struct, frozen=True):
         digest: Hash of the rows that the agent believes to be registered (`raftreg.core.digest`).
         ttl_s: Requested term of the lease, in seconds.
         chaos: What the host agrees to; None: to no chaos experiments.
+        address: Address of the host; "" from an earlier version.
     """
 
     name: str
@@ -42,6 +45,7 @@ class NodeRenewal(msgspec.Struct, frozen=True):
     digest: str = ""
     ttl_s: float = 3.0
     chaos: HostReport | None = None
+    address: Annotated[str, msgspec.Meta(max_length=ADDRESS_CHARS_MAX)] = ""
 
 
 class Renewal(msgspec.Struct, frozen=True):
@@ -63,12 +67,14 @@ class RenewalResponse(msgspec.Struct, frozen=True):
         sessions: By id: the session exists.
         index: Registry index of the leader.
         orders: Faults that hosts must carry out now, by name of the node. Missing: none.
+        twins: Nodes whose lease is renewed from two addresses, by name.
     """
 
     nodes: dict[str, LeaseStatus] = {}
     sessions: dict[str, bool] = {}
     index: int = 0
     orders: dict[str, tuple[Order, ...]] = {}
+    twins: dict[str, Twins] = {}
 
 
 RENEW: Final = LeaderRequest(b"", Renewal, RenewalResponse)
