@@ -37,6 +37,10 @@ ENTRY_BYTES_MAX: Final = 256 * 1024
 _TENANCY: Final = ("Namespace", "Partition")
 #: Proxies treat `udp` as TCP.
 _PROTOCOLS: Final = ("tcp", "udp", "http", "http2", "grpc")
+#: Kinds whose `Status` Consul computes. Its clients send the field back.
+_WITH_STATUS: Final = ("api-gateway", "http-route", "tcp-route")
+#: Consul's names in the TLS settings of an API gateway, and those of all other kinds.
+_TLS_NAMES: Final = {"minversion": "TLSMinVersion", "maxversion": "TLSMaxVersion"}
 
 
 def config_entry(obj: object, *, kind: str = "") -> ConfigEntry:
@@ -57,6 +61,10 @@ def config_entry(obj: object, *, kind: str = "") -> ConfigEntry:
     name = str(named.get("name") or ONLY_NAMES.get(found, ""))
     if not name:
         raise InvalidRequest(f"Request decoding failed: {found}: Name is required")
+    if found in _WITH_STATUS:
+        obj = {key: value for key, value in obj.items() if fold(key) != "status"}
+    if found == "api-gateway":
+        obj = _with_tls_names(obj, ("listeners", "tls"))
     try:
         with pattern_budget(ENTRY_INSTRUCTIONS_MAX):
             body = typed(KINDS[found], {**obj, **({} if "kind" in named else {"Kind": found})})
@@ -106,6 +114,20 @@ def _kind(value: object) -> str:
             "Request decoding failed: Payload does not contain a Kind key at the top level"
         )
     return known_kind(value)
+
+
+def _with_tls_names(value: Any, path: tuple[str, ...]) -> Any:
+    """Return a value in which the objects at a path of folded names have `_TLS_NAMES`."""
+    if isinstance(value, list):
+        return [_with_tls_names(item, path) for item in value]
+    if not isinstance(value, dict):
+        return value
+    if not path:
+        return {_TLS_NAMES.get(fold(key), key): item for key, item in value.items()}
+    return {
+        key: _with_tls_names(item, path[1:]) if fold(key) == path[0] else item
+        for key, item in value.items()
+    }
 
 
 def _normalize(kind: str, body: dict[str, Any]) -> None:
