@@ -31,6 +31,8 @@ class ProbeTls:
         # Python 3.13 sets this flag by default. It refuses CA certificates without keyUsage, which
         # `openssl req -x509` makes.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        # SSL_CERT_FILE may hold an intermediate CA. Python 3.13 sets this flag itself.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if not verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
