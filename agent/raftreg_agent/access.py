@@ -9,7 +9,6 @@ from typing import Final
 
 import structlog
 
-from raftreg.client.api import RegistryClient
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import ANONYMOUS_SECRET, Mode
 from raftreg.core.access.rights import Level, Resource
@@ -31,8 +30,6 @@ REFRESH_S: Final = 1.0
 #: Time after which a token of DNS that does not exist is logged.
 UNKNOWN_S: Final = 10.0
 _SHOWN_BY_DNS: Final = (Resource.SERVICE, Resource.NODE)
-DENIALS_PATH: Final = "/v1/internal/denials"
-REPORT_EVERY_S: Final = 30.0
 
 log = structlog.get_logger(__name__)
 
@@ -208,13 +205,3 @@ class DnsIdentity:
                 self._was_denied = True
                 missing = Missing(resource, name, Level.READ)
                 self._authorizer.denials.count(self._principal(), "dns", missing)
-
-
-async def report_denials(authorizer: Authorizer, client: RegistryClient) -> None:
-    """Send the denials of this process to the leader every `REPORT_EVERY_S`, until cancelled."""
-    while True:
-        await asyncio.sleep(REPORT_EVERY_S)
-        if authorizer.denials.all():
-            with contextlib.suppress(RaftregError):  # the next report contains them again
-                report = authorizer.denials.report()
-                await client.request("PUT", DENIALS_PATH, data=report)

@@ -51,7 +51,7 @@ def _not_admitted(local: LocalAgent) -> Problem | None:
     if admission.obstacle:
         return Problem(
             "name_in_use",
-            f"{node} is not registered: {admission.obstacle}.",
+            f"This host is not registered: {admission.obstacle}.",
             "Stop one of the two agents, or give this one another --node.",
         )
     if admission.refusal is not None:
@@ -95,6 +95,9 @@ def _cut_off(local: LocalAgent, view: CatalogView | None) -> Problem | None:
             "Start the missing servers." if lacks_leader else _READ_THE_LOG,
             public=True,
         )
+    if not lease.held:
+        fact = f"{node} has no lease yet: {_NOT_FOUND}."
+        return Problem("lease_not_renewed", fact, "Ask again in a few seconds.", public=True)
     if syncs.lasted_s > LASTING_S:
         return Problem(
             "changes_not_synced",

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from random import SystemRandom
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 import click
 import msgspec
@@ -48,6 +48,14 @@ _TLS_OPTIONS: Final = {
 }
 
 
+class Connect(Protocol):
+    """Creates a client with the token and the time limit of a command."""
+
+    def __call__(self, addresses: Sequence[str], /, *, tls: ClientTls = ...) -> RegistryClient:
+        """Create a client for some addresses; by default with the TLS of the command."""
+        ...
+
+
 class Call(msgspec.Struct, frozen=True):
     """Context of a running command.
 
@@ -56,12 +64,14 @@ class Call(msgspec.Struct, frozen=True):
         output: Format of the output.
         addresses: The addresses that were given.
         connect: Creates a client for other addresses, with the same token and time limit.
+        tls: Options for HTTPS, from the command line and the environment.
     """
 
     client: RegistryClient
     output: Output
     addresses: tuple[str, ...]
-    connect: Callable[[Sequence[str]], RegistryClient]
+    connect: Connect
+    tls: TlsOptions = TlsOptions(enabled=False)
 
     async def get(self, path: str, **params: ParamValue) -> Any:
         """Send a GET request and return the JSON of the response."""
@@ -186,7 +196,8 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
         addresses: str = options.pop("addresses")
         timeout_s: float = options.pop("timeout_s")
         token = _token(options.pop("token"), options.pop("token_file"))
-        tls = _tls(options)
+        tls_options = _tls(options)
+        tls = client_tls(tls_options)
         context = click.get_current_context()
         if tls.enabled and context.get_parameter_source("addresses") is ParameterSource.DEFAULT:
             addresses = HTTPS_ADDR_DEFAULT
@@ -213,7 +224,8 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
                 connect(servers) as client,
                 explained(client, context.meta, has_token=bool(token)),
             ):
-                return await command(Call(client, output, servers, connect), *args, **options)
+                call = Call(client, output, servers, connect, tls_options)
+                return await command(call, *args, **options)
 
         if code := process.run(connected()):
             sys.exit(code)
@@ -245,11 +257,11 @@ def _tls_options(command: F) -> F:
     return command
 
 
-def _tls(options: dict[str, Any]) -> ClientTls:
-    """Remove the options for HTTPS, and return the TLS of the client. They override variables."""
+def _tls(options: dict[str, Any]) -> TlsOptions:
+    """Remove the options for HTTPS, and return them. They override variables."""
     found = {field: options.pop(name) for name, field in _TLS_OPTIONS.items()}
     given = {field: value for field, value in found.items() if value}
-    return client_tls(msgspec.structs.replace(TlsOptions.from_environment(), **given))
+    return msgspec.structs.replace(TlsOptions.from_environment(), **given)
 
 
 def _token(token: str | None, file: Path | None) -> str:

@@ -114,10 +114,6 @@ class Denials:
             if last_ms > since_ms
         ]
 
-    def report(self) -> bytes:
-        """Return the denials as the JSON that `read_report` reads."""
-        return encode_report(self.all())
-
 
 def lasting_denial(principal: Principal, source: str, missing: Missing) -> Denial:
     """Return a lasting denial. The server that gets the report sets its time."""
@@ -133,7 +129,7 @@ def lasting_denial(principal: Principal, source: str, missing: Missing) -> Denia
 
 
 def encode_report(denials: Iterable[Denial]) -> bytes:
-    """Encode denials as JSON."""
+    """Encode denials as the JSON that `read_report` reads."""
     return msgspec.json.encode(list(denials))
 
 

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import psutil
 
 from raftreg.client.retry import base_url
+from raftreg.client.tls import client_tls
 from raftreg.config import (
     AgentSettings,
     ServerSettings,
@@ -37,6 +38,7 @@ from raftreg_cli.doctor.facts import (
 from raftreg_cli.doctor.remote import Dns, Report
 from raftreg_cli.listener import check_listener
 from raftreg_cli.status.command import servers
+from raftreg_cli.status.host import HostProblem, HostReport, host_report
 from raftreg_cli.status.report import Member
 
 _NO_SETTINGS: Final = Unknown("name the settings file with --config")
@@ -54,13 +56,15 @@ async def collect(call: Call, settings: SettingsFile | None) -> Facts:
         Unreachable: No process answers, and there are no settings to check.
     """
     try:
-        await check_listener(call.addresses, CONNECT_S_MAX)
+        await check_listener(call.addresses, CONNECT_S_MAX, client_tls(call.tls))
     except Unreachable as error:
         if settings is None:
             raise
         return _offline(settings, Unknown(error.message), call.client.clock.wall())
     report = await remote.ask(call.client)
-    members = await servers(call)
+    own = await host_report(call.client)
+    is_cut_off = own is not None and own.lacks_servers
+    members = () if is_cut_off else await servers(call)
     url = call.client.last_good or base_url(call.addresses[0])
     others = await _ask_others(call, report, members)
     away = None if _is_here(url) else Unknown(f"run the command on {urlsplit(url).hostname}")
@@ -68,8 +72,9 @@ async def collect(call: Call, settings: SettingsFile | None) -> Facts:
     return Facts(
         now_s=call.client.clock.wall(),
         process=report.process,
+        problems=_problems(own, report),
         settings=settings or _NO_SETTINGS,
-        access=await access_of(call.client),
+        access=Unknown("no server answers") if is_cut_off else await access_of(call.client),
         servers=members or Unknown("no server answers, or the token lacks operator:read"),
         others=tuple(each.process for each in others),
         clocks=_clocks([report, *others]),
@@ -81,6 +86,13 @@ async def collect(call: Call, settings: SettingsFile | None) -> Facts:
     )
 
 
+def _problems(found: HostReport | None, report: Report) -> tuple[HostProblem, ...] | Unknown:
+    """Return the problems that the process lists, if it lists any or the list is complete."""
+    if found is not None and (found.problems or found.complete):
+        return found.problems
+    return report.problems
+
+
 def _offline(settings: SettingsFile, missing: Unknown, now_s: float) -> Facts:
     """Return the facts about a host whose process does not run."""
     found = settings.settings
@@ -88,6 +100,7 @@ def _offline(settings: SettingsFile, missing: Unknown, now_s: float) -> Facts:
     return Facts(
         now_s=now_s,
         process=missing if found is None else _process_of(found),
+        problems=missing,
         settings=settings,
         access=_access_of(found) or missing,
         servers=missing,

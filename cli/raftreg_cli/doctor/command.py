@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 import click
+import msgspec
+from click.core import ParameterSource
 
-from raftreg.config import env_name
+from raftreg.client.retry import base_url
+from raftreg.client.tls import client_tls
+from raftreg.config import AgentSettings, ServerSettings, env_name
 from raftreg_cli.call import Call, with_patient_client
 from raftreg_cli.doctor import report, services
 from raftreg_cli.doctor.checks import ALL
@@ -46,16 +51,38 @@ async def doctor(call: Call, config_file: Path | None, service: str | None) -> i
     sudo raftreg doctor --config /etc/raftreg/server.toml  # its files, too
     raftreg doctor --services                              # what would not survive a failure
 
-    With --config the process need not run. Without a token that may read everything, the output
-    says which checks were not made. Exit code 1 if there is a problem or nothing could be checked;
-    warnings leave it at 0.
+    With --config the process need not run, and address and certificates come from that file.
+    Without a token that may read everything, the output says which checks were not made. Exit code
+    1 if there is a problem or nothing could be checked; warnings leave it at 0.
     """  # noqa: D301  # click reads the \b
     if service is not None:
         return await _check_services(call, service)
     has_settings = config_file is not None or env_name("data_dir") in os.environ
     settings = settings_of(config_file, os.environ) if has_settings else None
-    facts = await collect(call, settings)
+    if settings is None or settings.settings is None:
+        facts = await collect(call, settings)
+    else:
+        call = _as_in(settings.settings, call)
+        async with call.client:
+            facts = await collect(call, settings)
     return _show(call, facts.process, diagnose(facts, ALL))
+
+
+def _as_in(settings: ServerSettings | AgentSettings, call: Call) -> Call:
+    """Return a call with a new client, for the address and with the certificates in the settings.
+
+    Options and variables take precedence. Files that this user can't read are left out.
+    """
+    files, tls = settings.tls, call.tls
+    if not (tls.ca_file or tls.ca_path) and os.access(files.ca_file, os.R_OK):
+        tls = msgspec.structs.replace(tls, ca_file=files.ca_file)
+    if not tls.client_cert and os.access(files.key_file, os.R_OK):
+        tls = msgspec.structs.replace(tls, client_cert=files.cert_file, client_key=files.key_file)
+    addresses = call.addresses
+    if click.get_current_context().get_parameter_source("addresses") is ParameterSource.DEFAULT:
+        addresses = (base_url(settings.local_http),)
+    connect = partial(call.connect, tls=client_tls(tls))
+    return Call(connect(addresses), call.output, addresses, connect, tls)
 
 
 async def _check_services(call: Call, service: str) -> int:

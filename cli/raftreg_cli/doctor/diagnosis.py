@@ -22,7 +22,7 @@ class Severity(enum.Enum):
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """A fault, with its consequence and its remedy; whole sentences."""
+    """A fault, with its consequence and its remedy: whole sentences, or "" if `what` tells it."""
 
     what: str
     why: str

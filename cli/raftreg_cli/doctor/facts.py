@@ -8,6 +8,7 @@ from typing import TypeVar
 import msgspec
 
 from raftreg.config import AgentSettings, ServerSettings, is_loopback
+from raftreg_cli.status.host import HostProblem
 from raftreg_cli.status.report import Member
 
 
@@ -43,7 +44,6 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
         http: Listeners of the HTTP API.
         data_dir: Its data directory; "" if unknown.
         feature_level: Feature level of the cluster; None on agents.
-        is_registered: Its host has a lease, and the registry has all its services; None if unknown.
         zone: Zone of the host in its metadata; "" for none.
         files_max: Number of files that the process may have open; None if unknown.
         files_open: Number of files that it has open; None if unknown.
@@ -57,7 +57,6 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
     http: tuple[Listener, ...] = ()
     data_dir: str = ""
     feature_level: int | None = None
-    is_registered: bool | None = None
     zone: str = ""
     files_max: int | None = None
     files_open: int | None = None
@@ -180,6 +179,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         now_s: Seconds since the Unix epoch.
+        problems: Those that the process reports about its host.
         servers: The members of the cluster.
         others: The other servers that are alive.
         clocks: Clocks of the servers and of the host in question.
@@ -189,6 +189,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
     now_s: float
     process: Process | Unknown
+    problems: tuple[HostProblem, ...] | Unknown
     settings: SettingsFile | Unknown
     access: Access | Unknown
     servers: tuple[Member, ...] | Unknown

@@ -231,11 +231,13 @@ async def look_up(address: str, port: int, domain: str) -> NameLookup:
 
 
 async def _answer(resolver: dns.asyncresolver.Resolver, name: str) -> Answer:
-    """Ask a resolver for the IPv4 address of a name."""
-    try:
-        await resolver.resolve(f"{name}.", "A", lifetime=_LOOKUP_S)
-    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
-        return Answer.MISSING
-    except (dns.exception.DNSException, OSError):
-        return Answer.SILENT
-    return Answer.FOUND
+    """Ask a resolver for an address of a name, of either IP family."""
+    for kind in ("A", "AAAA"):
+        try:
+            await resolver.resolve(f"{name}.", kind, lifetime=_LOOKUP_S)
+        except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+            continue
+        except (dns.exception.DNSException, OSError):
+            return Answer.SILENT
+        return Answer.FOUND
+    return Answer.MISSING

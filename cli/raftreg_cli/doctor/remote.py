@@ -16,6 +16,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.http import Response
 from raftreg.errors import RaftregError
 from raftreg_cli.doctor.facts import Disk, Listener, Process, Unknown
+from raftreg_cli.status.host import HostProblem, problems_in_stats
 
 #: Time limit for one request.
 ANSWER_S: Final = 3.0
@@ -35,10 +36,12 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """Facts that one process tells. Each may be `Unknown`, if the token does not suffice.
 
     Attributes:
+        problems: Those that even an earlier version tells, in its statistics.
         clock_ahead_s: Seconds by which its clock is ahead of this host's; None if unknown.
     """
 
     process: Process | Unknown
+    problems: tuple[HostProblem, ...] | Unknown
     disk: Disk | Unknown
     dns: Dns | Unknown
     clock_ahead_s: float | None
@@ -57,6 +60,7 @@ async def ask(client: RegistryClient) -> Report:
     body: dict[str, Any] = itself.json(dict[str, Any])
     return Report(
         process=process_of(body, values),
+        problems=problems_in_stats(body),
         disk=host if isinstance(host, Unknown) else disk_of(host.json(dict[str, Any])),
         dns=_dns(body),
         clock_ahead_s=_ahead_s(itself.headers, began_s, ended_s),
@@ -66,7 +70,7 @@ async def ask(client: RegistryClient) -> Report:
 def nothing(reason: str) -> Report:
     """Return the report of a process that could not be asked."""
     missing = Unknown(reason)
-    return Report(process=missing, disk=missing, dns=missing, clock_ahead_s=None)
+    return Report(process=missing, problems=missing, disk=missing, dns=missing, clock_ahead_s=None)
 
 
 async def _get(client: RegistryClient, path: str, **params: str) -> Response | Unknown:
@@ -89,7 +93,6 @@ def process_of(body: Mapping[str, Any], metrics: Mapping[str, float]) -> Process
     data_dir = str(settings.get("DataDir", ""))
     stats = body.get("Stats") or {}
     level = (stats.get("raft") or {}).get("feature_level")
-    agent = stats.get("agent") or {}
     return Process(
         node=str(config["NodeName"]),
         is_server=is_server,
@@ -98,7 +101,6 @@ def process_of(body: Mapping[str, Any], metrics: Mapping[str, float]) -> Process
         # A server's settings name the directory above that of its agent.
         data_dir=str(Path(data_dir).parent) if is_server and data_dir else data_dir,
         feature_level=None if level is None else int(level),
-        is_registered=agent.get("lease_held") == agent.get("synced") == "true",
         zone=str((body.get("Meta") or {}).get("zone", "")),
         files_max=_whole(metrics.get("process_max_fds")),
         files_open=_whole(metrics.get("process_open_fds")),

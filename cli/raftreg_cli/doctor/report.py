@@ -23,8 +23,10 @@ def lines(process: Process | Unknown, results: Sequence[Result]) -> Iterator[str
     for name, finding in found:
         yield ""
         yield f"{finding.severity.value.upper()}  {finding.what}  [{name}]"
-        yield f"  Why:  {finding.why}"
-        yield f"  Fix:  {finding.fix}"
+        if finding.why:
+            yield f"  Why:  {finding.why}"
+        if finding.fix:
+            yield f"  Fix:  {finding.fix}"
     skipped: dict[str, list[str]] = {}
     for each in results:
         if each.skipped:

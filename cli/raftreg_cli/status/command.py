@@ -14,13 +14,14 @@ import msgspec
 from raftreg.client.http import Response
 from raftreg.client.options import flag
 from raftreg.durations import parse_duration
-from raftreg.errors import InvalidRequest, RaftregError
+from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.model import SERF_HEALTH
 from raftreg.quota import StoreUsage
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.output import coloured, printable
 from raftreg_cli.status import report as status_report
-from raftreg_cli.status.report import FailingCheck, Member, Observation
+from raftreg_cli.status.host import HostReport, host_report, problems_in_stats
+from raftreg_cli.status.report import FailingCheck, Failure, Member, Observation
 
 _OUTPUT_CHARS_MAX: Final = 100
 _MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance")
@@ -34,7 +35,8 @@ _WORST_FIRST: Final = {"critical": 0, "warning": 1}
 async def status(call: Call) -> int:
     """Show the state of the registry: leader, servers, hosts, failing checks, clock, disk.
 
-    Works with a server or an agent, also without a leader. Exit code 0 without problems, 1 with
+    Works with a server or an agent, also without a leader. Whatever keeps that host or its services
+    out of discovery is a problem. Exit code 0 without problems, 1 with
     problems, 6 without a leader.
     """
     seen = await _observe(call)
@@ -47,8 +49,43 @@ async def status(call: Call) -> int:
 
 
 async def _observe(call: Call) -> Observation:
-    """Request all parts at once; a part that fails is left empty."""
-    own = await call.client.agent.self()
+    """Ask for the state; only for the host's problems if the token can't be checked.
+
+    Raises:
+        Forbidden: The token is refused, and the host has no problem that explains it.
+    """
+    report = await host_report(call.client)
+    if report is None:
+        return await _observe_all(call, await call.client.agent.self(), None)
+    try:
+        # A process that can't check tokens waits for a leader first.
+        limit_s = call.client.timeout_s if report.complete else _PART_S_MAX
+        own = await call.client.request("GET", "/v1/agent/self", deadline_s=limit_s, repeat_s=0.0)
+    except RaftregError as error:
+        if isinstance(error, Forbidden) and not report.problems:
+            raise
+        return Observation(
+            asked=report.node,
+            is_server=report.server,
+            leader_address="" if report.lacks_servers else await _leader_address(call),
+            own_problems=report.problems,
+            failure=Failure(error.message, error.exit_code),
+        )
+    if not report.complete:  # the token has reached the process meanwhile
+        report = await host_report(call.client)
+    return await _observe_all(call, own.json(), report)
+
+
+async def _observe_all(
+    call: Call, own: Mapping[str, Any], report: HostReport | None
+) -> Observation:
+    """Request all other parts at once; a part that fails is left empty.
+
+    Args:
+        call: Context of the command.
+        own: Response of `/v1/agent/self`.
+        report: Problems of that host; None if it is too old to list them.
+    """
     async with asyncio.TaskGroup() as group:
         tasks = [
             group.create_task(_get(call, path, stale=stale))
@@ -73,6 +110,8 @@ async def _observe(call: Call) -> Observation:
         is_server=bool(known.get("Server")),
         version=str((own.get("Stats") or {}).get("raftreg", {}).get("version", "")),
         servers=tuple(_with_lease(server, silent) for server in members.result()),
+        leader_address=_json(leader, ""),
+        own_problems=problems_in_stats(own) if report is None else report.problems,
         hosts=len(_json(nodes, [])),
         silent_hosts=silent,
         services=len(_json(names, {})),
@@ -83,6 +122,11 @@ async def _observe(call: Call) -> Observation:
         clock_ahead_s=ahead_s,
         clock_of=clock_of,
     )
+
+
+async def _leader_address(call: Call) -> str:
+    """Return the Raft address of the leader; "" if there is none, or no server answers."""
+    return str(_json(await _get(call, "/v1/status/leader"), ""))
 
 
 async def servers(call: Call) -> tuple[Member, ...]:
@@ -142,6 +186,8 @@ def _member(server: Mapping[str, Any]) -> Member:
         contact_s=contact_s,
         disk_free=server["DiskFreeBytes"] / disk_bytes if disk_bytes else None,
         store=_store(server),
+        copies_at=tuple(server.get("CopiesAt") or ()),
+        replacement_at=str(server.get("ReplacementAt", "")),
     )
 
 

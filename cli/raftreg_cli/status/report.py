@@ -11,12 +11,24 @@ from raftreg.errors import NoLeader
 from raftreg.quota import WARNING_SHARE, StoreUsage
 from raftreg_cli.durations import duration_text
 from raftreg_cli.output import counted
+from raftreg_cli.status.host import HostProblem
 
 #: Time without contact after which a server counts as silent; heartbeats come every 0.1 s.
 SILENT_S: Final = 2.0
+#: Age from which the data on hosts and services no longer count as current.
+OLD_S: Final = 5.0
 CLOCK_OFF_S: Final = 5.0
 DISK_FREE_MIN: Final = 0.1
 PROBLEMS_MAX: Final = 15
+EMPTY_SERVER: Final = "was started again without its data, and can't vote."
+EMPTY_SERVER_REMEDY: Final = (
+    'Start it on its old data directory. If that is lost, see "A majority is gone for good" in '
+    "docs/operations.md."
+)
+COPY_REMEDY: Final = (
+    "Stop the copy. To make it a server of its own, move its `raft` directory away and give it "
+    "another name."
+)
 _LABEL_CHARS: Final = 10
 
 
@@ -27,6 +39,8 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
         contact_s: Seconds since the leader last heard from it; None: unknown.
         disk_free: Free share of its disk, 0 to 1; None: unknown.
         store: Size and quota of its store; None: unknown.
+        copies_at: Addresses of further live processes with its id.
+        replacement_at: Address of a server with its name and without its data; "" for none.
     """
 
     id: str
@@ -38,6 +52,8 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     contact_s: float | None = None
     disk_free: float | None = None
     store: StoreUsage | None = None
+    copies_at: tuple[str, ...] = ()
+    replacement_at: str = ""
 
 
 class FailingCheck(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,6 +71,13 @@ class FailingCheck(msgspec.Struct, frozen=True, kw_only=True):
         return f"{where} is {self.status} ({self.name}){reason}"
 
 
+class Failure(msgspec.Struct, frozen=True):
+    """The error of a host that tells nothing but its problems."""
+
+    message: str
+    exit_code: int
+
+
 class Observation(msgspec.Struct, frozen=True, kw_only=True):
     """State of the registry, as one of its servers or agents reports it.
 
@@ -63,6 +86,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         is_server: That host is a server, not an agent.
         version: Version of raftreg on that host; "" if unknown.
         servers: Servers of the cluster; empty when no server could be reached.
+        leader_address: Raft address of the leader, which needs no permission; "" for none.
+        own_problems: Problems that `asked` reports about its host.
+        failure: Why all that needs a permission is unknown; None if it is not.
         hosts: Number of hosts in the catalog.
         silent_hosts: Hosts whose agents do not renew their leases.
         services: Number of services.
@@ -79,6 +105,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     is_server: bool
     version: str = ""
     servers: tuple[Member, ...] = ()
+    leader_address: str = ""
+    own_problems: tuple[HostProblem, ...] = ()
+    failure: Failure | None = None
     hosts: int = 0
     silent_hosts: tuple[str, ...] = ()
     services: int = 0
@@ -91,12 +120,26 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def leader(self) -> str | None:
-        """Name of the leader; None when there is none."""
+        """Name of the leader, or its address if the servers are unknown; None without one."""
+        if not self.servers:
+            return self.leader_address or None
         return next((server.name for server in self.servers if server.leader), None)
+
+    @property
+    def is_current(self) -> bool:
+        """True if the data on hosts and services follow the leader."""
+        is_frozen = self.age_s > OLD_S or self.reports("view_frozen", "view_empty")
+        return self.leader is not None and not is_frozen
+
+    def reports(self, *codes: str) -> bool:
+        """Return whether the host reports a problem with one of these codes."""
+        return any(problem.code in codes for problem in self.own_problems)
 
 
 def exit_code(seen: Observation) -> int:
-    """Return 0 without problems, 1 with problems, 6 without a leader."""
+    """Return 0 without problems, 1 with problems, 6 without a leader, or the code of `failure`."""
+    if seen.failure is not None:
+        return seen.failure.exit_code
     if seen.leader is None:
         return NoLeader.exit_code
     return int(bool(problems(seen)))
@@ -104,8 +147,13 @@ def exit_code(seen: Observation) -> int:
 
 def problems(seen: Observation) -> list[str]:
     """Return a sentence for each problem, the worst first."""
+    own = [str(problem) for problem in seen.own_problems if not problem.warning]
+    if seen.failure is not None:
+        return own or [f"{seen.failure.message}."]
     return [
         *_cluster_problems(seen),
+        *own,
+        *_age_problems(seen),
         *_store_problems(seen),
         *_host_problems(seen),
         *(str(check) for check in seen.checks if check.status == "critical"),
@@ -117,17 +165,8 @@ def _cluster_problems(seen: Observation) -> Iterator[str]:
 
     If the cluster is unknown, only the reason for that.
     """
-    if not seen.servers and seen.is_server:
-        yield (
-            f"{seen.asked} belongs to no cluster yet: it waits for the number of servers that "
-            "--bootstrap-expect requires."
-        )
-        return
     if not seen.servers:
-        yield (
-            f"{seen.asked} can't reach a server: changes are refused. The data below is "
-            f"{duration_text(seen.age_s)} old."
-        )
+        yield from _without_servers(seen)
         return
     if seen.is_server and seen.asked not in {server.name for server in seen.servers}:
         yield (
@@ -149,10 +188,44 @@ def _cluster_problems(seen: Observation) -> Iterator[str]:
             f"{'is' if alive == 1 else 'are'} alive, {needed} are needed."
         )
     for server in seen.servers:
-        if not server.alive:
-            last = seen.leader is not None and server.voter and alive == needed
-            risk = " If one more server fails, changes are refused." if last else ""
-            yield f"Server {server.name} is {state(server)}.{risk}"
+        yield from _server_problems(seen, server, is_critical=server.voter and alive == needed)
+
+
+def _without_servers(seen: Observation) -> Iterator[str]:
+    """Yield why the servers are unknown, unless the host tells it itself."""
+    if seen.leader is not None:
+        yield "The servers can't be listed: the token lacks operator:read, or they are too slow."
+    elif seen.is_server and not seen.reports("no_leader"):
+        yield (
+            f"{seen.asked} belongs to no cluster yet: it waits for the number of servers that "
+            "--bootstrap-expect requires."
+        )
+    elif not seen.reports("no_server", "no_leader"):
+        yield (
+            f"{seen.asked} can't reach a server: changes are refused. The data below is "
+            f"{duration_text(seen.age_s)} old."
+        )
+
+
+def _server_problems(seen: Observation, server: Member, *, is_critical: bool) -> Iterator[str]:
+    """Yield the problems of a server. `is_critical`: the others are just a majority."""
+    if not server.alive and server.replacement_at and seen.leader is None:
+        yield f"Server {server.name} {EMPTY_SERVER} {EMPTY_SERVER_REMEDY}"
+    elif not server.alive:
+        last = seen.leader is not None and is_critical
+        risk = " If one more server fails, changes are refused." if last else ""
+        yield f"Server {server.name} is {state(server)}.{risk}"
+    for address in server.copies_at:
+        yield f"A copy of server {server.name} runs at {address}, and is refused. {COPY_REMEDY}"
+
+
+def _age_problems(seen: Observation) -> Iterator[str]:
+    """Yield that the data are old although there is a leader, unless the host tells it itself."""
+    if seen.leader is not None and seen.age_s > OLD_S and not seen.reports("view_frozen"):
+        yield (
+            f"The data of {seen.asked} are {duration_text(seen.age_s)} old: DNS and stale reads "
+            "give old answers. Its log tells why."
+        )
 
 
 def fullest_store(servers: Iterable[Member]) -> StoreUsage | None:
@@ -191,7 +264,9 @@ def _host_problems(seen: Observation) -> Iterator[str]:
 def lines(seen: Observation) -> Iterator[str]:
     """Yield the lines of the whole output."""
     found = problems(seen)
-    yield f"{counted(len(found), 'problem')}:" if found else "All is well."
+    warnings = sum(problem.warning for problem in seen.own_problems)
+    well = f"No problem, {counted(warnings, 'warning')}." if warnings else "All is well."
+    yield f"{counted(len(found), 'problem')}:" if found else well
     for problem in found[:PROBLEMS_MAX]:
         yield f"  - {problem}"
     if len(found) > PROBLEMS_MAX:
@@ -199,19 +274,32 @@ def lines(seen: Observation) -> Iterator[str]:
         yield f"  … and {more} more; `raftreg health --state critical` lists checks"
     yield ""
     yield _line("Leader", seen.leader or "none")
+    if seen.failure is None:
+        yield from _parts(seen)
+    elif seen.own_problems:
+        yield _line("Unknown", "all else, since the token can't be checked or lacks agent:read")
+    yield _line("Asked", ", ".join(_asked(seen)))
+
+
+def _parts(seen: Observation) -> Iterator[str]:
+    """Yield the lines about servers, hosts and services."""
     if seen.servers:
         alive = sum(server.alive for server in seen.servers)
         yield _line("Servers", f"{alive} of {len(seen.servers)} alive")
     width = max((len(server.name) for server in seen.servers), default=0)
     for server in seen.servers:
         yield _line("", f"{server.name:<{width}}  {state(server)}")
-    yield _line("Hosts", f"{seen.hosts - len(seen.silent_hosts)} of {seen.hosts} alive")
-    yield _line("Services", str(seen.services))
-    warnings = [str(check) for check in seen.checks if check.status == "warning"]
+    if seen.is_current:
+        yield _line("Hosts", f"{seen.hosts - len(seen.silent_hosts)} of {seen.hosts} alive")
+        yield _line("Services", str(seen.services))
+    else:
+        for label, count in (("Hosts", seen.hosts), ("Services", seen.services)):
+            yield _line(label, f"unknown; {count} in old data" if count else "unknown")
+    warnings = [str(problem) for problem in seen.own_problems if problem.warning]
+    warnings += [str(check) for check in seen.checks if check.status == "warning"]
     for label, texts in (("Warnings", warnings), ("Paused", seen.maintenance)):
         for number, text in enumerate(texts[:PROBLEMS_MAX]):
             yield _line("" if number else label, text)
-    yield _line("Asked", ", ".join(_asked(seen)))
 
 
 def _asked(seen: Observation) -> Iterator[str]:
@@ -232,6 +320,8 @@ def _clock(ahead_s: float) -> str:
 
 def state(server: Member) -> str:
     """Describe the state and role of a server."""
+    if not server.alive and server.replacement_at:
+        return "started without its data"
     if not server.alive:
         known = server.contact_s is not None
         return f"silent for {duration_text(server.contact_s or 0)}" if known else "silent"
@@ -249,6 +339,7 @@ def shape(seen: Observation) -> dict[str, Any]:
     return {
         "ok": exit_code(seen) == 0,
         "problems": problems(seen),
+        "host_problems": [msgspec.structs.asdict(problem) for problem in seen.own_problems],
         "leader": seen.leader,
         "servers": msgspec.to_builtins(list(seen.servers)),
         "hosts": {"total": seen.hosts, "silent": seen.silent_hosts},
@@ -256,6 +347,7 @@ def shape(seen: Observation) -> dict[str, Any]:
         "checks": [msgspec.structs.asdict(check) for check in seen.checks],
         "maintenance": seen.maintenance,
         "age_s": seen.age_s,
+        "current": seen.is_current and seen.failure is None,
         "asked": {
             "name": seen.asked,
             "server": seen.is_server,

@@ -30,6 +30,7 @@ from raftreg_cli.doctor.facts import (
     Unknown,
 )
 from raftreg_cli.doctor.report import exit_code, lines, shape
+from raftreg_cli.status.host import HostProblem
 from raftreg_cli.status.report import Member
 
 _DAY_S = 86_400.0
@@ -43,7 +44,6 @@ def _process(node: str, zone: str, **more: Any) -> Process:
         version=build(),
         http=(Listener("https", "10.0.0.1", 8501), Listener("http", "127.0.0.1", 8500)),
         feature_level=levels.NEWEST,
-        is_registered=True,
         zone=zone,
         files_max=65_536,
         files_open=40,
@@ -65,6 +65,7 @@ _SETTINGS = ServerSettings(
 _WELL = Facts(
     now_s=_NOW_S,
     process=_process("s1", "a"),
+    problems=(),
     settings=SettingsFile(path="/etc/server.toml", settings=_SETTINGS),
     access=Access(mode="enforce"),
     servers=(_member(1, leader=True), _member(2), _member(3)),
@@ -325,10 +326,22 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
             Severity.PROBLEM,
             "is for old.example",
         ),
-        (_asked(is_registered=False), "registration", Severity.PROBLEM, "s1 has no lease"),
+        (
+            _with(problems=(HostProblem("no_server", "s1 has no lease.", "Start them."),)),
+            "registration",
+            Severity.PROBLEM,
+            "s1 has no lease",
+        ),
+        (
+            _with(problems=(HostProblem("new_kind", "It waits.", "Restart it.", warning=True),)),
+            "process",
+            Severity.WARNING,
+            "It waits.",
+        ),
         (
             _with(
                 process=Unknown("this agent needs a token itself"),
+                problems=Unknown("this agent needs a token itself"),
                 settings=SettingsFile(path="f", settings=AgentSettings(data_dir="/data")),
             ),
             "registration",
@@ -369,7 +382,7 @@ def test_each_mistake_is_found_by_its_check_alone(
     assert first.severity is severity
     assert exit_code(diagnose(facts, ALL)) == (severity is Severity.PROBLEM)
     assert len(found[check].findings) <= 10
-    for sentence in (first.what, first.why):
+    for sentence in (first.what, first.why or first.fix):
         assert sentence[0].isprintable()
         assert sentence.endswith((".", "'joni'", "no effect."))
 
@@ -379,7 +392,8 @@ def test_each_check_is_in_the_hardening_list() -> None:
     page = (Path(__file__).parents[3] / "docs" / "security.md").read_text()
     hardening = page.partition("## Hardening")[2].partition("## Not protected")[0]
     rows = [line.rpartition(" | ")[2] for line in hardening.splitlines() if line.startswith("| ")]
-    assert set(re.findall(r"`([a-z-]+)`", " ".join(rows))) == {each.name for each in ALL}
+    of_hardening = {each.name for each in ALL} - {"process"}  # faults, not settings to choose
+    assert set(re.findall(r"`([a-z-]+)`", " ".join(rows))) == of_hardening
 
 
 def test_unknown_facts_are_named_and_no_fault() -> None:

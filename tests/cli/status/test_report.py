@@ -144,3 +144,26 @@ def test_a_long_list_of_problems_ends() -> None:
     seen = _with(checks=(_CHECK,) * 500)
     assert len(list(lines(seen))) < 40
     assert "485 more" in "\n".join(lines(seen))
+
+
+def test_a_copy_of_a_server_is_named() -> None:
+    """The cluster is healthy, since the copy is refused."""
+    copied = _server("c", address="10.0.0.3:8300", copies_at=("10.0.0.9:8300",))
+    (problem,) = problems(_with(servers=(*_ALL_WELL.servers[:2], copied)))
+    assert problem.startswith("A copy of server c runs at 10.0.0.9:8300, and is refused. Stop")
+
+
+def test_empty_replacements_of_a_lost_majority_point_to_the_recovery() -> None:
+    """They are not called silent, and the hosts are not called alive without a leader."""
+    empty = (_server(name, address="", alive=False, replacement_at="x:1") for name in "bc")
+    text = "\n".join(lines(_with(servers=(_server("a", address=""), *empty))))
+    assert text.count('see "A majority is gone for good"') == 2
+    assert "silent" not in text
+    assert "Hosts     unknown; 4 in old data" in text
+
+
+def test_old_data_of_an_earlier_agent_are_a_problem() -> None:
+    """It does not report that itself."""
+    seen = _with(age_s=40.0)
+    assert problems(seen)[0].startswith("The data of host-1 are 40s old")
+    assert "4 of 4 alive" not in "\n".join(lines(seen))

@@ -14,7 +14,15 @@ from raftreg.version import build
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Facts, Process, Skip, known
 from raftreg_cli.durations import duration_text
-from raftreg_cli.status.report import CLOCK_OFF_S, Member, fullest_store, state
+from raftreg_cli.status.report import (
+    CLOCK_OFF_S,
+    COPY_REMEDY,
+    EMPTY_SERVER,
+    EMPTY_SERVER_REMEDY,
+    Member,
+    fullest_store,
+    state,
+)
 
 #: Uptime after which servers should have been asked for a backup.
 BACKUP_AFTER_S: Final = 2 * 86_400.0
@@ -46,16 +54,29 @@ def _number(facts: Facts) -> Iterator[Finding]:
 
 
 def _missing(facts: Facts) -> Iterator[Finding]:
-    """Look for servers that do not answer the leader, and for a missing leader."""
+    """Look for servers that do not answer the leader, their copies, and a missing leader."""
     servers = known(facts.servers)
-    if not any(server.leader for server in servers):
+    has_leader = any(server.leader for server in servers)
+    if not has_leader:
         yield Finding(
             what="There is no leader.",
             why="All changes are refused.",
             fix="Start the missing servers: `raftreg status` names them.",
         )
     for server in servers:
-        if not server.alive:
+        for address in server.copies_at:
+            yield Finding(
+                what=f"A copy of server {server.name} runs at {address}, and is refused.",
+                why="Two processes with one vote could lose acknowledged changes.",
+                fix=COPY_REMEDY,
+            )
+        if not server.alive and server.replacement_at and not has_leader:
+            yield Finding(
+                what=f"Server {server.name} {EMPTY_SERVER}",
+                why="Only a leader can take it into the cluster.",
+                fix=EMPTY_SERVER_REMEDY,
+            )
+        elif not server.alive:
             yield Finding(
                 what=f"Server {server.name} is {state(server)}.",
                 why="The cluster tolerates fewer failures than it could.",

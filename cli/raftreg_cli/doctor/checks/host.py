@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from raftreg.config import AgentSettings
@@ -53,6 +53,21 @@ FILES_MIN: Final = 4_096
 _FILES_USED_MAX: Final = 0.8
 #: Exposed files that are reported; more of them have the same cause.
 _FILES_SHOWN_MAX: Final = 10
+#: Codes of the problems by which the registry lacks this host or its services, now or later.
+_OF_REGISTRATION: Final = frozenset(
+    {
+        "changes_not_synced",
+        "lease_not_renewed",
+        "name_in_use",
+        "no_leader",
+        "no_server",
+        "not_admitted",
+        "registration_at_risk",
+        "registration_refused",
+        "token_insufficient",
+        "token_refused",
+    }
+)
 
 
 def _settings(facts: Facts) -> Iterator[Finding]:
@@ -76,7 +91,7 @@ def _settings(facts: Facts) -> Iterator[Finding]:
 
 def _registration(facts: Facts) -> Iterator[Finding]:
     """Look for a host that the registry does not know, or knows with old services."""
-    if isinstance(facts.process, Unknown) and _lacks_token(facts):
+    if isinstance(facts.problems, Unknown) and _lacks_token(facts):
         yield Finding(
             what="This agent has no token, and access control is on.",
             why="It can't register this host, and refuses the requests of all programs.",
@@ -84,16 +99,26 @@ def _registration(facts: Facts) -> Iterator[Finding]:
             "file that holds it: agent_token_file in the table [acl].",
         )
         return
-    process = known(facts.process)
-    if process.is_registered is None:
-        raise Skip("the process does not run")
-    if not process.is_registered:
-        yield Finding(
-            what=f"{process.node} has no lease, or changes that the registry does not have.",
-            why="Other hosts don't find its services, or find them as they were.",
-            fix="Check in the log of this process that it reaches a server. With access control it "
-            "needs a token with node:write on its host: agent_token_file in the table [acl].",
-        )
+    yield from _reported(facts, lambda code: code in _OF_REGISTRATION)
+
+
+def _process(facts: Facts) -> Iterator[Finding]:
+    """Look for all other problems that the process reports."""
+    return _reported(facts, lambda code: code not in _OF_REGISTRATION)
+
+
+def _reported(facts: Facts, is_wanted: Callable[[str], bool]) -> Iterator[Finding]:
+    """Yield the problems of the process with certain codes.
+
+    Raises:
+        Skip: There are none, but the process lists only some kinds for this token.
+    """
+    found = [problem for problem in known(facts.problems) if is_wanted(problem.code)]
+    if not found:
+        known(facts.process)
+    for problem in found:
+        severity = Severity.WARNING if problem.warning else Severity.PROBLEM
+        yield Finding(what=problem.fact, why="", fix=problem.remedy, severity=severity)
 
 
 def _lacks_token(facts: Facts) -> bool:
@@ -256,6 +281,7 @@ def _names(facts: Facts) -> Iterator[Finding]:
 CHECKS: Final = (
     Check("settings", "The settings are valid.", _settings),
     Check("registration", "The registry has this host and its services.", _registration),
+    Check("process", "The process reports no other fault.", _process),
     Check("disk-space", "The disk has room.", _disk_space),
     Check("disk-kind", "The data directory is on a local disk.", _disk_kind),
     Check("secret-files", "Other users of this host can't read keys and settings.", _secrets),

@@ -1,0 +1,66 @@
+"""Problems that a server or agent reports about its own host, for `status` and `doctor`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from raftreg.client.api import RegistryClient
+from raftreg.errors import RaftregError
+
+_ANSWER_S: Final = 3.0
+
+
+class HostProblem(msgspec.Struct, frozen=True, rename="pascal"):
+    """A lasting fault of a host; see `raftreg_agent.problems.Problem`."""
+
+    code: str
+    fact: str
+    remedy: str = ""
+    warning: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.fact} {self.remedy}".rstrip()
+
+
+class HostReport(msgspec.Struct, frozen=True, rename="pascal"):
+    """Response of `/v1/agent/problems`. Unless it is `complete`, some kinds are left out."""
+
+    node: str
+    server: bool
+    complete: bool
+    problems: tuple[HostProblem, ...]
+
+    @property
+    def lacks_servers(self) -> bool:
+        """True if the process reaches no server, so that it can't forward a request."""
+        return any(problem.code == "no_server" for problem in self.problems)
+
+
+async def host_report(client: RegistryClient) -> HostReport | None:
+    """Ask a process for its problems; None if it does not answer, or is too old to list them."""
+    try:
+        response = await client.request(
+            "GET", "/v1/agent/problems", deadline_s=min(client.timeout_s, _ANSWER_S)
+        )
+        found: HostReport = response.json(HostReport)
+    except RaftregError:
+        return None
+    return found
+
+
+def problems_in_stats(itself: Mapping[str, Any]) -> tuple[HostProblem, ...]:
+    """Return the problems that an earlier version tells in the response of `/v1/agent/self`."""
+    node = itself["Config"].get("NodeName", "")
+    stats = (itself.get("Stats") or {}).get("agent") or {}
+    remedy = "Its log tells why."
+    found = []
+    if stats.get("lease_held") == "false":
+        fact = f"{node} has no lease: its services are not found."
+        found.append(HostProblem("lease_not_renewed", fact, remedy))
+    if stats.get("refused", "0") != "0":
+        fact = f"The registry refuses {stats['refused']} of the services and checks of {node}."
+        found.append(HostProblem("registration_refused", fact, remedy))
+    return tuple(found)
