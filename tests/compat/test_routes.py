@@ -16,6 +16,7 @@ EXCEPTIONS = {
     "* /v1/agent/mesh/*": "raftreg's own",
     "* /v1/mesh/*": "raftreg's own",
     "GET /v1/agent/chaos/orders": "raftreg's own",
+    "GET /v1/agent/problems": "raftreg's own",
     "GET /ui*": "a web page of its own",
     "GET /v1/health/services": "raftreg's own",
     "PUT /v1/health/external/*": "raftreg's own",

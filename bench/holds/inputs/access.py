@@ -101,3 +101,4 @@ def _denials() -> Iterator[Request]:
     report = Request("PUT /v1/internal/denials", rows, headers={AGENT_HEADER: "edge"})
     yield from also_refused(report.but(token=Token.NARROW))
     yield Request("GET /v1/acl/denials")
+    yield Request("DELETE /v1/acl/denials")

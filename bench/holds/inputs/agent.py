@@ -39,6 +39,7 @@ def _reads() -> Iterator[Request]:
     yield from listing("GET /v1/agent/health/service/name/local")
     yield from listing("GET /v1/agent/mesh/sidecars")
     yield from listing("GET /v1/agent/members")
+    yield Request("GET /v1/agent/problems")
     for target in _READS:
         yield Request(f"GET /v1/agent/{target}")
     yield Request("GET /v1/agent/metrics/stream", until=b"\n")
