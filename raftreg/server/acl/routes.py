@@ -13,7 +13,7 @@ from aiohttp import web
 
 from raftreg.core.access.builtin import TEMPLATES, rules_of_template
 from raftreg.core.access.records import AclPolicy
-from raftreg.core.access.rights import Level, Resource
+from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.access.rules_text import rules_text, translated
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest, NotFound
@@ -176,8 +176,7 @@ class _Others(AclEndpoints):
             raise AclNotFound
         answers = []
         for fields in (Fields(each, "permission") for each in asked):
-            resource, level = _permission(fields)
-            allowed = principal.rights.allows(resource, fields.text("Segment"), level)
+            allowed = _is_allowed(principal.rights, fields)
             answers.append(
                 {
                     "Resource": fields.text("Resource"),
@@ -382,14 +381,16 @@ def _template_json(name: str) -> TemplateJson:
     }
 
 
-def _permission(fields: Fields) -> tuple[Resource, Level]:
-    """Return the permission that a question is about.
+def _is_allowed(rights: Rights, fields: Fields) -> bool:
+    """Answer a question about a permission. `write-prefix` asks for all keys with a prefix.
 
     Raises:
         InvalidRequest: Its resource or access is unknown.
     """
-    name, access = fields.text("Resource"), fields.text("Access")
+    name, access, segment = map(fields.text, ("Resource", "Access", "Segment"))
+    if (name, access) == (Resource.KEY.value, "write-prefix"):
+        return rights.allows_below(Resource.KEY, segment, Level.WRITE)
     known = {resource.value: resource for resource in Resource}
     if name not in known or access not in _LEVELS:
         raise InvalidRequest(f"unknown permission {quoted(f'{name}:{access}')}")
-    return known[name], _LEVELS[access]
+    return rights.allows(known[name], segment, _LEVELS[access])
