@@ -32,6 +32,7 @@ from raftreg.server.acl.json import is_uuid
 from raftreg.server.machine import RegistryMachine
 
 DELETED_TOGETHER_MAX = 1_000
+_SECRET_CHARS_MIN = 32
 
 _log = structlog.get_logger("raftreg.server.access_upkeep")
 
@@ -140,14 +141,20 @@ _TURN_OFF = AclConfigure(mode=Mode.OFF, expected_mode=Mode.AUDIT)
 def _initial_token(settings: AccessSettings) -> str:
     """Return the secret of the initial management token; "" for none.
 
-    Only a random UUID is safe to store as a plain hash. Agent files of Consul may have another
-    word, and must not stop the start: it is reported and ignored.
+    Agent files of Consul may have any text, such as "root". A short one is logged, since only a
+    random secret is safe to store as a plain hash.
     """
     secret = settings.token("initial_management")
     if not secret or is_uuid(secret):
         return secret
-    text = "the initial management token must be a UUID, such as uuidgen prints"
     if not settings.tokens.initial_management:
-        raise ConfigurationError(text)
-    _log.error("initial_management_token_ignored", reason=text, remedy="raftreg acl bootstrap")
-    return ""
+        raise ConfigurationError(
+            "the initial management token must be a UUID, such as uuidgen prints"
+        )
+    if len(secret) < _SECRET_CHARS_MIN:
+        _log.warning(
+            "initial_management_token_is_short",
+            consequence="it can be guessed, also from its hash on agents and in snapshots",
+            remedy="use a UUID, such as uuidgen prints",
+        )
+    return secret

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
 from raftreg.clock import ManualClock, SystemClock
 from raftreg.config import AccessSettings
@@ -138,11 +139,14 @@ def test_the_initial_token_must_be_random(tmp_path: Path) -> None:
     assert "the-one-ring" not in str(error.value)
 
 
-def test_a_word_in_a_file_of_consul_does_not_stop_the_start() -> None:
-    """Such files started a server before there was access control."""
+def test_a_word_in_a_file_of_consul_is_the_management_token() -> None:
+    """Tutorials and test servers have such words."""
     machine = RegistryMachine()
     machine.raise_level(levels.NEWEST)
     settings = machine.state.acl.settings
     machine.state.acl.put_settings(type(settings)(mode=Mode.AUDIT))
     tokens = AclTokens(initial_management="the-one-ring")
-    assert upkeep(machine, enabled=True, tokens=tokens).next_command() is None
+    with capture_logs() as logged:
+        command = upkeep(machine, enabled=True, tokens=tokens).next_command()
+    assert command.token.secret_hash == hash_secret("the-one-ring")
+    assert logged[0]["event"] == "initial_management_token_is_short"
