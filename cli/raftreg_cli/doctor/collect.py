@@ -127,9 +127,12 @@ def _process_of(settings: ServerSettings | AgentSettings) -> Process:
         node=settings.node,
         is_server=isinstance(settings, ServerSettings),
         http=tuple(
-            Listener(scheme, settings.client, port)
-            for scheme, port in (("http", settings.http_port), ("https", settings.https_port))
-            if port != -1
+            Listener(scheme, address, port)
+            for scheme, addresses, port in (
+                ("http", settings.http_hosts, settings.http_port),
+                ("https", settings.https_hosts, settings.https_port),
+            )
+            for address in addresses
         ),
         data_dir=settings.data_dir,
         zone=settings.node_meta.get("zone", ""),

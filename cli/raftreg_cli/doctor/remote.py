@@ -25,7 +25,7 @@ _SECONDS_OF_DATE: Final = 1.0
 
 
 class Dns(msgspec.Struct, frozen=True):
-    """DNS listener of a process. `port` is -1 if it has none."""
+    """First DNS listener of a process. `port` is -1 if it has none."""
 
     host: str
     port: int
@@ -130,9 +130,9 @@ def disk_of(body: Mapping[str, Any]) -> Disk | Unknown:
 
 def _dns(body: Mapping[str, Any]) -> Dns:
     settings = body["DebugConfig"]
-    client = next(iter(settings.get("ClientAddrs") or ()), "127.0.0.1")
+    hosts = (urlsplit(url).hostname for url in settings.get("DNSAddrs") or ())
     return Dns(
-        host=client,
+        host=next(hosts, None) or "127.0.0.1",
         port=int(settings.get("DNSPort", -1)),
         domain=str(settings.get("DNSDomain", "consul.")).rstrip("."),
     )

@@ -13,6 +13,7 @@ import msgspec
 
 from raftreg.client.http import Response
 from raftreg.client.options import flag
+from raftreg.config.addresses import is_loopback
 from raftreg.durations import parse_duration
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.model import SERF_HEALTH
@@ -114,6 +115,9 @@ async def _observe_all(
         own_problems=problems_in_stats(own) if report is None else report.problems,
         hosts=len(_json(nodes, [])),
         silent_hosts=silent,
+        loopback_hosts=tuple(
+            row["Node"] for row in _json(nodes, []) if is_loopback(row["Address"])
+        ),
         services=len(_json(names, {})),
         checks=_failing(rows),
         maintenance=tuple(_subject(row) for row in rows if row["CheckID"].startswith(_MAINTENANCE)),

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftreg.config.addresses import is_loopback
 from raftreg.errors import NoLeader
 from raftreg.quota import WARNING_SHARE, StoreUsage
 from raftreg_cli.durations import duration_text
@@ -91,6 +92,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         failure: Why all that needs a permission is unknown; None if it is not.
         hosts: Number of hosts in the catalog.
         silent_hosts: Hosts whose agents do not renew their leases.
+        loopback_hosts: Hosts that announce a loopback address.
         services: Number of services.
         checks: Checks that are critical or warning, the worst first.
         maintenance: Instances and hosts in maintenance mode.
@@ -110,6 +112,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     failure: Failure | None = None
     hosts: int = 0
     silent_hosts: tuple[str, ...] = ()
+    loopback_hosts: tuple[str, ...] = ()
     services: int = 0
     checks: tuple[FailingCheck, ...] = ()
     maintenance: tuple[str, ...] = ()
@@ -156,6 +159,7 @@ def problems(seen: Observation) -> list[str]:
         *_age_problems(seen),
         *_store_problems(seen),
         *_host_problems(seen),
+        *_address_problems(seen),
         *(str(check) for check in seen.checks if check.status == "critical"),
     ]
 
@@ -259,6 +263,18 @@ def _host_problems(seen: Observation) -> Iterator[str]:
     if seen.clock_ahead_s is not None and abs(seen.clock_ahead_s) > CLOCK_OFF_S:
         ahead = _clock(seen.clock_ahead_s)
         yield f"The clock of {seen.asked} is {ahead} {seen.clock_of}: check NTP."
+
+
+def _address_problems(seen: Observation) -> Iterator[str]:
+    """Yield the hosts with a loopback address, if a server has another one."""
+    if all(is_loopback(server.address.rpartition(":")[0].strip("[]")) for server in seen.servers):
+        return
+    for host in seen.loopback_hosts:
+        if host != seen.asked or not seen.reports("loopback_announced"):
+            yield (
+                f"Host {host} announces a loopback address: other hosts can't reach its services. "
+                "Set `advertise` there, and restart it."
+            )
 
 
 def lines(seen: Observation) -> Iterator[str]:

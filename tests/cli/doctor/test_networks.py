@@ -55,3 +55,11 @@ async def test_a_name_with_only_an_ipv6_address_is_found() -> None:
         await eventually(lambda: "six" in app.view.catalog.nodes)
         assert await host._answer(resolver, "six.node.consul") is Answer.FOUND
         assert await host._answer(resolver, "none.node.consul") is Answer.MISSING
+
+
+async def test_each_listening_address_of_the_settings_is_judged(tmp_path: Path) -> None:
+    """The process does not run."""
+    file, listen = tmp_path / "server.toml", 'http_listen = ["127.0.0.1", "192.0.2.1"]'
+    file.write_text(f'data_dir = "{tmp_path}"\nbootstrap_expect = 3\n{listen}')
+    ran = await shell_at(f"127.0.0.1:{free_port()}").run("doctor", "--config", str(file))
+    assert "PROBLEM  http://192.0.2.1:8500 accepts requests from other hosts" in ran.out

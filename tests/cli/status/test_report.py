@@ -66,6 +66,11 @@ def test_without_problems() -> None:
             "Host host-2 is silent: its services are not found. If it will not return, run "
             "`raftreg forget host-2`.",
         ),
+        (
+            _with(loopback_hosts=("host-2",)),
+            "Host host-2 announces a loopback address: other hosts can't reach its services. Set "
+            "`advertise` there, and restart it.",
+        ),
         (_with(checks=(_CHECK,)), "web-1 on host-2 is critical (web answers): refused"),
         (_with(disk_free=0.04), "The disk of host-1 is nearly full: 4% free."),
         (
