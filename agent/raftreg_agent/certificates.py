@@ -1,8 +1,9 @@
 """Root and leaf certificates of the mesh, for the services of this host.
 
 The agent creates the key of a leaf and keeps it only in memory; a server signs the certificate. A
-leaf is renewed after about two thirds of its life, and at once when there is a new root. If the
-renewal fails, the old leaf is served until it expires.
+leaf is renewed after about two thirds of its life, and at once when there is a new root or when it
+is not valid yet, since a clock was ahead at its signing. If the renewal fails, the old leaf is
+served until it expires.
 """
 
 from __future__ import annotations
@@ -39,6 +40,8 @@ LEAVES_MAX = 1024  #: leaves in memory; the least recently used one is dropped
 WAITERS_MAX = 10_000
 FOLLOW_S = 60.0
 RETRY_S = 1.0
+#: A request that waits for a new leaf reads the wall clock this often, since that may be set.
+CLOCK_EVERY_S = 5.0
 DEADLINE_S = 3.0  #: time limit for a response, besides the wait of a blocking query
 RENEW_AFTER = (0.6, 0.75)  #: a leaf is renewed after a random share of its life between these
 #: A new leaf is not renewed for this share of its life, at most a minute, by monotonic time. If the
@@ -57,15 +60,19 @@ class Leaf(msgspec.Struct, frozen=True):
         json: Response of the API, with the private key.
         root: Id of the root that signed it.
         renew_s: Time to renew it, in seconds since the Unix epoch.
-        ends_s: Time at which it expires, in seconds since the Unix epoch.
-        rests_until_s: Not renewed before this monotonic time, unless there is a new root.
+        starts_s, ends_s: Its validity, in seconds since the Unix epoch.
+        signed_s: Monotonic time of its arrival.
+        retry_s: While it is not valid yet, it is renewed after this time. That doubles with each
+            leaf that arrives too early, since it may be the clock of this host that is wrong.
     """
 
     json: LeafJson
     root: str
     renew_s: float
+    starts_s: float
     ends_s: float
-    rests_until_s: float
+    signed_s: float
+    retry_s: float
 
     def __repr__(self) -> str:
         return f"Leaf({self.json['Service']!r}, {self.json['SerialNumber']})"
@@ -185,7 +192,7 @@ class MeshCertificates:
             now_s = self._clock.wall()
             # A leaf that is still due could not be renewed just now.
             due_s = RETRY_S if self._is_due(leaf, now_s) else leaf.renew_s - now_s
-            await self.hub.wait([ROOTS_CHANGED], min(left_s, max(due_s, RETRY_S)))
+            await self.hub.wait([ROOTS_CHANGED], min(left_s, max(due_s, RETRY_S), CLOCK_EVERY_S))
 
     async def _current(self, service: str, token: str) -> Leaf:
         """Return a leaf that need not be renewed yet, or an older one if the renewal fails."""
@@ -225,11 +232,15 @@ class MeshCertificates:
                 del self._signing[service]
 
     def _is_due(self, leaf: Leaf, now_s: float) -> bool:
-        """Return whether to renew a leaf: near its end, or at once if there is a new root."""
+        """Return whether to renew a leaf: before its start, near its end, or for a new root."""
         active = self._roots.json["ActiveRootID"] if self._roots is not None else leaf.root
         if leaf.root != active:
             return True
-        return now_s >= leaf.renew_s and self._clock.monotonic() >= leaf.rests_until_s
+        age_s = self._clock.monotonic() - leaf.signed_s
+        if now_s < leaf.starts_s:
+            return age_s >= leaf.retry_s
+        rest_s = min((leaf.ends_s - leaf.starts_s) * REST_SHARE, REST_S_MAX)
+        return now_s >= leaf.renew_s and age_s >= rest_s
 
     async def _sign(self, service: str, roots: Roots, previous: Leaf | None, token: str) -> Leaf:
         """Create a key, have a server sign its certificate, and keep both in memory.
@@ -254,9 +265,10 @@ class MeshCertificates:
         chain = x509.load_pem_x509_certificates(signed["CertPEM"].encode())
         starts_s = chain[0].not_valid_before_utc.timestamp()
         ends_s = chain[0].not_valid_after_utc.timestamp()
-        index = signed["ModifyIndex"]
+        index, retry_s = signed["ModifyIndex"], RETRY_S
         if previous is not None:
             index = max(index, previous.json["ModifyIndex"] + 1)
+            retry_s = min(max(2 * previous.retry_s, RETRY_S), REST_S_MAX)
         ahead_s = self._clock.wall() - starts_s - BACKDATED_S
         signed["ClockAheadS"] = round(ahead_s, 1)
         signed["PrivateKeyPEM"] = _pem(key)
@@ -265,9 +277,10 @@ class MeshCertificates:
             json=signed,
             root=roots.json["ActiveRootID"],
             renew_s=starts_s + (ends_s - starts_s) * self._rng.uniform(*RENEW_AFTER),
+            starts_s=starts_s,
             ends_s=ends_s,
-            rests_until_s=self._clock.monotonic()
-            + min((ends_s - starts_s) * REST_SHARE, REST_S_MAX),
+            signed_s=self._clock.monotonic(),
+            retry_s=retry_s if self._clock.wall() < starts_s else 0.0,
         )
         self._leaves[service] = leaf
         self._leaves.move_to_end(service)

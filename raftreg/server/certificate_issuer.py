@@ -63,11 +63,16 @@ class CertificateIssuer:
         return self._machine.state.connect
 
     async def ensure(self) -> None:
-        """Create the authority if there is none.
+        """Create the authority if there is none. Replace a root that is not valid yet.
 
         Raises:
             NoLeader, NotProposed, UnknownOutcome: It can't be created now.
         """
+        await self._create()
+        if self.state.active is not None and self._begins_later(self.state.active):
+            await self._renew_root()
+
+    async def _create(self) -> None:
         if self.state.active is not None:
             return
         async with self._creating:
@@ -83,14 +88,14 @@ class CertificateIssuer:
             _log.info("authority_founded", trust_domain=self.state.trust_domain)
 
     async def sign(self, csr_pem: str) -> Leaf:
-        """Sign the certificate request of a service. Renews the root first if it expires soon.
+        """Sign the certificate request of a service. Renews the root first if that is due.
 
         Raises:
             InvalidRequest: The request is invalid or for another datacenter.
             NoLeader: The active root is not known for certain.
             Rejected: The root has expired.
         """
-        await self.ensure()
+        await self._create()
         await self._replica.read_index(self._timeout_s)
         await self._renew_root()
         authority = self.state
@@ -110,31 +115,40 @@ class CertificateIssuer:
         left_s, life_s = root.not_after - self._clock.wall(), root.not_after - root.not_before
         return left_s <= min(LEAVES_LEFT * self.state.leaf_ttl_s, life_s / 3)
 
-    async def _renew_root(self) -> None:
-        """Replace a root that expires soon.
+    def _begins_later(self, root: Root) -> bool:
+        """Report whether a root is not valid yet: the clock of its maker was ahead."""
+        return root.not_before > self._clock.wall()
 
-        An imported root stays: replacing it is up to the operator, who gets a warning.
+    def _is_due(self, root: Root) -> bool:
+        return self._expires_soon(root) or self._begins_later(root)
+
+    async def _renew_root(self) -> None:
+        """Replace a root that expires soon, or is not valid yet.
+
+        An imported root stays: replacing it is up to the operator, who is warned of its end.
         """
-        expiring = self.state.active
-        if expiring is None or not self._expires_soon(expiring):
+        due = self.state.active
+        if due is None or not self._is_due(due):
             return
-        if not is_generated(expiring, self.state.cluster_id):
-            self._warn_of_expiry(expiring)
+        if not is_generated(due, self.state.cluster_id):
+            self._warn_of_expiry(due)
             return
 
         def next_root(active: Root) -> Root | None:
-            if not self._expires_soon(active):
+            if not self._is_due(active):
                 return None
+            now_s = self._clock.wall()
             return new_root(
                 self.state.cluster_id,
-                now_s=self._clock.wall(),
-                ttl_s=self.state.root_ttl_s,
+                now_s=now_s,
+                # If it is this clock that is wrong, the other servers must not find the root due.
+                ttl_s=max(self.state.root_ttl_s, active.not_after - now_s),
                 bits=active.key_bits,
                 previous=active,
             )
 
         async with self._creating:  # one renewal for many requests
-            if self.state.active is not expiring:
+            if self.state.active is not due:
                 return
             try:
                 await self.change(next_root, leaf_ttl_s=0.0, root_ttl_s=0.0)
@@ -143,7 +157,7 @@ class CertificateIssuer:
 
     def _warn_of_expiry(self, root: Root) -> None:
         """Log the end of an imported root, once per root."""
-        if self._warned_root != root.id:
+        if self._warned_root != root.id and self._expires_soon(root):
             self._warned_root = root.id
             _log.warning(
                 "root_ends",
@@ -171,7 +185,7 @@ class CertificateIssuer:
         Raises:
             Conflict: The active root was changed at the same time.
         """
-        await self.ensure()
+        await self._create()
         await self._replica.read_index(self._timeout_s)
         active = self.state.active
         assert active is not None

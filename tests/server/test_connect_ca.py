@@ -259,6 +259,16 @@ async def test_a_root_is_replaced_before_it_expires(timed: Running) -> None:
         assert len((await timed.json("GET", ROOTS))["Roots"]) == roots
 
 
+async def test_clocks_that_disagree_replace_a_root_once(timed: Running) -> None:
+    """A root that begins in the future is replaced by one that is valid at both times."""
+    assert isinstance(timed.clock, ManualClock)
+    years_s = 30 * 365 * 86_400
+    for jump_s, roots in ((years_s, 1), (-years_s, 2), (years_s, 2), (-years_s, 2)):
+        timed.clock.jump_wall(jump_s)
+        assert len((await timed.json("GET", ROOTS))["Roots"]) == roots
+        await leaf_of(timed, "web")
+
+
 async def test_an_imported_root_is_not_renewed(timed: Running) -> None:
     """After its end the error says how to set a new root, and a new root works."""
     own = await domain(timed)
