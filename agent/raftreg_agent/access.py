@@ -173,20 +173,23 @@ class DnsIdentity:
     def problems(self) -> Iterator[Problem]:
         """Yield a problem if DNS can show nothing. It is a warning until a query is affected."""
         found = self.rights()
-        if found is None or not found.enforced or self._authorizer.settings.mode is Mode.OFF:
+        if found is None or self._authorizer.settings.mode is Mode.OFF:
             return
         if self._is_unknown():
-            fact = "The token of DNS does not exist, or has expired: DNS has the anonymous token."
+            cause = "The token of DNS does not exist, or has expired"
+            effect = "DNS shows only what the anonymous token may read"
         elif not all(found.rights.allows_any(kind, Level.READ) for kind in _SHOWN_BY_DNS):
-            fact = "DNS finds no service on this host: it has no token to read services and nodes."
+            cause = "DNS has no token that may read services and nodes"
+            effect = "it finds no service"
         else:
             return
+        when = "" if found.enforced else " after `raftreg acl enforce`"
         yield Problem(
             "dns_token_insufficient",
-            fact,
-            "Create one with `raftreg acl token create --templated-policy builtin/dns`, name its "
-            "file in acl.dns_token_file, and reload. Or turn DNS off: dns_port = -1.",
-            warning=not self._was_denied,
+            f"{cause}: {effect}{when}.",
+            "Create a token with `raftreg acl token create --templated-policy builtin/dns`, put it "
+            "into the file that acl.dns_token_file names, and reload. Or set dns_port = -1.",
+            warning=not (found.enforced and self._was_denied),
         )
 
     async def keep_fresh(self, view: VisibleView) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from ipaddress import ip_address
 from typing import Final
 from urllib.parse import urlsplit
@@ -25,14 +25,22 @@ _NOT_FOUND: Final = "its services are not found"
 _READ_THE_LOG: Final = "The logs of this process and of the servers tell more."
 
 
-def host_problems(local: LocalAgent, view: CatalogView | None = None) -> Iterator[Problem]:
+def host_problems(
+    local: LocalAgent, view: CatalogView | None = None, *, why_no_leader: Callable[[], str] = str
+) -> Iterator[Problem]:
     """Yield the problems of a host, causes before their effects.
 
     Args:
         local: Its agent.
         view: Its copy of the catalog; None in a server.
+        why_no_leader: Returns why this server can have no leader; "" if it can, and in an agent.
     """
-    cause = _not_admitted(local) or _token_refused(local, view) or _cut_off(local, view)
+    cause = (
+        _no_leader(why_no_leader())
+        or _not_admitted(local)
+        or _token_refused(local, view)
+        or _cut_off(local, view)
+    )
     if cause is not None:
         yield cause
     if view is not None:
@@ -42,6 +50,15 @@ def host_problems(local: LocalAgent, view: CatalogView | None = None) -> Iterato
     for error in local.tokens.unreadable.values():
         fact = f"A token file can't be used, so its last token stays in use: {error}."
         yield Problem("token_file_unusable", fact, "Correct it: the next start fails with it.")
+
+
+def _no_leader(reason: str) -> Problem | None:
+    if not reason:
+        return None
+    # Other reasons name their own remedy.
+    remedy = "Start the missing servers." if "are connected" in reason else ""
+    fact = f"There is no leader, so changes are refused: {reason}."
+    return Problem("no_leader", fact, remedy, public=True)
 
 
 def _not_admitted(local: LocalAgent) -> Problem | None:
@@ -71,7 +88,7 @@ def _token_refused(local: LocalAgent, view: CatalogView | None) -> Problem | Non
     elif reason.startswith(_DENIALS[0]):
         fact = f"The token of the agent of {node} does not exist, or has expired"
     else:
-        fact = f"The token of the agent of {node} lacks a permission ({reason})"
+        fact = f"The token of the agent of {node} lacks a permission ({_short(reason)})"
     effect = "" if local.lease.held and not local.registrar.outage.lasts else f": {_NOT_FOUND}"
     return Problem("token_refused", f"{fact}{effect}.", agent_token_remedy(node), public=True)
 
@@ -81,20 +98,17 @@ def _cut_off(local: LocalAgent, view: CatalogView | None) -> Problem | None:
     lease, syncs, node = local.lease, local.registrar.outage, local.node.name
     if lease.failing and not lease.held:
         reason = lease.outage.reason
-        lacks_leader = NoLeader.TEXT in reason
-        if view is not None and not view.address and not lacks_leader:
+        if reason.startswith(NoLeader.TEXT):
+            return _no_leader(reason.partition(": ")[2] or "an election is in progress")
+        if view is not None and not view.address:
             return Problem(
                 "no_server",
                 f"{node} reaches no server ({reason}): {_NOT_FOUND}, and changes are refused.",
                 "Check that the servers run, and `join`, TLS and the firewall of this host.",
                 public=True,
             )
-        return Problem(
-            "no_leader" if lacks_leader else "lease_not_renewed",
-            f"The lease of {node} is not renewed ({reason}).",
-            "Start the missing servers." if lacks_leader else _READ_THE_LOG,
-            public=True,
-        )
+        fact = f"The lease of {node} is not renewed ({reason}): {_NOT_FOUND}."
+        return Problem("lease_not_renewed", fact, _READ_THE_LOG, public=True)
     if not lease.held:
         fact = f"{node} has no lease yet: {_NOT_FOUND}."
         return Problem("lease_not_renewed", fact, "Ask again in a few seconds.", public=True)
@@ -137,8 +151,7 @@ def _refused_rows(local: LocalAgent) -> Iterator[Problem]:
         if service is not None and reason.startswith(_DENIALS):
             owner = state.services.get(service.sidecar_of, service)
             remedy = service_token_remedy(owner.row.name)
-        # The second sentence of a denial explains the anonymous token.
-        fact = f"The registry refuses the {key} ({reason.partition('. The anonymous')[0]})."
+        fact = f"The registry refuses the {key} ({_short(reason)})."
         yield Problem("registration_refused", fact, remedy)
     if len(rows) > ROWS_SHOWN_MAX:
         fact = f"The registry refuses {len(rows) - ROWS_SHOWN_MAX} more services and checks."
@@ -160,6 +173,11 @@ def _loopback(local: LocalAgent, view: CatalogView | None) -> Iterator[Problem]:
             "other hosts can't reach its services.",
             "Set `advertise` to an address of this host on that network, and restart the process.",
         )
+
+
+def _short(reason: str) -> str:
+    """Return an error without the words that all denials have."""
+    return reason.removeprefix(f"{_DENIALS[1]}: ").partition(". The anonymous token")[0]
 
 
 def _is_on_network(host: str) -> bool:

@@ -122,8 +122,8 @@ class HostRights:
             when = "" if mode is Mode.ENFORCE else "`raftreg acl enforce` and "
             yield Problem(
                 "registration_at_risk",
-                f"No token of its registration may write the service {listed(names)}: it is lost "
-                f"after {when}the next restart of this agent.",
+                f"After {when}the next restart of this agent, the registry refuses {listed(names)} "
+                "for lack of service:write.",
                 service_token_remedy(names[0]),
                 warning=True,
             )
@@ -165,8 +165,8 @@ class HostRights:
 def agent_token_remedy(node: str) -> str:
     """Return how an agent gets the token that it needs."""
     return (
-        f"Create one with `raftreg acl token create --node-identity {node}`, put its SecretID into "
-        "the file that acl.agent_token_file names, and reload the agent."
+        f"Create a token with `raftreg acl token create --node-identity {node}`, put it into the "
+        "file that acl.agent_token_file names, and reload the agent."
     )
 
 

@@ -63,7 +63,7 @@ async def collect(call: Call, settings: SettingsFile | None) -> Facts:
         return _offline(settings, Unknown(error.message), call.client.clock.wall())
     report = await remote.ask(call.client)
     own = await host_report(call.client)
-    is_cut_off = own is not None and own.lacks_servers
+    is_cut_off = own is not None and own.has("no_server")
     members = () if is_cut_off else await servers(call)
     url = call.client.last_good or base_url(call.addresses[0])
     others = await _ask_others(call, report, members)

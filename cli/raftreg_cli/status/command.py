@@ -15,14 +15,14 @@ from raftreg.client.http import Response
 from raftreg.client.options import flag
 from raftreg.config.addresses import is_loopback
 from raftreg.durations import parse_duration
-from raftreg.errors import Forbidden, InvalidRequest, RaftregError
+from raftreg.errors import InvalidRequest, NoLeader, RaftregError
 from raftreg.model import SERF_HEALTH
 from raftreg.quota import StoreUsage
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.output import coloured, printable
 from raftreg_cli.status import report as status_report
 from raftreg_cli.status.host import HostReport, host_report, problems_in_stats
-from raftreg_cli.status.report import FailingCheck, Failure, Member, Observation
+from raftreg_cli.status.report import FailingCheck, Member, Observation
 
 _OUTPUT_CHARS_MAX: Final = 100
 _MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance")
@@ -53,28 +53,33 @@ async def _observe(call: Call) -> Observation:
     """Ask for the state; only for the host's problems if the token can't be checked.
 
     Raises:
-        Forbidden: The token is refused, and the host has no problem that explains it.
+        RaftregError: The host does not describe itself, and has no problem that explains it.
     """
     report = await host_report(call.client)
     if report is None:
         return await _observe_all(call, await call.client.agent.self(), None)
+    if not report.complete and report.has("no_server", "no_leader"):
+        return _only_problems(report, NoLeader(), "")  # nothing can confirm the token
     try:
-        # A process that can't check tokens waits for a leader first.
-        limit_s = call.client.timeout_s if report.complete else _PART_S_MAX
-        own = await call.client.request("GET", "/v1/agent/self", deadline_s=limit_s, repeat_s=0.0)
+        own = await call.client.agent.self()
     except RaftregError as error:
-        if isinstance(error, Forbidden) and not report.problems:
+        if all(problem.warning for problem in report.problems):
             raise
-        return Observation(
-            asked=report.node,
-            is_server=report.server,
-            leader_address="" if report.lacks_servers else await _leader_address(call),
-            own_problems=report.problems,
-            failure=Failure(error.message, error.exit_code),
-        )
+        return _only_problems(report, error, _json(await _get(call, "/v1/status/leader"), ""))
     if not report.complete:  # the token has reached the process meanwhile
         report = await host_report(call.client)
-    return await _observe_all(call, own.json(), report)
+    return await _observe_all(call, own, report)
+
+
+def _only_problems(report: HostReport, error: RaftregError, leader_address: str) -> Observation:
+    """Return the state of a host that tells only what needs no permission, because of `error`."""
+    return Observation(
+        asked=report.node,
+        is_server=report.server,
+        leader_address=leader_address,
+        own_problems=report.problems,
+        failure_code=error.exit_code,
+    )
 
 
 async def _observe_all(
@@ -126,11 +131,6 @@ async def _observe_all(
         clock_ahead_s=ahead_s,
         clock_of=clock_of,
     )
-
-
-async def _leader_address(call: Call) -> str:
-    """Return the Raft address of the leader; "" if there is none, or no server answers."""
-    return str(_json(await _get(call, "/v1/status/leader"), ""))
 
 
 async def servers(call: Call) -> tuple[Member, ...]:

@@ -33,10 +33,9 @@ class HostReport(msgspec.Struct, frozen=True, rename="pascal"):
     complete: bool
     problems: tuple[HostProblem, ...]
 
-    @property
-    def lacks_servers(self) -> bool:
-        """True if the process reaches no server, so that it can't forward a request."""
-        return any(problem.code == "no_server" for problem in self.problems)
+    def has(self, *codes: str) -> bool:
+        """Return whether there is a problem with one of these codes."""
+        return any(problem.code in codes for problem in self.problems)
 
 
 async def host_report(client: RegistryClient) -> HostReport | None:

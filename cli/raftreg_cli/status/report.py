@@ -72,13 +72,6 @@ class FailingCheck(msgspec.Struct, frozen=True, kw_only=True):
         return f"{where} is {self.status} ({self.name}){reason}"
 
 
-class Failure(msgspec.Struct, frozen=True):
-    """The error of a host that tells nothing but its problems."""
-
-    message: str
-    exit_code: int
-
-
 class Observation(msgspec.Struct, frozen=True, kw_only=True):
     """State of the registry, as one of its servers or agents reports it.
 
@@ -89,7 +82,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         servers: Servers of the cluster; empty when no server could be reached.
         leader_address: Raft address of the leader, which needs no permission; "" for none.
         own_problems: Problems that `asked` reports about its host.
-        failure: Why all that needs a permission is unknown; None if it is not.
+        failure_code: Exit code of the error by which all that needs a permission is unknown; 0 for
+            none.
         hosts: Number of hosts in the catalog.
         silent_hosts: Hosts whose agents do not renew their leases.
         loopback_hosts: Hosts that announce a loopback address.
@@ -109,7 +103,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     servers: tuple[Member, ...] = ()
     leader_address: str = ""
     own_problems: tuple[HostProblem, ...] = ()
-    failure: Failure | None = None
+    failure_code: int = 0
     hosts: int = 0
     silent_hosts: tuple[str, ...] = ()
     loopback_hosts: tuple[str, ...] = ()
@@ -140,9 +134,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def exit_code(seen: Observation) -> int:
-    """Return 0 without problems, 1 with problems, 6 without a leader, or the code of `failure`."""
-    if seen.failure is not None:
-        return seen.failure.exit_code
+    """Return 0 without problems, 1 with problems, 6 without a leader, or `failure_code`."""
+    if seen.failure_code:
+        return seen.failure_code
     if seen.leader is None:
         return NoLeader.exit_code
     return int(bool(problems(seen)))
@@ -150,9 +144,10 @@ def exit_code(seen: Observation) -> int:
 
 def problems(seen: Observation) -> list[str]:
     """Return a sentence for each problem, the worst first."""
-    own = [str(problem) for problem in seen.own_problems if not problem.warning]
-    if seen.failure is not None:
-        return own or [f"{seen.failure.message}."]
+    told = {"no_leader"} if seen.servers and seen.leader is None else set()  # with more detail
+    own = [str(each) for each in seen.own_problems if not each.warning and each.code not in told]
+    if seen.failure_code:
+        return own
     return [
         *_cluster_problems(seen),
         *own,
@@ -290,10 +285,10 @@ def lines(seen: Observation) -> Iterator[str]:
         yield f"  … and {more} more; `raftreg health --state critical` lists checks"
     yield ""
     yield _line("Leader", seen.leader or "none")
-    if seen.failure is None:
-        yield from _parts(seen)
-    elif seen.own_problems:
+    if seen.failure_code:
         yield _line("Unknown", "all else, since the token can't be checked or lacks agent:read")
+    else:
+        yield from _parts(seen)
     yield _line("Asked", ", ".join(_asked(seen)))
 
 
@@ -363,7 +358,7 @@ def shape(seen: Observation) -> dict[str, Any]:
         "checks": [msgspec.structs.asdict(check) for check in seen.checks],
         "maintenance": seen.maintenance,
         "age_s": seen.age_s,
-        "current": seen.is_current and seen.failure is None,
+        "current": seen.is_current and not seen.failure_code,
         "asked": {
             "name": seen.asked,
             "server": seen.is_server,

@@ -202,7 +202,7 @@ async def test_dns_without_a_token_is_a_warning_until_it_is_asked(
         query = dns.message.make_query("consul.service.consul.", "A")
         await dns.asyncquery.tcp(query, "127.0.0.1", port=app.dns_port)
         await eventually(lambda: not app.local.problems.all()[0].warning)
-        await shown(shell, "DNS finds no service on this host", "acl.dns_token_file")
+        await shown(shell, "it finds no service.", "acl.dns_token_file")
         await app.local.tokens.put(TokenKind.DNS, "unknown")
         assert "The token of DNS does not exist" in app.local.problems.all()[0].fact
         await app.local.tokens.put(TokenKind.DNS, MANAGEMENT)
