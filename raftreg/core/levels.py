@@ -44,3 +44,5 @@ SHARED_KEYS: Final = 1
 LIMITS: Final = 2
 #: `get-tree` in a transaction reads only the ranges of keys that the command names.
 READABLE_TREES: Final = 2
+#: Policies may have rules that older servers can't read: capitals, empty levels, unknown names.
+LENIENT_RULES: Final = 2
