@@ -64,7 +64,7 @@ def config_entry(obj: object, *, kind: str = "") -> ConfigEntry:
     if found in _WITH_STATUS:
         obj = {key: value for key, value in obj.items() if fold(key) != "status"}
     if found == "api-gateway":
-        obj = _with_tls_names(obj, ("listeners", "tls"))
+        obj = dict(_with_tls_names(obj, ("listeners", "tls")))
     try:
         with pattern_budget(ENTRY_INSTRUCTIONS_MAX):
             body = typed(KINDS[found], {**obj, **({} if "kind" in named else {"Kind": found})})
