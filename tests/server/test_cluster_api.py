@@ -106,6 +106,15 @@ async def test_bad_transactions(api: Running, body: Any, status: int, text: str)
     assert (got, text in answer) == (status, True), answer
 
 
+async def test_a_check_without_a_name_is_named_by_its_id(api: Running) -> None:
+    """As in Consul."""
+    await api.register("n")
+    body = [{"Check": {"Verb": "set", "Check": {"Node": "n", "CheckID": "c"}}}]
+    (result,) = (await api.json("PUT", "/v1/txn", json=body))["Results"]
+    (stored,) = await api.json("GET", "/v1/health/node/n")
+    assert (result["Check"]["Name"], stored["Name"]) == ("c", "c")
+
+
 async def test_impossible_operations_are_listed(api: Running) -> None:
     """Operations that can't take effect in any state are listed with status 409."""
     service = {"Verb": "set", "Node": "n", "Service": {"ID": "x"}}
