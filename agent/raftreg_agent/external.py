@@ -258,7 +258,7 @@ class ExternalChecks:
         These are the checks in the catalog that can be probed, and the check of the host itself.
         """
         catalog = self._registry.catalog()
-        found = [external_definition(check) for check in catalog.checks_of(node.name)]
+        found = [external_definition(check, node.address) for check in catalog.checks_of(node.name)]
         found.append(host_definition(node, catalog))
         keyed = {
             f"{node.name}\0{one.check_id}": one

@@ -6,6 +6,7 @@ https://developer.hashicorp.com/consul/docs/reference/service/health-check descr
 from __future__ import annotations
 
 import enum
+import re
 from typing import Any, Final, Required, TypedDict
 
 import msgspec
@@ -151,6 +152,7 @@ _TARGETS: Final = (
     (CheckKind.OS_SERVICE, ("OSService",)),
     (CheckKind.ALIAS, ("AliasNode", "AliasService")),
 )
+_BEFORE_EMPTY_HOST: Final = re.compile(r"(?:https?://(?:[^/?#]*@)?)?(?=:\d+(?:[/?#]|$))", re.I)
 _PROGRAMS: Final = frozenset({CheckKind.SCRIPT, CheckKind.DOCKER, CheckKind.OS_SERVICE})
 
 #: Other names of fields, and fields that are accepted without effect.
@@ -226,6 +228,17 @@ def check_definition(
         output_max_bytes=fields.integer("OutputMaxSize", low=0) or OUTPUT_BYTES_MAX,
     )
     return _checked(check)
+
+
+def with_host(check: CheckDefinition, host: str) -> CheckDefinition:
+    """Return a check whose target names this host if it names only a port, such as ":8080"."""
+    written = f"[{host}]" if ":" in host else host
+    filled = {
+        field: target[: found.end()] + written + target[found.end() :]
+        for field in ("url", "tcp", "udp", "grpc", "h2ping")
+        if (found := _BEFORE_EMPTY_HOST.match(target := getattr(check, field)))
+    }
+    return msgspec.structs.replace(check, **filled) if filled else check
 
 
 def kinds_of(fields: Fields) -> list[CheckKind]:

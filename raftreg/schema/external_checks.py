@@ -15,7 +15,7 @@ from raftreg.config import split_host_port
 from raftreg.core.catalog import Catalog
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.model import Check, Node
-from raftreg.schema.checks import CheckDefinition, CheckKind, check_definition
+from raftreg.schema.checks import CheckDefinition, CheckKind, check_definition, with_host
 from raftreg.schema.fields import PORT_MAX, fold
 
 NODE_META: Final = "external-node"
@@ -46,8 +46,13 @@ def is_external(node: Node | None) -> bool:
     return node is not None and node.meta.get(NODE_META) == "true"
 
 
-def external_definition(check: Check) -> CheckDefinition | None:
-    """Return the definition for servers to run; None if there is none, or they can't run it."""
+def external_definition(check: Check, address: str = "") -> CheckDefinition | None:
+    """Return the definition for servers to run; None if there is none, or they can't run it.
+
+    Args:
+        check: The row in the catalog.
+        address: Address of its node, for a target that names no host.
+    """
     if not check.definition:
         return None
     given: dict[str, Any] = {fold(name): value for name, value in check.definition.items()}
@@ -62,7 +67,7 @@ def external_definition(check: Check) -> CheckDefinition | None:
         definition = check_definition(given | named, strict=False)
     except InvalidRequest:
         return None
-    return definition if definition.kind in _KINDS else None
+    return with_host(definition, address) if definition.kind in _KINDS else None
 
 
 def _set(duration: Any) -> Any:
@@ -94,7 +99,7 @@ def host_definition(node: Node, catalog: Catalog) -> CheckDefinition | None:
 def _first_port(node: Node, catalog: Catalog) -> int:
     """Return the port of the first TCP or HTTP check of a node, by check id; 0 if there is none."""
     for check in catalog.checks_of(node.name):
-        definition = external_definition(check)
+        definition = external_definition(check, node.address)
         if definition is None:
             continue
         port = _port_of(definition)

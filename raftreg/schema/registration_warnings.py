@@ -13,6 +13,7 @@ from raftreg.core.results import quoted
 from raftreg.durations import format_duration
 from raftreg.schema.checks import kinds_of
 from raftreg.schema.fields import Fields
+from raftreg.schema.url_secrets import shown_url
 
 _INEFFECTIVE: Final = ("SocketPath", "Locality")
 _TENANCY: Final = ("Namespace", "Partition")
@@ -61,6 +62,7 @@ def url_advice(url: str) -> str:
     """Describe the mistake in the URL of an HTTP check; "" for a correct or empty URL."""
     if not url or url.lower().startswith(("http://", "https://")):
         return ""
+    url = shown_url(url)
     scheme, found, _ = url.partition("://")
     if found:
         return f"HTTP checks support http:// and https://, not {scheme[:32]}://"

@@ -14,6 +14,7 @@ from yarl import URL
 from raftreg.model import Status
 from raftreg.schema.checks import CheckDefinition
 from raftreg.schema.registration_warnings import url_advice
+from raftreg.schema.url_secrets import shown_url
 from raftreg_agent.checks.exchange import Answer, Request, exchange
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import clipped, critical, output_bytes_max, reason, timeout_s
@@ -42,7 +43,7 @@ class HttpRunner:
 
     async def run(self, check: CheckDefinition) -> CheckResult:
         """See `Runner`."""
-        asked = f"{_method(check)} {check.url}"
+        asked = f"{_method(check)} {shown_url(check.url)}"
         try:
             response = await self._ask(check)
         except TimeoutError:
@@ -78,7 +79,7 @@ class HttpRunner:
             raise ValueError(advice)
         if not _METHOD.match(_method(check)):
             raise ValueError("this is not an HTTP method")
-        url = URL(_IPV4_IN_BRACKETS.sub(r"//\1", check.url, count=1))
+        url = _parsed(_IPV4_IN_BRACKETS.sub(r"//\1", check.url, count=1))
         return Request(
             url=url,
             method=_method(check),
@@ -97,15 +98,27 @@ def _redirected(request: Request, status: int, target: str) -> Request:
     Raises:
         ValueError: The target is no HTTP URL.
     """
-    url = request.url.join(URL(target))
+    url = request.url.join(_parsed(target))
     if url.scheme not in {"http", "https"}:
-        raise ValueError(f"redirected to {target[:256]}")
+        raise ValueError(f"redirected to {shown_url(target)[:256]}")
     headers, method, body = request.headers, request.method, request.body
     if url.host != request.url.host:
         headers = [(name, value) for name, value in headers if name.lower() not in _PRIVATE]
     if status not in _KEEP_METHOD:
         method, body = method if method == "HEAD" else "GET", b""
     return msgspec.structs.replace(request, url=url, method=method, headers=headers, body=body)
+
+
+def _parsed(url: str) -> URL:
+    """Parse a URL.
+
+    Raises:
+        ValueError: It is invalid. The text of yarl's error may contain the password.
+    """
+    try:
+        return URL(url)
+    except ValueError:
+        raise ValueError("invalid host or port in the URL") from None
 
 
 def _method(check: CheckDefinition) -> str:

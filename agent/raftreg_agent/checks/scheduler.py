@@ -12,7 +12,7 @@ import structlog
 from raftreg.background import logged_errors
 from raftreg.clock import Clock
 from raftreg.config.descriptors import descriptor_limit
-from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.checks import CheckDefinition, CheckKind, with_host
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import Runner, critical, reason
 from raftreg_agent.checks.schedule import Schedule
@@ -75,8 +75,12 @@ class CheckScheduler:
         return len(self._running)
 
     def put(self, check: CheckDefinition) -> None:
-        """Schedule a check. The same definition again does not move its next probe."""
+        """Schedule a check. The same definition again does not move its next probe.
+
+        A target without a host is on this host, as in Consul.
+        """
         if check.kind in self._runners:
+            check = with_host(check, "127.0.0.1")
             before = self._definitions.get(check.check_id)
             self._definitions[check.check_id] = check
             if before == check:
