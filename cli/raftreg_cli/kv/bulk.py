@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
@@ -16,13 +16,12 @@ from raftreg.client.cluster import kv_op
 from raftreg.client.records import kv_entry
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
+from raftreg_cli.batches import batches
 from raftreg_cli.kv import etcd
 from raftreg_cli.kv.entry import Entry
 from raftreg_cli.output import Advance, progress
 from raftreg_cli.replacement import rewriting
 
-#: Total size of the values in a transaction, so that its JSON stays far below the limit of a body.
-GROUP_BYTES_MAX = 256 * 1024
 FILE_BYTES_MAX = 1 << 30
 
 
@@ -53,8 +52,7 @@ async def _export_to(file: IO[bytes], client: RegistryClient, keys: Sequence[str
     count = 0
     file.write(b"[")
     with progress("exporting keys", len(keys)) as advance:
-        for start in range(0, len(keys), TXN_OPERATIONS_MAX):
-            group = keys[start : start + TXN_OPERATIONS_MAX]
+        for group in batches(keys, TXN_OPERATIONS_MAX):
             for entry in await _get_all(client, group):
                 ttl_ms = entry.ttl_ms or msgspec.UNSET
                 shape = Entry(entry.key, entry.flags, entry.value, ttl_ms)
@@ -93,9 +91,9 @@ def read_entries(source: str, prefix: str) -> list[Entry]:
     """
     data = _read(source)
     if data.lstrip().startswith(b"{"):
-        found = etcd.from_output(data, source)
+        found = etcd.from_output(data, source, prefix)
         etcd.report(found.left_out)
-        return etcd.below(prefix, found.entries)
+        return list(found.entries)
     try:
         entries = msgspec.json.decode(data, type=list[Entry])
     except (msgspec.DecodeError, UnicodeDecodeError) as problem:
@@ -131,7 +129,7 @@ async def import_entries(
         Conflict: A group was refused; the text says how far the import came.
     """
     done = 0
-    for group in _groups(entries):
+    for group in batches(entries, TXN_OPERATIONS_MAX):
         outcome = await client.txn.run(
             [
                 kv_op("set", entry.key, entry.value, flags=entry.flags, ttl_s=_ttl_s(entry))
@@ -150,18 +148,3 @@ async def import_entries(
 def _ttl_s(entry: Entry) -> float | None:
     """Return the TTL of an imported key, which starts anew; None for a key without one."""
     return entry.ttl_ms / 1000 if entry.ttl_ms else None
-
-
-def _groups(entries: Sequence[Entry]) -> Iterator[list[Entry]]:
-    """Split entries into transactions by count and size; a large value gets its own."""
-    group: list[Entry] = []
-    size = 0
-    for entry in entries:
-        full = len(group) == TXN_OPERATIONS_MAX or size + len(entry.value) > GROUP_BYTES_MAX
-        if group and full:
-            yield group
-            group, size = [], 0
-        group.append(entry)
-        size += len(entry.value)
-    if group:
-        yield group

@@ -14,7 +14,7 @@ import click
 import msgspec
 
 from raftreg.client.api import RegistryClient
-from raftreg.errors import InvalidRequest
+from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from raftreg_cli.kv.entry import Entry
 from raftreg_cli.output import printable
@@ -31,14 +31,17 @@ class _Pair(msgspec.Struct, frozen=True):
     lease: _Number = 0
 
 
-class _Header(msgspec.Struct, frozen=True):
+class Header(msgspec.Struct, frozen=True):
+    """State of etcd. Each change raises the revision, and a restore lowers it."""
+
     revision: _Number = 0
+    cluster_id: _Number = 0
 
 
 class Found(msgspec.Struct, frozen=True):
     """Response to a range request."""
 
-    header: _Header
+    header: Header
     kvs: tuple[_Pair, ...] = ()
     more: bool = False
 
@@ -55,34 +58,45 @@ class Converted(msgspec.Struct, frozen=True):
     left_out: Mapping[str, str]
 
 
-def from_output(data: bytes, source: str) -> Converted:
+def from_output(data: bytes, source: str, prefix: str = "") -> Converted:
     """Convert the output of `etcdctl get --prefix KEY -w json`.
+
+    If `--limit` has cut it, `left_out` says so.
 
     Args:
         data: The output.
         source: Its file, for the error.
+        prefix: Prefix to add to every key.
 
     Raises:
-        InvalidRequest: It is something else.
+        InvalidRequest: It is something else, or has no values.
     """
     try:
-        return converted(msgspec.json.decode(data, type=Found).kvs)
+        found = msgspec.json.decode(data, type=Found)
     except (msgspec.DecodeError, UnicodeDecodeError) as problem:
         raise InvalidRequest(
             f"{source} is no export of keys, and no output of `etcdctl get -w json`: {problem}"
         ) from None
+    if found.kvs and not any(pair.value for pair in found.kvs):
+        raise InvalidRequest(
+            f"{source} has no value, and would empty existing keys: run etcdctl without "
+            "--keys-only, or import with --etcd if all values are empty"
+        )
+    keys = converted(found.kvs, prefix)
+    cut = {"all further keys": "the output is cut; run etcdctl without --limit"}
+    return Converted(keys.entries, {**keys.left_out, **cut}) if found.more else keys
 
 
-def converted(pairs: Iterable[_Pair]) -> Converted:
-    """Convert keys, and say which can't be."""
+def converted(pairs: Iterable[_Pair], prefix: str) -> Converted:
+    """Convert keys, with a prefix added to their names, and say which can't be."""
     entries: dict[str, Entry] = {}
     left_out: dict[str, str] = {}
     for pair in pairs:
         key = name_of(pair.key)
-        if reason := _obstacle(pair, key, entries):
+        if reason := _obstacle(pair, prefix, key, entries):
             left_out[text_of(pair.key)] = reason
         else:
-            entries[key] = Entry(key, value=pair.value)
+            entries[key] = Entry(prefix + key, value=pair.value)
     return Converted(tuple(entries.values()), left_out)
 
 
@@ -96,7 +110,7 @@ def text_of(key: bytes) -> str:
     return key.decode("utf-8", "backslashreplace")
 
 
-def _obstacle(pair: _Pair, key: str, known: Mapping[str, Entry]) -> str:
+def _obstacle(pair: _Pair, prefix: str, key: str, known: Mapping[str, Entry]) -> str:
     """Return why a key can't be imported; "" if it can."""
     if int(pair.lease):
         return "it has a lease"
@@ -106,16 +120,11 @@ def _obstacle(pair: _Pair, key: str, known: Mapping[str, Entry]) -> str:
         return "its name is empty"
     if key in known:
         return f"{key!r} exists with and without a slash in front"
-    if len(pair.key) > KV_KEY_BYTES_MAX:
+    if len((prefix + key).encode()) > KV_KEY_BYTES_MAX:
         return f"its name is longer than {KV_KEY_BYTES_MAX} bytes"
     if len(pair.value) > KV_VALUE_BYTES_MAX:
         return f"its value is larger than {KV_VALUE_BYTES_MAX} bytes"
     return ""
-
-
-def below(prefix: str, entries: Iterable[Entry]) -> list[Entry]:
-    """Return entries with a prefix added to their keys."""
-    return [msgspec.structs.replace(entry, key=prefix + entry.key) for entry in entries]
 
 
 def report(left_out: Mapping[str, str]) -> None:
@@ -137,10 +146,14 @@ class Etcd:
         self._start = prefix.encode() or b"\0"
         self._end = end_of(prefix.encode())
 
-    async def revision(self) -> int:
-        """Return the revision of etcd, which each change raises."""
-        found = await self._range(self._start, limit=1, keys_only=True)
-        return int(found.header.revision)
+    async def header(self) -> Header:
+        """Return the present state of etcd."""
+        return (await self._range(self._start, limit=1, keys_only=True)).header
+
+    async def listing(self, revision: int) -> dict[bytes, int]:
+        """Return the keys at a revision, each with that of its last change; see `pairs`."""
+        pairs = self.pairs(revision, keys_only=True)
+        return {pair.key: int(pair.mod_revision) async for pair in pairs}
 
     async def pairs(self, revision: int, **options: Any) -> AsyncIterator[_Pair]:
         """Yield the keys at a revision.
@@ -152,9 +165,15 @@ class Etcd:
         Raises:
             RaftregError: etcd does not answer, or has compacted that revision.
         """
-        start, more = self._start, True
+        start, more, limit = self._start, True, _PAGE_KEYS
         while more:
-            found = await self._range(start, revision=revision, limit=_PAGE_KEYS, **options)
+            try:
+                found = await self._range(start, revision=revision, limit=limit, **options)
+            except TooLarge:  # etcd limits the number of keys in a response, but not its size
+                limit //= 4
+                if not limit:
+                    raise
+                continue
             for pair in found.kvs:
                 yield pair
             more = found.more and bool(found.kvs)

@@ -15,8 +15,8 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.records import TxnOutcome
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
+from raftreg_cli.batches import BATCH_BYTES_MAX
 from raftreg_cli.kv import bulk as kv_bulk
-from raftreg_cli.kv.bulk import GROUP_BYTES_MAX
 from raftreg_cli.kv.entry import Entry
 
 
@@ -59,7 +59,7 @@ async def test_every_entry_is_sent_once_and_in_order(sizes: list[int]) -> None:
     for group in txn.groups:
         size = sum(len(base64.b64decode(kv["Value"])) for kv in group)
         assert len(group) <= TXN_OPERATIONS_MAX
-        assert size <= GROUP_BYTES_MAX or len(group) == 1
+        assert size <= BATCH_BYTES_MAX or len(group) == 1
 
 
 async def test_a_refused_group_reports_the_progress() -> None:

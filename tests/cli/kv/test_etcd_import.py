@@ -13,7 +13,7 @@ import pytest
 
 from raftreg.client.api import RegistryClient
 from raftreg.errors import RaftregError
-from raftreg.model import KV_VALUE_BYTES_MAX
+from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from raftreg_cli.kv import etcd
 from raftreg_cli.kv.etcd import Etcd
 from raftreg_cli.kv.etcd_import import Copier, Imported
@@ -58,6 +58,31 @@ def test_keys_that_the_registry_can_not_hold_are_named() -> None:
     }
 
 
+def test_a_prefix_counts_for_the_length_of_a_name() -> None:
+    """Otherwise the registry would refuse all keys of its group."""
+    found = etcd.from_output(output((b"k" * KV_KEY_BYTES_MAX, b"1", 0)), "stdin", "old/")
+    assert list(found.left_out.values()) == [f"its name is longer than {KV_KEY_BYTES_MAX} bytes"]
+
+
+def test_output_that_is_cut_or_has_no_values_is_named(raftreg_here: Callable[..., Ran]) -> None:
+    """`etcdctl get` with `--limit 1`, and with `--keys-only`."""
+    whole = json.loads(output((b"/cut/a", b"1", 0)))
+    ran = raftreg_here("kv", "import", stdin=json.dumps({**whole, "more": True}).encode())
+    assert ran.err.startswith("Not imported: all further keys: the output is cut")
+    del whole["kvs"][0]["value"]
+    ran = raftreg_here("kv", "import", stdin=json.dumps(whole).encode())
+    assert (ran.code != 0, "without --keys-only" in ran.err) == (True, True)
+    assert raftreg_here("kv", "get", "cut/a").out == "1"
+
+
+def test_long_names_count_for_the_size_of_a_group(raftreg_here: Callable[..., Ran]) -> None:
+    """As JSON, the names of 30 keys are over the limit of a body."""
+    pairs = [(b"%03d" % n + b"\x01" * (KV_KEY_BYTES_MAX - 8), b"1", 0) for n in range(30)]
+    ran = raftreg_here("kv", "import", "--prefix", "long/", stdin=output(*pairs))
+    assert raftreg_here("kv", "delete", "--recurse", "long/").code == 0
+    assert ran.out == "Imported 30 keys.\n", ran
+
+
 def test_the_output_of_etcdctl_is_imported(raftreg_here: Callable[..., Ran]) -> None:
     """`etcdctl get --prefix / -w json | raftreg kv import`."""
     data = output((b"/from-output/a", b"1", 0), (b"/from-output/lock", b"1", 5))
@@ -95,7 +120,7 @@ async def members(etcd_url: str) -> AsyncIterator[RegistryClient]:
 
         async def answers() -> bool:
             try:
-                return await Etcd(client, "").revision() > 0
+                return bool(await Etcd(client, "").header())
             except RaftregError:
                 return False
 
