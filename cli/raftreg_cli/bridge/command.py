@@ -19,12 +19,13 @@ from raftreg.client.options import segment
 from raftreg.client.tls import TlsOptions, client_tls
 from raftreg.config import token_in
 from raftreg.durations import parse_duration
-from raftreg.errors import Conflict, NotFound
-from raftreg_cli.bridge.held import returning
+from raftreg.errors import Conflict, Forbidden, NotFound
+from raftreg_cli.bridge.held import missing, returning
 from raftreg_cli.bridge.hosts import Host, copies, original
 from raftreg_cli.bridge.key_copies import KeyCopier
 from raftreg_cli.bridge.key_report import key_report
 from raftreg_cli.bridge.loop import KEYS, Bridge, forget
+from raftreg_cli.bridge.permissions import denied, listed
 from raftreg_cli.bridge.plan import Side
 from raftreg_cli.bridge.ready import obstacle
 from raftreg_cli.bridge.registry import Registry
@@ -68,12 +69,22 @@ class Sides:
         return self._clients[side]
 
     async def checked(self, access: str) -> dict[Side, Registry]:
-        """Check both registries, and read their hosts."""
+        """Check both registries, and read their hosts.
+
+        Raises:
+            Forbidden: A token may not read all nodes and services, as far as that can be known.
+        """
         changed = asyncio.Event()
         found = {side: Registry(side, self.client(side), changed, self.name) for side in Side}
         for registry in found.values():
             await registry.check(access)
             await registry.read()
+        for side, registry in found.items():
+            names = missing(registry.hosts or {}, found[side.other].hosts or {}, self.name)
+            hidden = await denied(registry.client, "read", names)
+            if hidden or registry.is_filtered:
+                what = listed(hidden) or "all nodes and services"
+                raise Forbidden(f"the token for {side.title} may not read {what}")
         return found
 
     def report(self, registries: Mapping[Side, Registry], bridges: Sequence[str]) -> Report:
@@ -216,7 +227,7 @@ async def run(sides: Sides, /, log_level: str) -> None:
     raftreg bridge run --consul 10.0.0.5:8500,10.0.0.6:8500
 
     Run it on two hosts: when one dies, the other goes on. Copies stay when it ends; `raftreg bridge
-    end` deletes them.
+    end` deletes them. It waits for a registry that is down.
     """  # noqa: D301  # click reads the \b
     logs.configure("text", log_level)
     async with asyncio.TaskGroup() as group:

@@ -4,6 +4,8 @@ A registry may have lost its data, and get them back when its agents report, one
 So if many instances disappear at once, the copies stay for a while whose ports accept connections.
 
 The same holds for a host that goes back to Consul, until Consul's agent has checked its services.
+
+Copies of nodes and services that the token may not read stay as they are, without a time limit.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from raftreg_cli.bridge.hosts import (
     instances_at,
     original,
 )
+from raftreg_cli.bridge.permissions import Named
 
 #: Address and port of an instance.
 Endpoint = tuple[str, int]
@@ -32,6 +35,25 @@ HOLD_S: Final = 600
 #: A loss is doubtful from this number of instances on, if it is over a fifth of all copies.
 _DOUBTFUL_MIN: Final = 2
 _DOUBTFUL_PART: Final = 5
+_MARKS: Final = (HELD_META, RETURNS_META)
+
+
+class Gaps(msgspec.Struct, frozen=True):
+    """Reasons why the list of a registry may lack instances that are alive.
+
+    Attributes:
+        hidden: Nodes and services that the token may not read.
+        went_back: The registry has just been restored or replaced, so each loss is doubtful.
+    """
+
+    hidden: frozenset[Named] = frozenset()
+    went_back: bool = False
+
+    def hides(self, copy: Host, instance: Instance | None = None) -> bool:
+        """Return whether the token may not read the node of a copy, or one of its services."""
+        return ("node", copy.source) in self.hidden or (
+            instance is not None and ("service", instance.key[1]) in self.hidden
+        )
 
 
 class Held(msgspec.Struct, frozen=True):
@@ -62,7 +84,28 @@ class Held(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self.copy, row=row, instances=alive)
 
 
-def held(source: Hosts, target: Hosts, consul: Hosts, *, bridge: str, now: float) -> Iterator[Held]:
+def missing(source: Hosts, target: Hosts, bridge: str) -> set[Named]:
+    """Return the nodes and services of which the target has copies that the source lacks."""
+    found: set[Named] = set()
+    for copy in copies(target, bridge):
+        if (rows := _lost(copy, source, target)) is not None:
+            found |= {("node", copy.source), *(("service", row.key[1]) for row in rows)}
+    return found
+
+
+def unreadable(source: Hosts, target: Hosts, *, bridge: str, gaps: Gaps) -> Iterator[Host]:
+    """Yield copies with the instances that the source lacks because it hides them."""
+    for copy in copies(target, bridge) if gaps.hidden else ():
+        rows = _lost(copy, source, target)
+        kept = {row.key: row for row in rows or () if gaps.hides(copy, row)}
+        if kept or (rows == () and gaps.hides(copy)):
+            meta = {name: text for name, text in copy.row["Meta"].items() if name not in _MARKS}
+            yield msgspec.structs.replace(copy, row={**copy.row, "Meta": meta}, instances=kept)
+
+
+def held(
+    source: Hosts, target: Hosts, consul: Hosts, *, bridge: str, now: float, gaps: Gaps
+) -> Iterator[Held]:
     """Yield what the source has lost, if it is much, or was much a while ago.
 
     Args:
@@ -71,12 +114,17 @@ def held(source: Hosts, target: Hosts, consul: Hosts, *, bridge: str, now: float
         consul: Hosts of Consul, which is one of both.
         bridge: Name of the bridge.
         now: Seconds since 1970.
+        gaps: What is known about the list of the source. Hidden instances are not lost.
     """
     own = copies(target, bridge)
-    lost = {copy.name: _lost(copy, source, target) for copy in own if not copy.returns}
+    lost = {
+        copy.name: _readable(copy, _lost(copy, source, target), gaps)
+        for copy in own
+        if not copy.returns
+    }
     number = sum(max(len(rows), 1) for rows in lost.values() if rows is not None)
     total = sum(max(len(copy.instances), 1) for copy in own)
-    is_doubtful = number >= _DOUBTFUL_MIN and number * _DOUBTFUL_PART > total
+    is_doubtful = gaps.went_back or (number >= _DOUBTFUL_MIN and number * _DOUBTFUL_PART > total)
     for copy in own:
         rows = _not_returned(copy, consul) if copy.returns else lost[copy.name]
         until = copy.held_until or (int(now) + HOLD_S if is_doubtful else 0)
@@ -119,11 +167,20 @@ def _lost(copy: Host, source: Hosts, target: Hosts) -> tuple[Instance, ...] | No
     return () if is_gone and not copy.instances else None
 
 
+def _readable(
+    copy: Host, lost: tuple[Instance, ...] | None, gaps: Gaps
+) -> tuple[Instance, ...] | None:
+    """Return a result of `_lost` without what is hidden."""
+    if not lost:
+        return None if gaps.hides(copy) else lost
+    return tuple(row for row in lost if not gaps.hides(copy, row)) or None
+
+
 def joined(wanted: Host | None, kept: Host) -> Host:
     """Return a wanted copy with the rows that are held."""
     if wanted is None:
         return kept
-    marks = {k: v for k, v in kept.row["Meta"].items() if k in (HELD_META, RETURNS_META)}
+    marks = {k: v for k, v in kept.row["Meta"].items() if k in _MARKS}
     others = {key: row for key, row in wanted.instances.items() if key not in kept.instances}
     found = msgspec.structs.replace(
         wanted,

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftreg.schema.fields import Fields, service_port_of
 from raftreg_agent.local import REPLACES_META
 
 Row = dict[str, Any]
@@ -32,8 +33,8 @@ _OWN_META: Final = frozenset({BRIDGE_META, SOURCE_META, HELD_META, RETURNS_META}
 _NOT_COPIED: Final = frozenset({"external-node", "external-probe", REPLACES_META})
 _META_PAIRS_MAX: Final = 64  # of a node, in both registries
 #: Node metadata that Consul 1.16 and newer adds to its list, also for copies: the version of the
-#: agent with this address.
-_VERSION_META: Final = "consul-version"
+#: agent with this address. It is not compared.
+VERSION_META: Final = "consul-version"
 
 #: The check of the agent on a host, and its copy. Consul deletes a node with `serfHealth` that its
 #: gossip does not know, and raftreg expects a lease for it.
@@ -67,6 +68,7 @@ _CHECK: Final[Row] = {
 _PASSING: Final[Row] = {**_CHECK, "Name": "Node without an agent", "Status": "passing"}
 _RANKS: Final = {"passing": 0, "warning": 1, "critical": 2}
 _OUTPUT_CHARS_MAX: Final = 4000
+_NOTES_CHARS_MAX: Final = 16_000  # raftreg takes 64 KiB
 
 
 class Instance(msgspec.Struct, frozen=True):
@@ -185,10 +187,11 @@ def _host(node: Row) -> Host:
     rows = [_copied(check, _CHECK) for check in node.get("Checks") or ()]
     for row in rows:
         row["Output"] = row["Output"][:_OUTPUT_CHARS_MAX]
-    services = [_copied(s, _SERVICE) for s in node.get("Services") or () if _is_copied(s)]
+        row["Notes"] = row["Notes"][:_NOTES_CHARS_MAX]
+    services = [_service(s) for s in node.get("Services") or () if _is_copied(s)]
     instances = [Instance(service, _checks_of(rows, service["ID"])) for service in services]
     row = _copied(node, _NODE)
-    row["Meta"] = {name: text for name, text in row["Meta"].items() if name != _VERSION_META}
+    row["Meta"] = {name: text for name, text in row["Meta"].items() if name != VERSION_META}
     return Host(
         name=node["Node"],
         row=row,
@@ -196,6 +199,14 @@ def _host(node: Row) -> Host:
         checks=_checks_of(rows, ""),
         is_server=any(row["Service"] == SERVER_SERVICE for row in node.get("Services") or ()),
     )
+
+
+def _service(service: Row) -> Row:
+    """Return the copied fields of an instance. Consul 1.22 has `Ports` in place of `Port`."""
+    row = _copied(service, _SERVICE)
+    if service.get("Ports"):
+        row["Port"] = service_port_of(Fields(service))
+    return row
 
 
 def _is_copied(service: Row) -> bool:
@@ -223,7 +234,7 @@ def copy_of(
         name: Name of the copy.
         bridge: Name of the bridge.
         for_consul: The copy is written to Consul, whose transactions drop the tagged addresses of
-            services.
+            services. It needs room for `VERSION_META`.
     """
     if for_consul:
         instances = [
@@ -231,7 +242,7 @@ def copy_of(
             for each in instances
         ]
     meta = {k: v for k, v in sorted(host.row["Meta"].items()) if k not in _NOT_COPIED}
-    kept = dict(list(meta.items())[: _META_PAIRS_MAX - len(_OWN_META)])
+    kept = dict(list(meta.items())[: _META_PAIRS_MAX - len(_OWN_META) - for_consul])
     checks = dict(host.checks)
     alive = checks.pop(
         AGENT_CHECK, {**_CHECK, "Name": "Node without an agent", "Status": "passing"}

@@ -1,14 +1,14 @@
 """Copies keys that belong to raftreg to Consul, where programs of other hosts read them.
 
 Programs that write such a key in Consul lose the write: the bridge undoes it, and keeps the value
-in raftreg below `LOST`.
+in raftreg below `LOST`. It also keeps the copies there that it undoes after a restore of raftreg.
 """
 
 from __future__ import annotations
 
 import asyncio
 from base64 import b64decode
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
@@ -22,14 +22,14 @@ from raftreg.client.records import kv_entries
 from raftreg.core.shared_keys import SharedKeys
 from raftreg.errors import Conflict, RaftregError
 from raftreg.model import KVEntry
+from raftreg_cli.batches import batches, json_bytes
 from raftreg_cli.bridge.key_owners import CONSISTENT, KeyOwners, Owners, OwnersChanged
 from raftreg_cli.bridge.key_plan import (
-    VALUES_BYTES_MAX,
-    Entries,
+    OPERATION_BYTES_MAX,
+    OPERATIONS_MAX,
     Mark,
     is_same,
     operations,
-    parts,
     selected,
 )
 
@@ -156,10 +156,18 @@ class KeyCopier:
         if await self._consul.kv.get(MARKS + prefix, read=CONSISTENT) != marked:
             return len(target), False  # another bridge has just copied: its writes are not foreign
         source = selected(await self._owners.copies(owners, prefix), shared, own=True)
-        await self._keep_lost(source, target, marked)
+        mark = _NO_MARK if marked is None else _mark_in(marked)
+        last = 0 if marked is None else marked.modify_index
+        is_restored = mark.is_before_restore(shared.fence, owners.index)
+        await self._keep_lost(
+            entry
+            for key, entry in target.items()
+            if not is_same(entry, source.get(key)) and (is_restored or mark.is_foreign(entry, last))
+        )
         changes = operations(source, target)
-        if changes or marked is None:
-            await self._write(shared, prefix, marked, response.index, changes)
+        new = Mark(seen=response.index, after=last, owners=(shared.fence, owners.index))
+        if changes or mark.owners != new.owners:
+            await self._write(shared.fence, prefix, new, changes)
             return len(source), False
         return len(source), True
 
@@ -167,40 +175,31 @@ class KeyCopier:
         """Store that all writes to a prefix in Consul are known up to an index."""
         await self._consul.kv.put(MARKS + prefix, msgspec.json.encode(Mark(seen=seen)))
 
-    async def _keep_lost(self, source: Entries, target: Entries, marked: KVEntry | None) -> None:
-        """Store the values that other programs have written to Consul, before they are undone."""
-        mark = _NO_MARK if marked is None else _mark_in(marked)
-        last = 0 if marked is None else marked.modify_index
-        for key, entry in target.items():
-            if not is_same(entry, source.get(key)) and mark.is_foreign(entry, last):
-                await self._raftreg.kv.put(LOST + key, entry.value, flags=entry.flags)
-                _log.warning("write_in_consul_undone", key=key, kept=LOST + key)
+    async def _keep_lost(self, entries: Iterable[KVEntry]) -> None:
+        """Store values that only Consul has, before they are undone."""
+        for entry in entries:
+            await self._raftreg.kv.put(LOST + entry.key, entry.value, flags=entry.flags)
+            _log.warning("write_in_consul_undone", key=entry.key, kept=LOST + entry.key)
 
     async def _write(
-        self,
-        shared: SharedKeys,
-        prefix: str,
-        marked: KVEntry | None,
-        seen: int,
-        changes: Sequence[dict[str, Any]],
+        self, fence: str, prefix: str, mark: Mark, changes: Sequence[dict[str, Any]]
     ) -> None:
         """Write changes to Consul, until one is refused because the keys have changed there.
 
         Args:
-            shared: The owners.
+            fence: The fence of the owners.
             prefix: Prefix of the keys.
-            marked: The present mark; None if there is none.
-            seen: Index up to which writes in Consul are known.
+            mark: The mark for the first transaction, without `own`.
             changes: Operations on keys.
         """
-        last = 0 if marked is None else marked.modify_index
-        large = [change for change in changes if _size(change) > VALUES_BYTES_MAX]
+        last = mark.after
+        large = [change for change in changes if json_bytes(change) > OPERATION_BYTES_MAX]
         own = [await self._write_alone(change["KV"]) for change in large]
         small = [change for change in changes if change not in large]
-        for part in [*parts(small, _size)] or [()]:
-            mark = msgspec.json.encode(Mark(seen=seen, own=tuple(own), after=last))
-            marking = kv_op("cas", MARKS + prefix, mark, index=last)
-            outcome = await self._consul.txn.run([kv_op("get", shared.fence), marking, *part])
+        for part in [*batches(small, OPERATIONS_MAX)] or [()]:
+            value = msgspec.json.encode(msgspec.structs.replace(mark, own=tuple(own), after=last))
+            marking = kv_op("cas", MARKS + prefix, value, index=last)
+            outcome = await self._consul.txn.run([kv_op("get", fence), marking, *part])
             if not outcome.ok:
                 _check_stale(outcome.errors[0])
                 return
@@ -238,11 +237,6 @@ def _check_stale(error: tuple[int, str]) -> None:
         raise OwnersChanged
     if not text.startswith("failed to"):
         raise Conflict(f"Consul refused a copy: {text}")
-
-
-def _size(operation: dict[str, Any]) -> int:
-    """Return the size of the value in an operation, in bytes."""
-    return len(operation["KV"].get("Value", "")) * 3 // 4
 
 
 async def _watch(client: RegistryClient, prefix: str, changed: asyncio.Event) -> None:

@@ -18,13 +18,13 @@ from raftreg.clock import new_id
 from raftreg.core.shared_keys import KeyCopies, SharedKeys
 from raftreg.errors import Conflict, Forbidden
 from raftreg.model import KVEntry
+from raftreg_cli.bridge.permissions import denied
 
 PATH: Final = "/v1/internal/shared-keys"
 #: In Consul: the only key below it is the present fence.
 FENCES: Final = "raftreg/bridge/.fence/"
 #: Another change of the owners takes this long at most between its two steps.
 _CHANGE_S_MAX: Final = 3.0
-_ACL_OFF: Final = 401  #: status without access control
 _KEYS_BYTES_MAX: Final = 1 << 30  #: of one response
 CONSISTENT: Final = Read(consistency=Consistency.CONSISTENT)
 
@@ -65,11 +65,7 @@ class KeyOwners:
         Raises:
             Forbidden: It may not. Consul would leave keys out without an error.
         """
-        asked = {"Resource": "key", "Access": "write-prefix", "Segment": prefix}
-        response = await self._consul.request(
-            "POST", "/v1/internal/acl/authorize", json=[asked], accept=(200, _ACL_OFF)
-        )
-        if response.status != _ACL_OFF and not all(row["Allow"] for row in response.json()):
+        if await denied(self._consul, "write-prefix", [("key", prefix)]):
             raise Forbidden(
                 f"the token for Consul may not write all keys below {prefix!r}: "
                 f'it needs key_prefix "{prefix}" {{ policy = "write" }}, and no exception'

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Final, TypeVar
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
 
 import msgspec
 
@@ -11,13 +11,13 @@ from raftreg.client.cluster import kv_op
 from raftreg.core.shared_keys import RESERVED, KeyCopies, KeyCopy, SharedKeys
 from raftreg.errors import Conflict
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, KVEntry
+from raftreg_cli.batches import batches
 
 Entries = Mapping[str, KVEntry]
-_T = TypeVar("_T")
 
 #: Limits of a transaction in Consul: 64 operations, two of which are the bridge's own, and 512 KiB.
 OPERATIONS_MAX: Final = 62
-VALUES_BYTES_MAX: Final = 300 * 1024
+OPERATION_BYTES_MAX: Final = 400 * 1024
 
 
 class Mark(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,11 +31,22 @@ class Mark(msgspec.Struct, frozen=True, kw_only=True):
         own: Indexes of earlier transactions of the same round.
         after: ModifyIndex of the mark before. It makes each mark different, because Consul keeps
             the index of a key that is written without a change.
+        owners: Fence and ModifyIndex of the owners in raftreg at that time; None: unknown.
     """
 
     seen: int
     own: tuple[int, ...] = ()
     after: int = 0
+    owners: tuple[str, int] | None = None
+
+    def is_before_restore(self, fence: str, index: int) -> bool:
+        """Return whether raftreg has been restored since, by the fence and index of its owners.
+
+        A restore gives the owners another index. All other changes also replace the fence.
+        """
+        if self.owners is None:
+            return False
+        return index < self.owners[1] or (fence == self.owners[0] and index != self.owners[1])
 
     def is_foreign(self, entry: KVEntry, last: int) -> bool:
         """Return whether another program has written a copy.
@@ -106,9 +117,9 @@ def copies(source: Entries, target: Entries) -> Iterator[KeyCopies]:
         for e in source.values()
         if not is_same(e, old := target.get(e.key)) or (old and old.lock_index != e.lock_index)
     ]
-    for part in parts(changed, lambda row: len(row.value)):
+    for part in batches(changed, OPERATIONS_MAX):
         yield KeyCopies(written=part)
-    for names in parts([key for key in target if key not in source], len):
+    for names in batches([key for key in target if key not in source], OPERATIONS_MAX):
         yield KeyCopies(deleted=names)
 
 
@@ -129,22 +140,3 @@ def operations(source: Entries, target: Entries) -> list[dict[str, Any]]:
         if key not in source
     ]
     return found
-
-
-def parts(rows: Iterable[_T], size: Callable[[_T], int]) -> Iterator[tuple[_T, ...]]:
-    """Split rows into parts for one transaction each.
-
-    Args:
-        rows: The rows.
-        size: Returns the size of a row in bytes.
-    """
-    part: list[_T] = []
-    total = 0
-    for row in rows:
-        total += size(row)
-        if part and (len(part) == OPERATIONS_MAX or total > VALUES_BYTES_MAX):
-            yield tuple(part)
-            part, total = [], size(row)
-        part.append(row)
-    if part:
-        yield tuple(part)

@@ -18,11 +18,15 @@ import msgspec
 import structlog
 
 from raftreg.client.api import RegistryClient
+from raftreg.client.failures import transient
+from raftreg.client.tls import TlsFailed
 from raftreg.errors import RaftregError
 from raftreg.model import BRIDGE_TIMES
+from raftreg_cli.bridge.held import Gaps, missing
+from raftreg_cli.bridge.hosts import Hosts
 from raftreg_cli.bridge.plan import Plan, Side, compare
 from raftreg_cli.bridge.ports import Ports
-from raftreg_cli.bridge.registry import Registry
+from raftreg_cli.bridge.registry import ConsulUnreachable, Registry
 from raftreg_cli.bridge.transactions import Transaction
 
 #: Each running bridge has a key below this one and its name.
@@ -36,6 +40,7 @@ _WRITES_MAX: Final = 8  # at once, to one registry
 #: transaction without an effect changes no list.
 _NEW_LIST_S_MAX: Final = 1.0
 _EQUAL_WRITES_MAX: Final = 5
+_ROUND: Final = 3  #: of the backoff while a registry is down at the start
 _COMPARED_AFTER_S: Final = 10.0  # without a change, for instances that are held
 
 _log = structlog.get_logger(__name__)
@@ -115,16 +120,14 @@ class Bridge:
         self._equal_at = 0
 
     async def run(self) -> None:
-        """Copy until the task is cancelled.
+        """Copy until the task is cancelled. At the start, wait for a registry that is down.
 
         Raises:
-            RaftregError: A registry can't be used at the start.
+            RaftregError: An address, a token or a certificate is wrong at the start.
         """
-        for registry in self.sides.values():
-            await registry.check("write")
         key = f"{KEYS}{self.name}/{platform.node()}-{os.getpid()}"
         kv = self.sides[Side.RAFTREG].client.kv
-        await kv.put(key, b"", ttl_s=_KEY_TTL_S)
+        await self._begin(key)
         _log.info("bridge_runs", name=self.name)
         try:
             async with asyncio.TaskGroup() as group:
@@ -136,6 +139,22 @@ class Bridge:
         finally:
             with suppress(RaftregError):
                 await kv.delete(key)
+
+    async def _begin(self, key: str) -> None:
+        """Check both registries, and write the key that shows that this bridge runs; see `run`."""
+        client = self.sides[Side.RAFTREG].client
+        while True:
+            try:
+                for registry in self.sides.values():
+                    await registry.check("write")
+                await client.kv.put(key, b"", ttl_s=_KEY_TTL_S)
+                return
+            except RaftregError as error:
+                is_down = transient(error) or isinstance(error, ConsulUnreachable)
+                if not is_down or isinstance(error, TlsFailed):
+                    raise
+                _log.warning("bridge_waits", reason=error.message)
+                await client.pause(_ROUND)
 
     async def _announce(self, key: str) -> None:
         """Renew the key that shows that this bridge runs, and store when it has last been done.
@@ -156,9 +175,9 @@ class Bridge:
         while True:
             reads = {side: registry.reads for side, registry in self.sides.items()}
             self._changed.clear()
-            plan = self.plan()
+            plan, is_complete = await self._plan()
             if plan is None or not plan:
-                if plan is not None:
+                if is_complete:
                     self._equal_at = int(self._clock.wall())
                 await self._wait(self._changed.is_set, _COMPARED_AFTER_S)
                 continue
@@ -170,15 +189,30 @@ class Bridge:
         """Return whether these registries were read since there were this many lists."""
         return all(self.sides[side].reads > reads[side] for side in sides)
 
-    def plan(self) -> Plan | None:
-        """Compare the newest lists; None before both were read."""
+    async def _plan(self) -> tuple[Plan | None, bool]:
+        """Compare the newest lists.
+
+        Returns:
+            The plan, None while a list is missing; and whether the tokens may read all of both.
+        """
         hosts = {side: registry.hosts for side, registry in self.sides.items()}
         known = {side: found for side, found in hosts.items() if found is not None}
         if len(known) < len(Side):
-            return None
-        plan = compare(known, bridge=self.name, now=self._clock.wall(), closed=self._ports.closed)
+            return None, False
+        gaps = {side: await self._gaps(side, known) for side in Side}
+        now, closed = self._clock.wall(), self._ports.closed
+        plan = compare(known, bridge=self.name, now=now, closed=closed, gaps=gaps)
         self._ports.watch(plan.doubtful)
-        return self._without_effect.without(plan)
+        is_short = any(gaps[side].hidden or self.sides[side].is_filtered for side in Side)
+        return self._without_effect.without(plan), not is_short
+
+    async def _gaps(self, side: Side, hosts: Mapping[Side, Hosts]) -> Gaps:
+        """Find out why a registry lacks what has a copy. While it does not tell, all is hidden."""
+        registry, names = self.sides[side], missing(hosts[side], hosts[side.other], self.name)
+        try:
+            return Gaps(await registry.hidden(names), registry.went_back)
+        except RaftregError:  # `follow` reports it
+            return Gaps(frozenset(names))
 
     async def _wait(self, condition: Callable[[], bool], limit_s: float) -> None:
         """Wait until a condition holds that a new list may fulfil, or for a time."""

@@ -14,7 +14,7 @@ from itertools import count
 import msgspec
 
 from raftreg_agent.local import REPLACES_META
-from raftreg_cli.bridge.held import Endpoint, held, joined
+from raftreg_cli.bridge.held import Endpoint, Gaps, held, joined, unreadable
 from raftreg_cli.bridge.hosts import Host, Hosts, copies, copy_of, instances_at, original
 from raftreg_cli.bridge.transactions import Transaction, change, deletion
 
@@ -54,7 +54,12 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 def compare(
-    hosts: Mapping[Side, Hosts], *, bridge: str, now: float, closed: Set[Endpoint] = frozenset()
+    hosts: Mapping[Side, Hosts],
+    *,
+    bridge: str,
+    now: float,
+    closed: Set[Endpoint] = frozenset(),
+    gaps: Mapping[Side, Gaps] | None = None,
 ) -> Plan:
     """Compare both registries.
 
@@ -63,13 +68,17 @@ def compare(
         bridge: Name of this bridge.
         now: Seconds since 1970.
         closed: Endpoints that refuse connections.
+        gaps: What the list of each registry may lack; None: both are complete.
     """
     writes: dict[Side, tuple[Transaction, ...]] = {}
     doubtful: set[Endpoint] = set()
     for side in Side:
         source, target = hosts[side.other], hosts[side]
         wanted = _wanted(side, source, target, bridge)
-        for kept in held(source, target, hosts[Side.CONSUL], bridge=bridge, now=now):
+        known = Gaps() if gaps is None else gaps[side.other]
+        for hidden in unreadable(source, target, bridge=bridge, gaps=known):
+            wanted[hidden.name] = joined(wanted.get(hidden.name), hidden)
+        for kept in held(source, target, hosts[Side.CONSUL], bridge=bridge, now=now, gaps=known):
             doubtful.update(filter(None, map(kept.endpoint, kept.instances)))
             if (copy := kept.without(closed)) is not None:
                 wanted[copy.name] = joined(wanted.get(copy.name), copy)

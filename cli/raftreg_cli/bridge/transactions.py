@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
 
 from raftreg.model import TXN_OPERATIONS_MAX
-from raftreg_cli.bridge.hosts import HOST_CHECK, Host, Row
+from raftreg_cli.batches import BATCH_BYTES_MAX, batches, json_bytes
+from raftreg_cli.bridge.hosts import HOST_CHECK, VERSION_META, Host, Row, rank
 
 Operation = dict[str, Any]
 _OPERATIONS_MAX: Final = TXN_OPERATIONS_MAX - 1  #: `Registry.write` adds one
@@ -31,8 +32,9 @@ class Transaction(msgspec.Struct, frozen=True):
 def change(old: Host | None, new: Host) -> Transaction | None:
     """Return the transaction that writes a copy; None if it is registered as wanted.
 
-    A host with many instances needs several transactions. This is the first one; the next
-    comparison returns the next. An instance and its checks stay together.
+    A host with many or large rows needs several transactions. This is the first one; the next
+    comparison returns the next. An instance and its checks stay together. If they are too much for
+    one transaction, the least healthy checks come first.
 
     Args:
         old: The registered copy; None if there is none.
@@ -44,11 +46,28 @@ def change(old: Host | None, new: Host) -> Transaction | None:
     operations = [_node("cas" if old is None else "set", new)]
     if old is not None:
         operations.insert(0, _still_a_copy(old))
+    first = len(operations)
     for group in groups:
-        if len(operations) + len(group) > _OPERATIONS_MAX and len(operations) > 2:
+        longer = [*operations, *group]
+        if len(longer) > _OPERATIONS_MAX or json_bytes(longer) > BATCH_BYTES_MAX:
+            if len(operations) == first:
+                operations += next(batches(group, _OPERATIONS_MAX - first))
             break
-        operations += group
-    return Transaction(new.name, tuple(operations[:_OPERATIONS_MAX]))
+        operations = longer
+    return Transaction(new.name, tuple(operations))
+
+
+def for_consul(operation: Operation) -> Operation:
+    """Return an operation that gives a written node the metadata `VERSION_META`.
+
+    Otherwise Consul 1.16.1 and newer adds it to the stored node while it lists nodes, without a
+    lock: two lists at once can crash its leader. See hashicorp/consul#17754.
+    """
+    if "Node" not in operation:
+        return operation
+    node = operation["Node"]["Node"]
+    meta = {**node["Meta"], VERSION_META: "0.0.0"}  # no agent of Consul runs on a copy
+    return {"Node": {**operation["Node"], "Node": {**node, "Meta": meta}}}
 
 
 def deletion(old: Host) -> Transaction:
@@ -64,7 +83,7 @@ def _groups(old: Host | None, new: Host) -> Iterator[list[Operation]]:
     for key, instance in new.instances.items():
         if key not in old_instances or old_instances[key].row != instance.row:
             # Checks hold name and tags of their service.
-            checks: Iterable[Row] = instance.checks.values()
+            checks = _differing({}, instance.checks)
             yield [_service("set", new, instance.row), *(_check("set", new, c) for c in checks)]
         elif checks := _differing(old_checks, instance.checks):
             yield [_check("set", new, row) for row in checks]
@@ -79,7 +98,9 @@ def _groups(old: Host | None, new: Host) -> Iterator[list[Operation]]:
 
 
 def _differing(old: Mapping[str, Row], new: Mapping[str, Row]) -> list[Row]:
-    return [row for check_id, row in new.items() if old.get(check_id) != row]
+    """Return the new and changed checks, the least healthy first."""
+    rows = (row for check_id, row in new.items() if old.get(check_id) != row)
+    return sorted(rows, key=rank, reverse=True)
 
 
 def _still_a_copy(host: Host) -> Operation:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import json
 from typing import Any
 
 Row = dict[str, Any]
@@ -65,6 +66,7 @@ class Registry:
     def run(self, operations: tuple[Row, ...]) -> bool:
         """Run a transaction; return False, without an effect, if an operation fails."""
         assert len(operations) <= 64
+        assert len(json.dumps(operations)) <= 512 * 1024
         before = copy.deepcopy(self.nodes)
         try:
             for operation in operations:

@@ -16,14 +16,11 @@ from raftreg.errors import Conflict, Forbidden
 from raftreg.model import KVEntry
 from raftreg_cli.bridge.key_owners import KeyOwners
 from raftreg_cli.bridge.key_plan import (
-    OPERATIONS_MAX,
-    VALUES_BYTES_MAX,
     Mark,
     check_movable,
     copies,
     is_same,
     operations,
-    parts,
     selected,
 )
 
@@ -83,14 +80,12 @@ def test_copies_in_consul_become_equal_unless_a_key_has_changed_there(
     assert not operations(source, changed)
 
 
-@given(st.lists(st.integers(0, VALUES_BYTES_MAX * 2), max_size=200))
-def test_parts_have_all_rows_and_keep_the_limits(sizes: list[int]) -> None:
-    """Only a single row may be larger than a transaction."""
-    found = list(parts(sizes, int))
-    assert [size for part in found for size in part] == sizes
-    for part in found:
-        assert len(part) <= OPERATIONS_MAX
-        assert len(part) == 1 or sum(part) <= VALUES_BYTES_MAX
+def test_a_restore_of_raftreg_is_told_from_other_changes_of_the_owners() -> None:
+    """In the same cluster its index goes on; in a new one it may be lower."""
+    mark = Mark(seen=1, owners=("f", 10))
+    cases = [("f", 10), ("g", 20), ("f", 20), ("f", 5), ("e", 5)]
+    assert [mark.is_before_restore(*case) for case in cases] == [False, False, True, True, True]
+    assert not Mark(seen=1).is_before_restore("f", 20)
 
 
 def test_only_writes_of_other_programs_are_foreign() -> None:

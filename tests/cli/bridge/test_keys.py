@@ -338,3 +338,43 @@ async def test_an_interrupted_switch_is_undone_by_the_bridge(
         with pytest.raises(Conflict):
             await owners.change(key_owners.Owners(1, None), shared)
         copying.cancel()
+
+
+async def test_long_names_and_large_values_move_both_ways(registries: Registries) -> None:
+    """With their names as JSON, these keys are over the limit of a request in both registries."""
+    names = [f"config/{number:02}" + '"' * 8100 for number in range(62)]
+    async with clients(registries) as (consul, raftreg):
+        for name in names:
+            await consul.kv.put(name, bytes(1000))
+        switch = Switch("consul", raftreg, consul)
+        await switch.share()
+        assert await switch.to_raftreg("config/", with_locks=False) == len(names)
+        values = dict.fromkeys(names, b"new") | {"config/large": bytes(500 * 1024)}
+        for name, value in values.items():
+            await raftreg.kv.put(name, value)
+        await switch.to_consul("config/")
+        assert {row.key: row.value for row in await consul.kv.list("config/")} == values
+
+
+async def test_keys_that_a_restore_of_raftreg_takes_back_are_kept(registries: Registries) -> None:
+    """Only their copies in Consul have the newer values. Later changes are no losses."""
+    async with clients(registries) as (consul, raftreg):
+        switch, copier = Switch("consul", raftreg, consul), KeyCopier("consul", raftreg, consul)
+
+        async def copied() -> dict[str, bytes]:
+            await copier.copy(await KeyOwners(raftreg, consul).read(), "config/")
+            return {row.key: row.value for row in await consul.kv.list("config/")}
+
+        await switch.share()
+        await switch.to_raftreg("config/", with_locks=False)
+        await raftreg.kv.put("config/a", b"saved")
+        backup = (await raftreg.request("GET", "/v1/snapshot")).body
+        for key in ("config/a", "config/b"):
+            await raftreg.kv.put(key, b"later")
+        await copied()
+        await raftreg.request("PUT", "/v1/snapshot", data=backup)
+        assert await copied() == {"config/a": b"saved"}
+        await raftreg.kv.delete("config/a")
+        assert await copied() == {}
+        lost = {row.key.removeprefix(LOST): row.value for row in await raftreg.kv.list(LOST)}
+        assert lost == {"config/a": b"later", "config/b": b"later"}

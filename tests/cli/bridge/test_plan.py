@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftreg_agent.local import REPLACES_META
-from raftreg_cli.bridge.held import HOLD_S, Endpoint, returning
+from raftreg_cli.bridge.held import HOLD_S, Endpoint, Gaps, returning
 from raftreg_cli.bridge.hosts import BRIDGE_META, SOURCE_META, hosts_of, own_nodes
 from raftreg_cli.bridge.plan import Plan, Side, compare
 from raftreg_cli.bridge.ready import obstacle
@@ -36,11 +36,12 @@ class Pair:
     def __init__(self) -> None:
         self.sides = {side: Registry(is_consul=side is Side.CONSUL) for side in Side}
         self.consul, self.raftreg = self.sides[Side.CONSUL], self.sides[Side.RAFTREG]
+        self.gaps = dict.fromkeys(Side, Gaps())
 
     def plan(self, now: float = NOW, closed: frozenset[Endpoint] = frozenset()) -> Plan:
         """Compare both registries as they are now."""
         hosts = {side: hosts_of(registry.listed()) for side, registry in self.sides.items()}
-        return compare(hosts, bridge=BRIDGE, now=now, closed=closed)
+        return compare(hosts, bridge=BRIDGE, now=now, closed=closed, gaps=self.gaps)
 
     def run(self, now: float = NOW, closed: frozenset[Endpoint] = frozenset()) -> None:
         """Carry plans out until there is nothing to write."""

@@ -5,13 +5,13 @@ from __future__ import annotations
 import click
 import msgspec
 
-from raftreg.errors import ConfigurationError
+from raftreg.errors import ConfigurationError, Conflict
 from raftreg_cli.bridge.command import Sides, with_both
 from raftreg_cli.bridge.importing.objects import Kind
 from raftreg_cli.bridge.importing.plan import plan
-from raftreg_cli.bridge.importing.registry import check_token, read, with_secrets
+from raftreg_cli.bridge.importing.registry import check_complete, check_token, read, with_secrets
 from raftreg_cli.bridge.importing.report import report, text
-from raftreg_cli.bridge.importing.writes import Memory, write
+from raftreg_cli.bridge.importing.writes import CONSUL_INDEX, Memory, write
 from raftreg_cli.bridge.plan import Side
 
 
@@ -32,7 +32,7 @@ async def import_(sides: Sides, /, writes: bool, replaced: tuple[str, ...], dele
     Tokens keep their secrets, so programs go on with those that they have. Run it again at any
     time: what was changed in raftreg since is listed, and stays.
     """
-    await sides.checked("read")
+    index = (await sides.checked("read"))[Side.CONSUL].index
     for side in Side:
         await check_token(sides.client(side), side)
     client = sides.client(Side.RAFTREG)
@@ -46,19 +46,27 @@ async def import_(sides: Sides, /, writes: bool, replaced: tuple[str, ...], dele
     else:
         kinds = [Kind.ENTRY, Kind.QUERY]
     memory = Memory(client, sides.name)
+    imported = await memory.read()
     found = plan(
         {kind: consul.objects[kind] for kind in kinds},
         {kind: raftreg.objects[kind] for kind in kinds},
-        await memory.read(),
+        imported,
         now_ms=int(client.clock.wall() * 1000),
         replaced=replaced,
     )
+    await check_complete(sides.client(Side.CONSUL), found.gone)
+    if deletes and found.gone and index < imported.get(CONSUL_INDEX, 0):
+        raise Conflict(
+            "Consul was restored or replaced since the last import, and may have lost objects: "
+            "run the command without --delete first, and read what it lists as gone"
+        )
     known = {item.name for item in found.kept} | {each.item.name for each in found.writes}
     if unknown := [name for name in replaced if name not in known]:
         raise ConfigurationError(f"--replace {unknown[0]}: nothing with this name differs")
     shown = report(found, consul, raftreg)
     if writes:
         done = await write(client, found, memory, deletes=deletes)
+        await memory.remember(CONSUL_INDEX, index)
         shown = msgspec.structs.replace(shown, written=done)
     sides.call.show(shown, text(shown, found))
     return int(shown.written is not None and bool(shown.written.refused))

@@ -23,6 +23,7 @@ from raftreg.core.access.records import (
     hash_secret,
 )
 from raftreg.core.commands import Command, ConfigSet, QuerySet
+from raftreg.core.config.entries import KINDS
 from raftreg.core.config.entry_history import SECRETS
 from raftreg.core.config.intentions import normalised
 from raftreg.core.state import State
@@ -255,6 +256,8 @@ def _token(row: Row, state: State) -> AclToken:
 
 def _entry(row: Row, state: State) -> ConfigEntry:
     del state
+    if row["Kind"] not in KINDS:
+        raise InvalidRequest("raftreg has no entries of this kind")
     return normalised(config_entry(row))
 
 

@@ -14,14 +14,20 @@ from raftreg.core.access.records import ANONYMOUS_ID
 from raftreg.core.config.entries import KINDS, SERVICE_INTENTIONS
 from raftreg.errors import Forbidden, RaftregError
 from raftreg_cli.bridge.importing.objects import Kind, Row
-from raftreg_cli.bridge.importing.plan import Objects
+from raftreg_cli.bridge.importing.plan import Objects, Write
+from raftreg_cli.bridge.permissions import ACL_OFF, denied, listed
 from raftreg_cli.bridge.plan import Side
 
-_ACL_OFF: Final = 401
 #: Consul 1.8 answers so with status 500, later versions with 400.
 _UNKNOWN_KIND: Final = "invalid config entry kind"
+#: Consul 1.9 and newer answers so with status 500 while its service mesh is off.
+_MESH_OFF: Final = "Connect must be enabled"
+#: Kinds of Consul that raftreg lacks. They are read to report their entries as not possible.
+_OTHER_KINDS: Final = ("file-system-certificate",)
 #: A token with all these permissions may also read secrets, and write everything.
 _NEEDED: Final = ("acl", "operator", "service", "intention", "query")
+#: Resources whose rules hide single objects.
+_HIDDEN_BY: Final = {Kind.ENTRY: ("service", "intention"), Kind.QUERY: ("query",)}
 
 
 class Found(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,14 +38,15 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
         has_access_control: Access control is on. Otherwise there are no tokens, policies and roles.
         logins: Auth methods, through which programs get tokens.
         allows: An object that no rule mentions is accessible; None if this is unknown.
-        allows_calls: A call between services that no intention covers is allowed.
+        allows_calls: A call between services that no intention covers is allowed; None if there is
+            no service mesh.
     """
 
     objects: Objects
     has_access_control: bool
     logins: Sequence[str] = ()
     allows: bool | None = None
-    allows_calls: bool = True
+    allows_calls: bool | None = True
 
 
 async def check_token(client: RegistryClient, side: Side) -> None:
@@ -48,28 +55,46 @@ async def check_token(client: RegistryClient, side: Side) -> None:
     Raises:
         Forbidden: It may not. The registry would leave objects out.
     """
-    asked = [{"Resource": kind, "Access": "write", "Segment": ""} for kind in _NEEDED]
-    response = await client.request(
-        "POST", "/v1/internal/acl/authorize", json=asked, accept=(200, _ACL_OFF)
-    )
-    lacking = [
-        row["Resource"]
-        for row in (response.json() if response.status == 200 else ())
-        if not row["Allow"]
-    ]
+    lacking = await denied(client, "write", [(kind, "") for kind in _NEEDED])
     if lacking:
         raise Forbidden(
             f"the token for {side.title} needs the policy global-management: "
-            f"it lacks {', '.join(f'{kind}:write' for kind in lacking)}"
+            f"it lacks {', '.join(f'{kind}:write' for kind, _ in lacking)}"
+        )
+
+
+async def check_complete(client: RegistryClient, gone: Iterable[Write]) -> None:
+    """Check that Consul has left nothing out of its lists. Before 1.11 it does not say so.
+
+    Args:
+        client: The client that has read them.
+        gone: Imported objects that the lists lack.
+
+    Raises:
+        Forbidden: A rule of the token hides objects.
+    """
+    names = {
+        (resource, each.body["Name"])
+        for each in gone
+        for resource in _HIDDEN_BY.get(each.kind, ())
+        if each.body["Name"]
+    }
+    hidden = await denied(client, "read", names)
+    if hidden or client.was_filtered:
+        raise Forbidden(
+            f"the token for Consul may not read {listed(hidden) or 'all objects'}: "
+            "use one that has only the policy global-management"
         )
 
 
 async def read(client: RegistryClient, side: Side) -> Found:
     """Read all objects of a registry; those of Consul with their secrets."""
-    response = await client.request("GET", "/v1/acl/policies", accept=(200, _ACL_OFF))
+    response = await client.request("GET", "/v1/acl/policies", accept=(200, ACL_OFF))
     is_on = response.status == 200
     objects: dict[Kind, Sequence[Row]] = {
-        Kind.ENTRY: await _entries(client),
+        Kind.ENTRY: await _entries(
+            client, (*KINDS, *(_OTHER_KINDS if side is Side.CONSUL else ()))
+        ),
         Kind.QUERY: await client.query.list(),
     }
     logins: Sequence[str] = ()
@@ -82,12 +107,13 @@ async def read(client: RegistryClient, side: Side) -> Found:
             logins = [row["Name"] for row in await _get(client, "/v1/acl/auth-methods")]
         objects[Kind.TOKEN] = tokens
     checked = "/v1/connect/intentions/check?source=raftreg-bridge&destination=raftreg-bridge"
+    call = await _of_mesh(client, checked)
     return Found(
         objects=objects,
         has_access_control=is_on,
         logins=logins,
         allows=await _allows(client, side) if is_on else None,
-        allows_calls=(await _get(client, checked))["Allowed"],
+        allows_calls=None if call is None else call["Allowed"],
     )
 
 
@@ -113,6 +139,16 @@ async def with_secrets(client: RegistryClient, raftreg: Found, consul: Found) ->
 
 async def _get(client: RegistryClient, path: str) -> Any:
     return (await client.request("GET", path)).json()
+
+
+async def _of_mesh(client: RegistryClient, path: str) -> Any:
+    """Return the JSON of a route of the service mesh; None if the mesh is off."""
+    response = await client.request("GET", path, accept=(200, 500))
+    if response.status == 200:
+        return response.json()
+    if _MESH_OFF in error_text(response.body):
+        return None
+    return await _get(client, path)  # repeats the request, and raises its error
 
 
 async def _each(
@@ -145,13 +181,13 @@ async def _allows(client: RegistryClient, side: Side) -> bool | None:
     return policy == "allow" if policy else None
 
 
-async def _entries(client: RegistryClient) -> Sequence[Row]:
-    """Return the configuration entries of all kinds that the registry knows.
+async def _entries(client: RegistryClient, kinds: Iterable[str]) -> Sequence[Row]:
+    """Return the configuration entries of those kinds that the registry knows.
 
     Consul before 1.9 has intentions of their own.
     """
     found: list[Row] = []
-    for kind in KINDS:
+    for kind in kinds:
         response = await client.request("GET", f"/v1/config/{kind}", accept=(200, 400, 500))
         if response.status == 200:
             found += response.json()

@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from raftreg.core.access.rules import parse_rules
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg_cli.bridge.importing.objects import Kind
 from raftreg_cli.bridge.importing.plan import Item, Plan, Write
@@ -55,7 +56,7 @@ def report(plan: Plan, consul: Found, raftreg: Found) -> Report:
         equal=len(plan.equal),
         kept=plan.kept,
         impossible=[*plan.impossible, *_logins(consul)],
-        notes=list(_notes(consul, raftreg)),
+        notes=[*_notes(consul, raftreg), *_warnings(plan.writes)],
     )
 
 
@@ -63,6 +64,14 @@ def _logins(consul: Found) -> Iterator[Item]:
     for name in consul.logins:
         reason = "raftreg has no logins: create a token for each program that uses it"
         yield Item(f"auth method/{name}", "", reason)
+
+
+def _warnings(writes: Iterable[Write]) -> Iterator[str]:
+    """Yield the rules of written policies that have no effect, in both registries."""
+    for each in writes:
+        if each.kind is Kind.POLICY:
+            warnings = parse_rules(each.body.get("Rules") or "").warnings
+            yield from (f"{each.item.name}: {warning}" for warning in warnings)
 
 
 def _notes(consul: Found, raftreg: Found) -> Iterator[str]:
@@ -81,7 +90,7 @@ def _notes(consul: Found, raftreg: Found) -> Iterator[str]:
     has_intentions = any(
         row["Kind"] == SERVICE_INTENTIONS for row in consul.objects[Kind.ENTRY]
     )  # without one, no call would be allowed in Consul, so there is no mesh
-    if has_intentions and raftreg.allows_calls and not consul.allows_calls:
+    if has_intentions and raftreg.allows_calls and consul.allows_calls is False:
         yield (
             "calls between services without an intention are denied in Consul and allowed in "
             "raftreg: run `raftreg intention create --deny '*' '*'` after the import"

@@ -28,6 +28,8 @@ from raftreg_cli.output import counted, progress
 _REFUSALS: Final = (Conflict, Forbidden, InvalidRequest, NotFound, Rejected, TooLarge)
 #: Fields with an id, which the path has.
 _IDS: Final = frozenset({"ID", "AccessorID"})
+#: Key in the `Memory` for the index of Consul's catalog at the last import.
+CONSUL_INDEX: Final = "consul-index"
 
 
 class Written(msgspec.Struct, frozen=True):
