@@ -24,7 +24,11 @@ _NAME: Final = "${name}"
 
 
 def _everything(level: Level) -> str:
-    return rules_text(Rule(each, "", each not in UNNAMED, level) for each in Resource)
+    is_implied = level is Level.READ
+    return rules_text(
+        Rule(each, "", each not in UNNAMED, level, is_implied and each is Resource.INTENTION)
+        for each in Resource
+    )
 
 
 #: Policies that always exist and can't be changed, by id.
@@ -48,7 +52,7 @@ FIXED_POLICIES: Final[Mapping[str, AclPolicy]] = {
 
 _DISCOVERY: Final = (
     Rule(Resource.SERVICE, "", True, Level.READ),
-    Rule(Resource.INTENTION, "", True, Level.READ),
+    Rule(Resource.INTENTION, "", True, Level.READ, is_weak=True),
     Rule(Resource.NODE, "", True, Level.READ),
 )
 
@@ -57,7 +61,7 @@ def _service(name: str) -> tuple[Rule, ...]:
     own = (name, f"{name}-sidecar-proxy")
     return (
         *(Rule(Resource.SERVICE, each, False, Level.WRITE) for each in own),
-        *(Rule(Resource.INTENTION, each, False, Level.READ) for each in own),
+        *(Rule(Resource.INTENTION, each, False, Level.READ, is_weak=True) for each in own),
         *_DISCOVERY,
     )
 
@@ -66,7 +70,7 @@ def _node(name: str) -> tuple[Rule, ...]:
     return (
         Rule(Resource.NODE, name, False, Level.WRITE),
         Rule(Resource.SERVICE, "", True, Level.READ),
-        Rule(Resource.INTENTION, "", True, Level.READ),
+        Rule(Resource.INTENTION, "", True, Level.READ, is_weak=True),
     )
 
 
@@ -80,19 +84,19 @@ TEMPLATES: Final[Mapping[str, tuple[Rule, ...]]] = {
         Rule(Resource.AGENT, "", True, Level.READ),
         Rule(Resource.NODE, "", True, Level.READ),
         Rule(Resource.SERVICE, "", True, Level.WRITE),
-        Rule(Resource.INTENTION, "", True, Level.READ),
+        Rule(Resource.INTENTION, "", True, Level.READ, is_weak=True),
     ),
     "builtin/nomad-client": (
         Rule(Resource.AGENT, "", True, Level.READ),
         Rule(Resource.KEY, "", True, Level.READ),
         Rule(Resource.NODE, "", True, Level.READ),
         Rule(Resource.SERVICE, "", True, Level.WRITE),
-        Rule(Resource.INTENTION, "", True, Level.READ),
+        Rule(Resource.INTENTION, "", True, Level.READ, is_weak=True),
     ),
     "builtin/api-gateway": (
         Rule(Resource.MESH, "", False, Level.READ),
         Rule(Resource.SERVICE, _NAME, False, Level.WRITE),
-        Rule(Resource.INTENTION, _NAME, False, Level.READ),
+        Rule(Resource.INTENTION, _NAME, False, Level.READ, is_weak=True),
         *_DISCOVERY,
     ),
 }

@@ -1,8 +1,8 @@
 """Rights: the decisions that a set of rules gives for named objects.
 
 An exact rule wins over a prefix, and a longer prefix over a shorter one. Among rules for the same
-name, deny wins over write, and write over read. Without a rule the default applies, except for
-access control itself: as in Consul, only a rule for `acl` permits its use.
+name, deny wins over write, and write over read; weak rules come last. Without a rule the default
+applies, except for access control itself: as in Consul, only a rule for `acl` permits its use.
 """
 
 from __future__ import annotations
@@ -69,12 +69,15 @@ class Rule(msgspec.Struct, frozen=True, order=False):
     Attributes:
         name: The name or prefix; "" for unnamed resources.
         is_prefix: The rule is for all names that start with `name`.
+        is_weak: The rule counts only if all rules for its name are weak, and then the lowest level
+            does. The rule for intentions that a rule for a service implies is weak, as in Consul.
     """
 
     resource: Resource
     name: str
     is_prefix: bool
     level: Level
+    is_weak: bool = False
 
 
 class _Rules:
@@ -131,11 +134,19 @@ class Rights:
         self._key_ranges: list[KeyRange] | None = None
         self._rules = {resource: _Rules(default) for resource in Resource}
         self._rules[Resource.ACL].default = Level.DENY  # else everybody could create tokens
+        weak: dict[tuple[Resource, bool, str], Level] = {}
         for rule in rules:
             of_resource = self._rules[rule.resource]
             table = of_resource.prefixes if rule.is_prefix else of_resource.exact
             name = fold(rule.name) if rule.resource in FOLDED else rule.name
-            table[name] = _stronger(table.get(name), rule.level)
+            if rule.is_weak:
+                key = (rule.resource, rule.is_prefix, name)
+                weak[key] = min(weak.get(key, rule.level), rule.level)
+            else:
+                table[name] = _stronger(table.get(name), rule.level)
+        for (resource, is_prefix, name), level in weak.items():
+            of_resource = self._rules[resource]
+            (of_resource.prefixes if is_prefix else of_resource.exact).setdefault(name, level)
         mesh = self._rules[Resource.MESH]
         if not mesh.exact:  # as in Consul, the rule for the operator covers the mesh
             mesh.exact = self._rules[Resource.OPERATOR].exact
@@ -167,7 +178,7 @@ class Rights:
 
         Args:
             resource: Its kind.
-            name: Its name; "" for unnamed resources. For a session it is the name of its node. The
+            name: Its name; ignored for unnamed resources. For a session it is that of its node. The
                 name "*" of an intention stands for all services: as in Consul, writing it needs the
                 permission for all of them, and reading it for any.
             level: `READ` or `WRITE`.
@@ -183,6 +194,8 @@ class Rights:
             return self.allows_any(resource, level)
         if resource in FOLDED:
             name = fold(name)
+        elif resource in UNNAMED:
+            name = ""
         found = rules.exact.get(name)
         return (rules.level_of_prefix(name) if found is None else found) >= level
 

@@ -3,13 +3,20 @@
 key_prefix "config/" { policy = "read" }
 service "web" { policy = "write" intentions = "read" }
 operator = "read"
+
+As in Consul, names of resources and fields match in any letter case, and unknown ones are ignored.
+A name that is close to a known one is refused: a misspelled rule may be meant to deny something.
+
+Consul takes a level with capitals, such as "READ", but does not know it when it merges rules. The
+rule loses against others for its name, implies no access to intentions, and has no effect for a
+resource without names. The same holds here, except that "DENY" always denies.
 """
 
 from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final, NoReturn
 
 import msgspec
@@ -19,6 +26,8 @@ from raftreg.core.access.rights import UNNAMED, Level, Resource, Rule
 from raftreg.errors import InvalidRequest
 
 RULES_BYTES_MAX: Final = 64 * 1024
+#: Each unknown name costs a search for a similar one.
+_WARNINGS_MAX: Final = 64
 _LEVELS: Final = {"deny": Level.DENY, "read": Level.READ, "write": Level.WRITE}
 #: `list` is a level of keys between read and write that Consul has. Here, reading includes it.
 _KEY_LEVELS: Final = {**_LEVELS, "list": Level.READ}
@@ -56,10 +65,12 @@ class ParsedRules(msgspec.Struct, frozen=True):
     Attributes:
         rules: The rules, in the order of the text.
         warnings: Sentences about rules that are valid but grant nothing.
+        is_strict: Servers of every version read the text. Older ones deny everything otherwise.
     """
 
     rules: tuple[Rule, ...]
     warnings: tuple[str, ...] = ()
+    is_strict: bool = True
 
 
 def parse_rules(text: str) -> ParsedRules:
@@ -79,8 +90,10 @@ def parse_rules(text: str) -> ParsedRules:
         line, colon, why = str(error).partition(": ")
         raise InvalidRequest(f"Invalid rules, {line}{colon}{why}") from error
     reader = _Reader(text)
-    rules = tuple(rule for name, value in fields.items() for rule in reader.rules(name, value))
-    return ParsedRules(rules, tuple(reader.warnings))
+    rules = tuple(
+        rule for name, value in reader.folded(fields) for rule in reader.rules(name, value)
+    )
+    return ParsedRules(rules, tuple(reader.warnings), reader.is_strict)
 
 
 def _plain_rules(text: str) -> tuple[Rule, ...] | None:
@@ -104,7 +117,7 @@ def _plain_rules(text: str) -> tuple[Rule, ...] | None:
             rules.append(Rule(_NAMED[kind], name, prefix is not None, level))
             if kind == "service":
                 intentions = min(level, Level.READ)
-                rules.append(Rule(Resource.INTENTION, name, prefix is not None, intentions))
+                rules.append(Rule(Resource.INTENTION, name, prefix is not None, intentions, True))
         else:
             return None
     return None if text[at:].strip() else (*rules, *whole.values())
@@ -114,35 +127,62 @@ class _Reader:
     """Converts decoded fields into rules.
 
     Attributes:
-        warnings: See `ParsedRules`.
+        warnings, is_strict: See `ParsedRules`.
     """
 
     def __init__(self, text: str) -> None:
         self._text = text
         self.warnings: list[str] = []
+        self.is_strict = True
+        self._spellings: dict[str, str] = {}
+
+    def folded(self, fields: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+        """Return fields with their names in lower case.
+
+        Raises:
+            InvalidRequest: A level is set in two spellings, whose order is not known here.
+        """
+        levels: set[str] = set()
+        for given, value in fields.items():
+            name = given.lower()
+            self.is_strict &= name == given
+            self._spellings[name] = given
+            if name in levels:
+                self._fail(given, f'"{name}" is set twice')
+            if name in _WHOLE or name in ("policy", "intentions"):
+                levels.add(name)
+            yield name, value
 
     def rules(self, kind: str, value: Any) -> Iterator[Rule]:
         """Return the rules of one top-level field.
 
         Raises:
-            InvalidRequest: The field is unknown, or its value is invalid.
+            InvalidRequest: The field is misspelled, or its value is invalid.
         """
         if kind in _WHOLE:
-            for level in value if isinstance(value, list) else [value]:
-                yield Rule(_WHOLE[kind], "", False, self._level(kind, level, _LEVELS))
+            yield from self._whole(kind, value)
+        elif (resource := _NAMED.get(kind.removesuffix("_prefix"))) is not None:
+            for name, block in self._blocks(kind, value):
+                is_prefix = kind.endswith("_prefix")
+                if not name and not is_prefix:
+                    self.warnings.append(f'{kind} "" grants nothing: use {kind}_prefix ""')
+                yield from self._named(resource, name, is_prefix, dict(self.folded(block)))
+        elif kind not in _WITHOUT_EFFECT:
+            self._ignore(kind, _KNOWN, f'unknown resource "{kind[:64]}"')
+
+    def _whole(self, kind: str, value: Any) -> Iterator[Rule]:
+        """Return the rules for a resource without names."""
+        if value == "":
+            self.is_strict = False
             return
-        if kind in _WITHOUT_EFFECT:
-            return
-        resource = _NAMED.get(kind.removesuffix("_prefix"))
-        if resource is None:
-            near = difflib.get_close_matches(kind, _KNOWN, 1)
-            hint = f'; did you mean "{near[0]}"?' if near else ""
-            self._fail(kind, f'unknown resource "{kind[:64]}"{hint}')
-        for name, block in self._blocks(kind, value):
-            is_prefix = kind.endswith("_prefix")
-            if not name and not is_prefix:
-                self.warnings.append(f'{kind} "" grants nothing: use {kind}_prefix ""')
-            yield from self._named(resource, name, is_prefix, block)
+        for word in value if isinstance(value, list) else [value]:
+            level, is_weak = self._level(kind, word, _LEVELS)
+            if is_weak and isinstance(value, list):
+                self._fail(word, f'"{kind}" is set twice')
+            if is_weak:
+                self.warnings.append(f'{kind} = "{word}" has no effect: write "{word.lower()}"')
+            else:
+                yield Rule(_WHOLE[kind], "", False, level)
 
     def _named(
         self, resource: Resource, name: str, is_prefix: bool, block: Mapping[str, Any]
@@ -154,13 +194,30 @@ class _Reader:
             allowed = {"policy", "intentions"}
         for field in block:
             if field not in allowed:
-                self._fail(field, f'unknown field "{field[:64]}" in {resource.value} "{name[:64]}"')
-        level = self._level(name, block.get("policy"), levels)
-        yield Rule(resource, name, is_prefix, level)
-        if resource is Resource.SERVICE:
-            # Without a level of their own, intentions can be read by whoever may read the service.
-            given = block.get("intentions") or ("deny" if level is Level.DENY else "read")
-            yield Rule(Resource.INTENTION, name, is_prefix, self._level(name, given, _LEVELS))
+                where = f'in {resource.value} "{name[:64]}"'
+                self._ignore(field, allowed, f'unknown field "{field[:64]}" {where}')
+        level, is_weak = self._level(name, block.get("policy"), levels)
+        yield Rule(resource, name, is_prefix, level, is_weak)
+        if resource is not Resource.SERVICE:
+            return
+        if given := block.get("intentions"):
+            yield Rule(Resource.INTENTION, name, is_prefix, *self._level(name, given, _LEVELS))
+        else:  # they can be read by whoever may read the service
+            implied = Level.DENY if is_weak else min(level, Level.READ)
+            yield Rule(Resource.INTENTION, name, is_prefix, implied, True)
+
+    def _ignore(self, name: str, known: Collection[str], unknown: str) -> None:
+        """Warn of an unknown name with a text.
+
+        Raises:
+            InvalidRequest: It is close to a known one.
+        """
+        if near := difflib.get_close_matches(name[:64], known, 1):
+            self._fail(name, f'{unknown}; did you mean "{near[0]}"?')
+        self.is_strict = False
+        self.warnings.append(f"{unknown} is ignored")
+        if len(self.warnings) > _WARNINGS_MAX:
+            self._fail(name, unknown)
 
     def _blocks(self, kind: str, value: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:
         """Return the names and bodies of labelled blocks, also of repeated ones."""
@@ -178,15 +235,19 @@ class _Reader:
                         )
                     yield name, body
 
-    def _level(self, near: str, value: Any, levels: Mapping[str, Level]) -> Level:
-        """Return the level that a value names. `near` is a word on the line for an error."""
-        found = levels.get(value) if isinstance(value, str) else None
+    def _level(self, near: str, value: Any, levels: Mapping[str, Level]) -> tuple[Level, bool]:
+        """Return the level that a value names, and whether its rule is weak.
+
+        `near` is a word on the line for an error.
+        """
+        found = levels.get(value.lower()) if isinstance(value, str) else None
         if found is None:
             shown = "missing policy" if value is None else f"unknown policy {str(value)[:64]!r}"
             near = value if isinstance(value, str) else near
             self._fail(near, f"{shown}: {', '.join(levels)}")
-        return found
+        self.is_strict &= value in levels
+        return found, value not in levels and found is not Level.DENY
 
     def _fail(self, near: str, why: str) -> NoReturn:
-        line = hcl.line_of(self._text, near)
+        line = hcl.line_of(self._text, self._spellings.get(near, near))
         raise InvalidRequest(f"Invalid rules, line {line}: {why}")

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from raftreg.core.access.rights import UNNAMED, Level, Resource, Rule
+from raftreg.core.access.rights import UNNAMED, Resource, Rule
 from raftreg.core.access.rules import parse_rules
 
 
@@ -16,20 +16,19 @@ def rules_text(rules: Iterable[Rule]) -> str:
     intentions = {
         (rule.name, rule.is_prefix): rule.level
         for rule in rules
-        if rule.resource is Resource.INTENTION
+        if rule.resource is Resource.INTENTION and not rule.is_weak
     }
     lines: list[str] = []
     for rule in rules:
-        level = rule.level.name.lower()
+        level = rule.level.name if rule.is_weak else rule.level.name.lower()
         if rule.resource in UNNAMED:
             lines.append(f'{rule.resource.value} = "{level}"')
         elif rule.resource is not Resource.INTENTION:
             kind = f"{rule.resource.value}_prefix" if rule.is_prefix else rule.resource.value
             lines += [f"{kind} {_quoted(rule.name)} {{", f'  policy = "{level}"']
-            if rule.resource is Resource.SERVICE:
-                default = min(rule.level, Level.READ)
-                own = intentions.get((rule.name, rule.is_prefix), default)
-                lines += [] if own == default else [f'  intentions = "{own.name.lower()}"']
+            own = intentions.get((rule.name, rule.is_prefix))
+            if rule.resource is Resource.SERVICE and own is not None:
+                lines.append(f'  intentions = "{own.name.lower()}"')
             lines += ["}", ""]
     return "\n".join(lines).rstrip("\n") + "\n"
 

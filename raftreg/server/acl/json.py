@@ -14,6 +14,7 @@ from typing import Any, Final, NotRequired, TypedDict
 
 import msgspec
 
+from raftreg.core import levels
 from raftreg.core.access.builtin import TEMPLATES
 from raftreg.core.access.records import (
     AclPolicy,
@@ -42,7 +43,10 @@ HIDDEN: Final = "<hidden>"
 
 _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\Z", re.IGNORECASE)
 _RESERVED: Final = "00000000-0000-0000-0000-0000000000"
-_POLICY_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,128}\Z")
+#: One slash is allowed, as in Consul, which reserves the prefix `builtin/`.
+_POLICY_NAME: Final = re.compile(
+    r"(?i)(?!builtin/)(?=.{1,128}\Z)[a-z0-9_-]+(/[a-z0-9_-]*)?\Z", re.A
+)
 _ROLE_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,256}\Z")
 #: Names of nodes and services may have dots here.
 _IDENTITY: Final = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,254}[A-Za-z0-9_])?\Z")
@@ -217,15 +221,24 @@ def token_of(fields: Fields, table: AclTable, accessor: str, secret_hash: bytes)
     )
 
 
-def policy_of(fields: Fields, policy_id: str) -> AclPolicy:
+def policy_of(fields: Fields, policy_id: str, level: int = levels.NEWEST) -> AclPolicy:
     """Read a policy, and check its rules.
+
+    Args:
+        fields: The body.
+        policy_id: Its id.
+        level: Feature level of the cluster.
 
     Raises:
         InvalidRequest: The policy is invalid.
     """
     fields.refuse_unknown(_POLICY_FIELDS)
     rules = fields.text("Rules")
-    parse_rules(rules)
+    if not parse_rules(rules).is_strict and level < levels.NEWEST:
+        raise InvalidRequest(
+            "Invalid rules: until all servers are upgraded, they must have no capitals, no empty "
+            "levels and no unknown names"
+        )
     return AclPolicy(
         id=policy_id,
         name=_name(fields, "Policy", _POLICY_NAME),

@@ -67,7 +67,9 @@ class Policies(AclEndpoints):
         fields = await self._fields(request)
         path_id = request.match_info.get("id", "").lower()
         check_id(fields, "ID", path_id, "Policy")
-        policy = policy_of(fields, path_id or self._context.new_id())
+        policy = policy_of(
+            fields, path_id or self._context.new_id(), self._context.machine.state.level
+        )
         command = AclPolicySet(policy=policy, update=not creates(request, path_id))
         outcome = await self._context.writes.run(request, command)
         row = _existing(self.table.policies.get(str(outcome.result)), "policy", str(outcome.result))
@@ -238,7 +240,7 @@ def _routes(endpoints: Policies | Roles, kind: str, plural: str) -> list[web.Rou
         {
             f"GET {plural}": endpoints.all,
             f"PUT {kind}": endpoints.write,
-            f"GET {kind}/name/{{name}}": endpoints.named,
+            f"GET {kind}/name/{{name:.+}}": endpoints.named,
             f"GET {by_id}": endpoints.one,
             f"PUT {by_id}": endpoints.write,
             f"DELETE {by_id}": endpoints.delete,
