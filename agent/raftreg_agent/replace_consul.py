@@ -28,9 +28,9 @@ from raftreg.background import keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
+from raftreg.config.binding import socket_hosts
 from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
-from raftreg.listening import socket_hosts
 from raftreg.model import Status
 from raftreg.schema.checks import CheckDefinition, CheckKind, check_definition
 from raftreg.schema.node_sync import check_key, service_key

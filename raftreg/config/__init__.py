@@ -27,7 +27,7 @@ from raftreg.config.fields import (
 )
 from raftreg.config.files import CONFIG_FILE_BYTES_MAX
 from raftreg.config.http import HttpLimits
-from raftreg.config.loader import ENV_PREFIX, env_name, is_setting, load
+from raftreg.config.loader import is_setting, load, process_kind
 from raftreg.config.processes import (
     DNS_PORT_DEFAULT,
     HTTP_PORT_DEFAULT,
@@ -40,6 +40,7 @@ from raftreg.config.processes import (
     LogLevel,
     ServerSettings,
 )
+from raftreg.config.sources import ENV_PREFIX, env_name
 
 __all__ = [
     "CONFIG_FILE_BYTES_MAX",
@@ -73,6 +74,7 @@ __all__ = [
     "is_wildcard",
     "join_host_port",
     "load",
+    "process_kind",
     "reachable",
     "split_flag",
     "split_host_port",

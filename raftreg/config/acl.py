@@ -11,18 +11,30 @@ from raftreg.errors import ConfigurationError
 
 TOKEN_BYTES_MAX: Final = 4096
 
+TokenName = Literal[
+    "initial_management",
+    "agent",
+    "default",
+    "dns",
+    "config_file_service_registration",
+    "agent_recovery",
+]
+
 
 class AclTokens(msgspec.Struct, frozen=True, kw_only=True):
     """Tokens in the settings themselves, as Consul's agent files have them.
 
     Attributes:
-        initial_management, agent, default, dns: See the settings of the same name with `_file`.
+        initial_management, agent, default, dns, config_file_service_registration, agent_recovery:
+            See the settings of the same name with `_token_file`.
     """
 
     initial_management: str = ""
     agent: str = ""
     default: str = ""
     dns: str = ""
+    config_file_service_registration: str = ""
+    agent_recovery: str = ""
 
     def __repr__(self) -> str:
         """Return no token: settings may be logged."""
@@ -40,6 +52,10 @@ class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
         agent_token_file: File with the token of this process for its own requests.
         default_token_file: File with the token for requests without one.
         dns_token_file: File with the token for DNS queries; "" means the default token.
+        config_file_service_registration_token_file: File with the token for services from
+            definition files that name none; "" means the default token.
+        agent_recovery_token_file: File with a token that administers this process, also while no
+            server can be reached.
         open: Accept a listener that is open to everyone, without a warning.
         tokens: Tokens instead of files.
     """
@@ -51,10 +67,12 @@ class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
     agent_token_file: str = ""
     default_token_file: str = ""
     dns_token_file: str = ""
+    config_file_service_registration_token_file: str = ""
+    agent_recovery_token_file: str = ""
     open: bool = False
     tokens: AclTokens = AclTokens()
 
-    def token(self, name: Literal["initial_management", "agent", "default", "dns"]) -> str:
+    def token(self, name: TokenName) -> str:
         """Return a token of this process, from the settings or its file; "" for none.
 
         Raises:

@@ -5,13 +5,8 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
-import socket
-
-import psutil
 
 from raftreg.errors import ConfigurationError
-
-_TEMPLATE = re.compile(r"\{\{\s*(.*?)\s*\}\}")
 
 
 def is_address(host: str) -> bool:
@@ -83,63 +78,6 @@ def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     if not 0 < port <= 65_535:
         raise ConfigurationError(f"{text!r}: a port is between 1 and 65535")
     return match[1], port
-
-
-def expanded(text: str) -> str:
-    """Replace the templates `{{ GetPrivateIP }}` and `{{ GetInterfaceIP "eth0" }}` in a text.
-
-    Raises:
-        ConfigurationError: There is not exactly one such address, or the template is unknown.
-    """
-    return _TEMPLATE.sub(_evaluated, text)
-
-
-def _evaluated(template: re.Match[str]) -> str:
-    """Return the address that a template stands for. Raises errors as `expanded`."""
-    known = re.fullmatch(r'GetPrivateIP|GetInterfaceIP\s+"([^"]+)"', template[1])
-    if known is None:
-        raise ConfigurationError(f"{template[0]} is not supported: write the address")
-    found = [
-        address
-        for address in _addresses(socket.AF_INET, known[1])
-        if known[1] or ipaddress.ip_address(address).is_private
-    ]
-    if len(found) != 1:
-        seen = ", ".join(found) or "none"
-        raise ConfigurationError(f"{template[0]}: write the address (found here: {seen})")
-    return found[0]
-
-
-def _addresses(family: int, interface: str | None = None) -> list[str]:
-    """List the addresses of this host except loopback, of all interfaces or of one."""
-    return sorted(
-        entry.address
-        for name, entries in psutil.net_if_addrs().items()
-        for entry in entries
-        if entry.family == family
-        and interface in (None, name)
-        and not is_loopback(entry.address)
-        and "%" not in entry.address
-    )
-
-
-def only_address(bind: str) -> str:
-    """Return the only address of this host that other hosts can use.
-
-    Args:
-        bind: Listen address. It selects between IPv4 and IPv6.
-
-    Raises:
-        ConfigurationError: There is none, or several: guessing could choose the wrong one.
-    """
-    found = _addresses(socket.AF_INET6 if ":" in bind else socket.AF_INET)
-    if len(found) != 1:
-        seen = ", ".join(found) or "none"
-        raise ConfigurationError(
-            f"bind is {bind}: set the address for other hosts with --advertise ADDR "
-            f"(found here: {seen})"
-        )
-    return found[0]
 
 
 def why_not_bound(error: OSError) -> str:

@@ -70,10 +70,11 @@ def client_context(
     if ca_file or ca_path:
         _load_authorities(context, ca_file, ca_path)
     else:
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.load_default_certs()
     if cert_file:
         _load_pair(context, cert_file, key_file or cert_file)
-    names = frozenset(name.lower() for name in further_names)
+    names = frozenset(name.lower().rstrip(".") for name in further_names)
     if not verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -90,7 +91,8 @@ def _connection_class(further_names: frozenset[str]) -> type[ssl.SSLObject]:
         def do_handshake(self) -> None:
             super().do_handshake()
             certificate: Any = self.getpeercert()
-            check_names(certificate, {*further_names, (self.server_hostname or "").lower()})
+            asked = (self.server_hostname or "").lower().rstrip(".")
+            check_names(certificate, {*further_names, asked})
 
     return Connection
 
@@ -136,6 +138,8 @@ def _load_pair(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
 
 
 def _load_authorities(context: ssl.SSLContext, ca_file: str, ca_path: str) -> None:
+    """Trust the certificates in a file and a directory, as Go and curl do: roots or not."""
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     files = [Path(ca_file)] if ca_file else []
     # OpenSSL finds files in a directory only by names that `openssl rehash` makes.
     if ca_path:

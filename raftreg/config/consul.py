@@ -1,4 +1,4 @@
-"""Translation of the settings in Consul's agent files. Pure.
+"""Translation of the settings in Consul's agent files.
 
 See https://developer.hashicorp.com/consul/docs/agent/config/config-files. The names of settings in
 blocks contain a dot: `ports { http = 80 }` is `ports.http`.
@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, Final
 
-from raftreg.config.addresses import expanded, split_host_port
+from raftreg.config.addresses import split_host_port
+from raftreg.config.templates import expanded
 from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError
 
@@ -24,12 +25,22 @@ DEFINITIONS: Final = frozenset({"service", "services", "check", "checks", "confi
 #: Settings with the same meaning and another name.
 _NAMES: Final[Mapping[str, str]] = MappingProxyType(
     {
+        "acl.tokens.agent_master": "acl.tokens.agent_recovery",
         "acl.tokens.master": "acl.tokens.initial_management",
+        "acl_agent_master_token": "acl.tokens.agent_recovery",
         "acl_agent_token": "acl.tokens.agent",
         "acl_default_policy": "acl.default_policy",
         "acl_master_token": "acl.tokens.initial_management",
         "acl_token": "acl.tokens.default",
+        "addresses.dns": "dns_listen",
+        "addresses.http": "http_listen",
+        "addresses.https": "https_listen",
+        "advertise_addr": "advertise",
+        "advertise_addr_ipv4": "advertise",
+        "advertise_addr_ipv6": "advertise",
         "alt_domain": "dns.alt_domain",
+        "bind_addr": "bind",
+        "client_addr": "client",
         "dns_config.a_record_limit": "dns.a_record_limit",
         "dns_config.allow_stale": "dns.allow_stale",
         "dns_config.disable_compression": "dns.disable_compression",
@@ -56,6 +67,9 @@ _NAMES: Final[Mapping[str, str]] = MappingProxyType(
         "ports.server": "raft_port",
         "reconnect_timeout": "reap_after_s",
         "session_ttl_min": "session_ttl_min_s",
+        "tls.defaults.ca_file": "tls.ca_file",
+        "tls.defaults.cert_file": "tls.cert_file",
+        "tls.defaults.key_file": "tls.key_file",
         "tls.defaults.verify_incoming": "tls.verify_client",
         "tls.https.ca_file": "tls.ca_file",
         "tls.https.cert_file": "tls.cert_file",
@@ -71,7 +85,7 @@ _DEFINITION: Final = "definitions are read from the directory `config_dir`"
 #: Settings without a counterpart, with their replacement.
 _INSTEAD: Final[Mapping[str, str]] = MappingProxyType(
     {
-        "addresses": "HTTP and DNS listen on `client`",
+        "auto_encrypt": "servers issue no certificates to agents; `raftreg tls cert create` does",
         "ca_path": "`ca_file` takes one file with all CA certificates",
         "check": _DEFINITION,
         "checks": _DEFINITION,
@@ -89,19 +103,17 @@ _INSTEAD: Final[Mapping[str, str]] = MappingProxyType(
 #: Further settings of Consul, without effect. Any other name is an error.
 _OTHERS: Final = _words(
     """
-    acl_agent_master_token acl_datacenter acl_down_policy acl_enable_key_list_policy
-    acl_enforce_version_8 acl_replication_token acl_ttl advertise_addr advertise_addr_ipv4
-    advertise_addr_ipv6 advertise_addr_wan
-    advertise_addr_wan_ipv4 advertise_addr_wan_ipv6 advertise_reconnect_timeout audit auto_config
-    auto_encrypt auto_reload_config autopilot bind_addr bootstrap bootstrap_expect
-    cache check_update_interval client_addr cloud connect default_intention_policy
+    acl_datacenter acl_down_policy acl_enable_key_list_policy acl_enforce_version_8
+    acl_replication_token acl_ttl advertise_addr_wan advertise_addr_wan_ipv4 advertise_addr_wan_ipv6
+    advertise_reconnect_timeout audit auto_config auto_reload_config autopilot bootstrap
+    bootstrap_expect cache check_update_interval cloud connect default_intention_policy
     default_query_time disable_anonymous_signature disable_coordinates disable_host_node_id
     disable_http_unprintable_char_filter disable_keyring_file disable_remote_exec
     disable_update_check discard_check_output discovery_max_stale enable_acl_replication
     enable_agent_tls_for_checks enable_central_service_config enable_debug enable_syslog
     encrypt_verify_incoming encrypt_verify_outgoing experiments gossip_lan gossip_wan http_config
     leave_on_terminate license_path locality log_file log_json log_rotate_bytes
-    log_rotate_duration log_rotate_max_files max_query_time node_id non_voting_server partition
+    log_rotate_duration log_rotate_max_files max_query_time non_voting_server partition
     peering performance pid_file primary_datacenter primary_gateways primary_gateways_interval
     protocol raft_boltdb raft_logstore raft_protocol raft_snapshot_interval
     raft_snapshot_threshold raft_trailing_logs read_replica reconnect_timeout_wan
@@ -117,16 +129,20 @@ _OTHERS: Final = _words(
 _ACL: Final = _words(
     """
     down_policy enable_key_list_policy enable_token_persistence enable_token_replication
-    msp_disable_bootstrap policy_ttl role_ttl token_ttl tokens.agent_master tokens.agent_recovery
-    tokens.config_file_service_registration tokens.managed_service_provider tokens.replication
+    msp_disable_bootstrap policy_ttl role_ttl token_ttl tokens.managed_service_provider
+    tokens.replication
     """
 )
 _LEVELS: Final = MappingProxyType({"trace": "debug", "warn": "warning", "err": "error"})
-#: Settings that apply to all listeners of Consul, or to those without one of their own.
-_DEFAULTS: Final = _words("ca_file cert_file key_file verify_incoming")
+#: Settings that a more specific one overrides.
+_DEFAULTS: Final = _words(
+    "advertise_addr_ipv4 advertise_addr_ipv6 ca_file cert_file key_file verify_incoming"
+)
+#: At the top of a file of raftreg, these are the files of the Raft port.
+CERTIFICATES: Final = ("ca_file", "cert_file", "key_file")
 _OWN_TLS: Final = TlsSettings.__struct_fields__
 #: Blocks with some supported settings.
-_PARTLY: Final = frozenset({"acl", "dns_config", "limits", "ports", "tls", "unix_sockets"})
+_PARTLY: Final = _words("acl addresses dns_config limits ports tls unix_sockets")
 
 
 def translated(name: str, value: Any) -> dict[str, Any]:
@@ -181,32 +197,11 @@ def warnings(unused: Iterable[str]) -> list[str]:
     return [*texts, *([f"settings without effect: {', '.join(sorted(rest))}"] if rest else [])]
 
 
-def _address(ours: str) -> Callable[[Any], dict[str, Any]]:
-    """Return the rule for a setting of Consul that is one address; `ours` is its name here."""
-
-    def rule(value: Any) -> dict[str, Any]:
-        found = expanded(str(value)).split()
-        if len(found) > 1:
-            raise ConfigurationError(
-                f"{ours} takes one address, not {' '.join(found)}; 0.0.0.0 means all interfaces"
-            )
-        return {ours: found[0]} if found else {}
-
-    return rule
-
-
 def _join(value: Any) -> dict[str, Any]:
     """Return servers without ports: Consul's files have the port of its gossip protocol."""
-    hosts = [expanded(each) for each in _texts(value) if "provider=" not in each]
-    return {"join": [_bracketed(split_host_port(each, 1)[0]) for each in hosts]} if hosts else {}
-
-
-def _bracketed(host: str) -> str:
-    return f"[{host}]" if ":" in host else host
-
-
-def _recursors(value: Any) -> dict[str, Any]:
-    return {"recursors": [expanded(each) for each in _texts(value)]}
+    texts = [expanded(each) for each in _texts(value) if "provider=" not in each]
+    hosts = [split_host_port(word, 1)[0] for text in texts for word in text.split()]
+    return {"join": hosts} if hosts else {}
 
 
 def _bootstrap(value: Any) -> dict[str, Any]:
@@ -222,37 +217,22 @@ def _log_json(value: Any) -> dict[str, Any]:
 
 
 def _certificates(field: str) -> Callable[[Any], dict[str, Any]]:
-    """Return the rule for a file that Consul uses between servers and for HTTPS."""
+    """Return the rule for one of `CERTIFICATES`, which is also the default for HTTPS."""
     return lambda value: {field: value, f"tls.{field}": value}
-
-
-def _http_address(value: Any) -> dict[str, Any]:
-    """Return the first Unix socket among the addresses of the HTTP API."""
-    paths = [each.removeprefix("unix://") for each in str(value).split() if each[:7] == "unix://"]
-    return {"http.unix_socket": paths[0]} if paths else {}
 
 
 def _texts(value: Any) -> list[str]:
     return [str(each) for each in (value if isinstance(value, list) else [value])]
 
 
-_CERTIFICATES: Final = ("ca_file", "cert_file", "key_file")
 _RULES: Final[Mapping[str, Callable[[Any], dict[str, Any]]]] = MappingProxyType(
     {
-        "addresses.http": _http_address,
-        "advertise_addr": _address("advertise"),
-        "advertise_addr_ipv4": _address("advertise"),
-        "advertise_addr_ipv6": _address("advertise"),
-        "bind_addr": _address("bind"),
         "bootstrap": _bootstrap,
-        "client_addr": _address("client"),
         "log_json": _log_json,
         "log_level": _log_level,
-        "recursors": _recursors,
         "retry_join": _join,
         "start_join": _join,
-        **{name: _certificates(name) for name in _CERTIFICATES},
-        **{f"tls.defaults.{name}": _certificates(name) for name in _CERTIFICATES},
+        **{name: _certificates(name) for name in CERTIFICATES},
     }
 )
 #: Names at the top of a file: settings and blocks.

@@ -23,6 +23,13 @@ Label = Annotated[
         description="1 to 128 letters, digits, _, - and . without - or . at either end",
     ),
 ]
+NodeId = Annotated[
+    str,
+    msgspec.Meta(
+        pattern=r"^([0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12})?$",
+        description="a UUID, such as uuidgen prints",
+    ),
+]
 #: What clients may read of a host; names that begin with "consul-" are the registry's own.
 NodeMeta = dict[
     Annotated[str, msgspec.Meta(max_length=128, pattern="^(?!consul-).")],

@@ -89,7 +89,7 @@ def decoded(data: bytes, place: str, *, toml: bool = False) -> Any:
     text = ""
     try:
         text = file_text(data)
-        if ending == ".toml" or (toml and ending not in {".json", ".hcl"}):
+        if is_toml(place, by_default=toml):
             return _toml(text)
         if ending == ".json" or (text.lstrip()[:1] in {"{", "["}):
             return _json(text)
@@ -97,6 +97,12 @@ def decoded(data: bytes, place: str, *, toml: bool = False) -> Any:
     except (ValueError, RecursionError) as error:
         hint = f" ({YAML_TOLD})" if ending != ".json" and _YAML_LINE.search(text) else ""
         raise ConfigurationError(f"{place}: {error}{hint}") from error
+
+
+def is_toml(place: str, *, by_default: bool) -> bool:
+    """Return whether a file name means TOML. `by_default` holds for an unknown ending."""
+    name = place.lower()
+    return name.endswith(".toml") or (by_default and not name.endswith((".json", ".hcl")))
 
 
 def _toml(text: str) -> dict[str, Any]:

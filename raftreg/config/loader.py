@@ -12,35 +12,27 @@ Files are TOML, HCL or JSON. Servers and agents also understand the settings of 
 
 from __future__ import annotations
 
-import difflib
-import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar, get_type_hints
+from typing import Any, TypeVar, get_type_hints
 
 import msgspec
 
 from raftreg.config import consul
-from raftreg.config.addresses import is_wildcard, only_address, split_host_port
-from raftreg.config.fields import split_flag
-from raftreg.config.files import decoded_file, definition_files
+from raftreg.config.addresses import is_loopback, split_host_port
+from raftreg.config.host_address import with_host_address
+from raftreg.config.listeners import with_listeners
 from raftreg.config.processes import (
-    HTTP_PORT_DEFAULT,
-    RAFT_PORT_DEFAULT,
     AgentSettings,
     ProcessSettings,
     ServerSettings,
 )
+from raftreg.config.sources import Sources, Values
 from raftreg.config.tls import check_listeners
-from raftreg.config.values import converted
 from raftreg.errors import ConfigurationError
-
-ENV_PREFIX = "RAFTREG_"
 
 _S = TypeVar("_S", bound=msgspec.Struct)
 _T = TypeVar("_T", bound=ProcessSettings)
-#: Settings by name, those of nested structs with a dot (`dns.domain`).
-Values = dict[str, Any]
 
 
 def load(
@@ -58,161 +50,45 @@ def load(
         flags: Field to value as given on the command line; None and () mean not given.
         env: Environment; only names that begin with `RAFTREG_` are read.
         file: Settings file; None reads none.
-        warn: Called with a sentence for each file that holds settings without effect.
+        warn: Called with a sentence for settings without effect, and if other hosts will not reach
+            the process.
 
     Raises:
         ConfigurationError: A value can't be used; the text names it and where it came from.
     """
-    source = _Files(kind, warn)
-    values = source.read(file, may_define=False) if file else {}
-    values |= _from_environment(source.known, env) | _from_flags(source.known, flags)
-    beside: Values = {}
-    for path in _definition_files(values.get("config_dir", "")):
-        beside |= source.read(path, may_define=True)
-    settings = _built(kind, beside | values)
-    return _checked(settings) if isinstance(settings, ProcessSettings) else settings
+    source = Sources(kind, warn)
+    values = source.read_all(flags, env, file)
+    if not issubclass(kind, ProcessSettings):
+        return _built(kind, values)
+    if "auto_encrypt.tls" in source.consuls and not values.get("tls.cert_file"):
+        _drop_https(values, warn)
+    settings = _checked(_built(kind, with_listeners(values, warn)))
+    settings = with_host_address(settings, has_bind="bind" in values, warn=warn)
+    if isinstance(settings, ServerSettings):
+        _check_raft_port(settings, source.consuls)
+    return settings
 
 
-def env_name(field: str) -> str:
-    """Return the environment variable of a field."""
-    return ENV_PREFIX + field.replace(".", "_").upper()
+def process_kind(
+    *, env: Mapping[str, str], file: Path | None
+) -> type[ServerSettings | AgentSettings]:
+    """Return the process that settings are for: a server if they, or its data, show one.
+
+    Raises:
+        ConfigurationError: A value can't be used.
+    """
+    source = Sources(ServerSettings, lambda text: None)
+    source.known |= Sources(AgentSettings, lambda text: None).known
+    values = source.read_all({}, env, file)
+    own = {name.partition(".")[0] for name in values} - set(AgentSettings.__struct_fields__)
+    has_log = "data_dir" in values and Path(values["data_dir"], "raft").exists()
+    return ServerSettings if own or has_log or "server" in source.consuls else AgentSettings
 
 
 def is_setting(name: str) -> bool:
     """Return whether a name at the top of a file is a setting of raftreg or Consul."""
     name = name.replace("-", "_").lower()
     return name in consul.TOP or name in ServerSettings.__struct_fields__
-
-
-class _Files:
-    """Reader of the files that hold settings of a process.
-
-    Args:
-        kind: The settings struct.
-        warn: Called with a sentence for each file that holds settings without effect.
-
-    Attributes:
-        known: Types of all settings by name.
-    """
-
-    def __init__(self, kind: type, warn: Callable[[str], None]) -> None:
-        self.known = dict(_types(kind))
-        self._tables = {name.partition(".")[0] for name in self.known if "." in name}
-        self._takes_consul = issubclass(kind, ProcessSettings)
-        self._is_server = not issubclass(kind, AgentSettings)
-        self._warn = warn
-
-    def read(self, path: Path, *, may_define: bool) -> Values:
-        """Read the settings of a file.
-
-        Args:
-            path: The file.
-            may_define: The file may also have services and checks, which are read elsewhere.
-
-        Raises:
-            ConfigurationError: The file can't be read, or has an unknown setting.
-        """
-        table = decoded_file(path, toml=not may_define)
-        if not isinstance(table, dict):
-            raise ConfigurationError(f"{path} must hold settings, not a list")
-        values: Values = {}
-        unused = []
-        for name, value in sorted(
-            self._leaves(table), key=lambda leaf: not consul.is_default(leaf[0])
-        ):
-            if name in consul.DEFINITIONS and self._takes_consul:
-                unused += [] if may_define else [name]
-            elif found := self._settings(name, value, path):
-                values |= found
-            elif value and not (name == "server" and self._is_server):
-                unused.append(name)
-        for text in consul.warnings(unused):
-            self._warn(f"{path}: {text}")
-        return values
-
-    def _settings(self, name: str, value: Any, path: Path) -> Values:
-        """Convert one setting of a file; {} when it has no effect.
-
-        Raises:
-            ConfigurationError: The name is unknown, or the value can't be used.
-        """
-        # `server` is set by the process itself, for the agent inside a server.
-        if name in self.known and name != "server" and not self._is_consuls(name):
-            return {name: converted(value, self.known[name], f"{name} in {path}")}
-        if not self._takes_consul or not (consul.has_rule(name) or consul.is_known(name)):
-            self._refuse(name, path)
-        try:
-            found = consul.translated(name, value)
-        except ConfigurationError as problem:
-            raise ConfigurationError(f"{name} in {path}: {problem.message}") from problem
-        return {
-            ours: converted(each, self.known[ours], f"{name} in {path}")
-            for ours, each in found.items()
-            if ours in self.known
-        }
-
-    def _leaves(self, table: Mapping[str, Any], above: str = "") -> Iterator[tuple[str, Any]]:
-        """Iterate over settings by name. Names of settings in tables and blocks have dots."""
-        for key, value in table.items():
-            name = above + key.replace("-", "_").lower()
-            blocks = value if isinstance(value, list) else [value]
-            is_setting = name in self.known or self._is_consuls(name) or name in consul.DEFINITIONS
-            if not is_setting and blocks and all(isinstance(block, dict) for block in blocks):
-                for block in blocks:
-                    yield from self._leaves(block, f"{name}.")
-            else:
-                yield name, value
-
-    def _is_consuls(self, name: str) -> bool:
-        """Return whether Consul's rules apply to the value of a setting."""
-        return self._takes_consul and consul.has_rule(name)
-
-    def _refuse(self, name: str, path: Path) -> NoReturn:
-        """Raise the error for an unknown name."""
-        table, _, field = name.rpartition(".")
-        if name in self._tables:
-            raise ConfigurationError(f"{name} in {path}: write a table, [{name}]")
-        place = f"in [{table}] of {path}" if table else f"in {path}"
-        known = [each.rpartition(".")[2] for each in self.known if each.rpartition(".")[0] == table]
-        near = difflib.get_close_matches(field, known, n=1)
-        hint = f"; did you mean {near[0]!r}?" if near else ""
-        raise ConfigurationError(f"unknown setting {field!r} {place}{hint}")
-
-
-def _definition_files(directory: str) -> list[Path]:
-    """List the files of `config_dir`; none if it can't be read, which the agent reports."""
-    try:
-        return definition_files(Path(directory)).read if directory else []
-    except ConfigurationError:
-        return []
-
-
-def _types(kind: type, above: str = "") -> Iterator[tuple[str, Any]]:
-    """Iterate over the settings of a struct and of the structs in it, with their types."""
-    for name, hint in get_type_hints(kind, include_extras=True).items():
-        if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
-            yield from _types(hint, f"{above}{name}.")
-        else:
-            yield above + name, split_flag(hint)[0]
-
-
-def _from_environment(known: Mapping[str, Any], env: Mapping[str, str]) -> Values:
-    """Return the settings that the environment has, converted to their types."""
-    named = {name: env_name(name) for name in known}
-    return {
-        name: converted(env[variable], known[name], variable, is_text=True)
-        for name, variable in named.items()
-        if variable in env
-    }
-
-
-def _from_flags(known: Mapping[str, Any], flags: Mapping[str, object]) -> Values:
-    """Return the settings that were given as flags, converted to their types."""
-    return {
-        name: converted(value, known[name], f"--{name.replace('_', '-')}")
-        for name, value in flags.items()
-        if value is not None and value != ()
-    }
 
 
 def _built(kind: type[_S], values: Values, above: str = "") -> _S:
@@ -226,20 +102,28 @@ def _built(kind: type[_S], values: Values, above: str = "") -> _S:
     return kind(**own)
 
 
-def _checked(settings: _T) -> _T:
-    """Check the rules that concern several settings or the form of an address.
+def _drop_https(values: Values, warn: Callable[[str], None]) -> None:
+    """Turn off the HTTPS port for which Consul's servers would issue the certificate.
 
-    Returns:
-        The settings, with the address for other hosts if `bind` means all interfaces.
+    Raises:
+        ConfigurationError: The API would have no listener.
+    """
+    if values.get("https_port", -1) == -1:
+        return
+    text = "auto_encrypt gives no certificate for HTTPS: set cert_file and key_file"
+    if values.get("http_port") == -1 and not values.get("http.unix_socket"):
+        raise ConfigurationError(text)
+    warn(f"port {values.pop('https_port')} stays closed; {text}")
+
+
+def _checked(settings: _T) -> _T:
+    """Check the rules that concern several settings, and return the settings.
 
     Raises:
         ConfigurationError: A rule is broken.
     """
-    for field in ("bind", "advertise", "client"):
-        if _has_port(getattr(settings, field)):
-            raise ConfigurationError(f"{field} takes an address without a port")
-    if is_wildcard(settings.bind) and not settings.advertise:
-        settings = msgspec.structs.replace(settings, advertise=only_address(settings.bind))
+    for address in settings.join:
+        split_host_port(address, 1)
     http = settings.http
     check_listeners(settings.http_port, settings.https_port, http.unix_socket, settings.tls)
     if settings.lease_ttl_s <= settings.renew_s:
@@ -250,12 +134,8 @@ def _checked(settings: _T) -> _T:
     if isinstance(settings, ServerSettings):
         _check_server(settings)
     elif isinstance(settings, AgentSettings):
-        _check_agent(settings)
+        _require_data_dir(settings)
     return settings
-
-
-def _has_port(address: str) -> bool:
-    return re.fullmatch(r"(\[.*\]|[^:]*):\d+", address) is not None
 
 
 def _check_server(settings: ServerSettings) -> None:
@@ -271,15 +151,17 @@ def _check_server(settings: ServerSettings) -> None:
         raise ConfigurationError("mutual TLS needs all of ca_file, cert_file and key_file")
     if any(tls) and settings.encrypt_key_file:
         raise ConfigurationError("set encrypt_key_file or certificates, not both")
-    for address in settings.join:
-        split_host_port(address, RAFT_PORT_DEFAULT)
 
 
-def _check_agent(settings: AgentSettings) -> None:
-    """Check the settings of an agent. Raises `ConfigurationError`."""
-    _require_data_dir(settings)
-    for address in settings.join:
-        split_host_port(address, HTTP_PORT_DEFAULT)
+def _check_raft_port(settings: ServerSettings, consuls: set[str]) -> None:
+    """Refuse to open the Raft port to everybody if Consul's files ask for TLS between servers."""
+    asks = any(f"{block}ca_file" in consuls for block in ("", "tls.defaults.", "tls.internal_rpc."))
+    if asks and not (settings.raft_is_protected or is_loopback(settings.bind)):
+        raise ConfigurationError(
+            "Consul's ca_file does not protect the Raft port, since agents have certificates of "
+            "that CA, too: set --encrypt-key-file, or --ca-file, --cert-file and --key-file of a "
+            "CA for servers only"
+        )
 
 
 def _require_data_dir(settings: ProcessSettings) -> None:

@@ -9,10 +9,10 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from raftreg.config.acl import AccessSettings
-from raftreg.config.addresses import covers, is_loopback, is_wildcard, join_host_port
+from raftreg.config.addresses import covers, is_address, is_loopback, is_wildcard, join_host_port
 from raftreg.config.chaos import ChaosDevSettings, ChaosHostSettings
 from raftreg.config.dns import DnsSettings
-from raftreg.config.fields import Count, Flag, Label, NodeMeta, OptionalPort, Port, Seconds
+from raftreg.config.fields import Count, Flag, Label, NodeId, NodeMeta, OptionalPort, Port, Seconds
 from raftreg.config.http import HttpLimits
 from raftreg.config.interfaces import is_local_only
 from raftreg.config.tls import TlsSettings
@@ -28,6 +28,7 @@ LogLevel = Annotated[
     Literal["debug", "info", "warning", "error"], Flag(help="Lowest level of log lines on stderr.")
 ]
 _JOIN = "Server to contact to join the cluster. Repeatable."
+_FOUND = "that on the route to --join"
 _LISTEN = "Address that {} listens on. Repeatable."
 _DataDir = Annotated[
     str, Flag(help="Data directory. Do not share it between processes.", metavar="DIR")
@@ -83,6 +84,8 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     `http_listen`, `https_listen` and `dns_listen`, unless these are given.
 
     Attributes:
+        node_id: Id of this host in the registry; "": a random one, which `data_dir` keeps.
+        found_address: Address that `load` found for a process without `bind` and `advertise`.
         renew_s: Interval at which the host's lease is renewed, in seconds.
         lease_ttl_s: Time after which a lease ends that was not renewed, in seconds.
     """
@@ -90,10 +93,12 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     node: Annotated[
         Label, Flag(help="Name of this host in the registry.", default="the host name")
     ] = ""
+    node_id: NodeId = ""
     data_dir: str = ""
     bind: Annotated[str, Flag(help="Address of this host in the registry.", metavar="ADDR")] = (
         "127.0.0.1"
     )
+    found_address: str = ""
     advertise: Annotated[
         str,
         Flag(help="Address that other hosts connect to.", metavar="ADDR", default="--bind"),
@@ -152,8 +157,11 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         msgspec.structs.force_setattr(self, "node", self.node or _host_name())
+        msgspec.structs.force_setattr(self, "node_id", self.node_id.lower())
         dns = msgspec.structs.replace(
             self.dns,
+            domain=self.dns.domain.lower().strip("."),
+            alt_domain=self.dns.alt_domain.lower().strip("."),
             datacenter=self.datacenter,
             recursors=self.recursors or self.dns.recursors,
         )
@@ -162,7 +170,15 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def address(self) -> str:
         """The address of this host for other hosts, without a port."""
-        return self.advertise or self.bind
+        return self.advertise or self.found_address or self.bind
+
+    @property
+    def join_names(self) -> tuple[str, ...]:
+        """The host names in `join`, without its IP addresses."""
+        hosts = (
+            each.rpartition("//")[2].partition(":")[0] for each in self.join if "[" not in each
+        )
+        return tuple(host for host in hosts if not is_address(host))
 
     @property
     def http_hosts(self) -> tuple[str, ...]:
@@ -241,6 +257,9 @@ class AgentSettings(ProcessSettings, frozen=True, kw_only=True):
     """
 
     data_dir: _DataDir = ""
+    bind: Annotated[
+        str, Flag(help="Address of this host in the registry.", metavar="ADDR", default=_FOUND)
+    ] = "127.0.0.1"
     join: Annotated[tuple[str, ...], Flag(help=_JOIN, metavar="ADDR[:HTTPPORT]")] = ()
     replace_consul: Annotated[
         str,
@@ -272,7 +291,11 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     data_dir: _DataDir = ""
     bind: Annotated[
         str,
-        Flag(help="Address of this host in the registry, and for its peers.", metavar="ADDR"),
+        Flag(
+            help="Address of this host in the registry, and for its peers.",
+            metavar="ADDR",
+            default=_FOUND,
+        ),
     ] = "127.0.0.1"
     join: Annotated[tuple[str, ...], Flag(help=_JOIN, metavar="ADDR[:RAFTPORT]")] = ()
     raft_port: Annotated[Port, Flag(help="Port for other servers.")] = RAFT_PORT_DEFAULT
@@ -298,6 +321,11 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     config_entries_dir: _ConfigEntriesDir = ""
     external_checks: ExternalCheckSettings = ExternalCheckSettings()
     consul: ConsulSettings = ConsulSettings()
+
+    @property
+    def raft_is_protected(self) -> bool:
+        """Whether peers need a key or a certificate."""
+        return bool(self.encrypt_key_file or self.cert_file)
 
     def agent(self) -> AgentSettings:
         """Return the settings of the agent inside this server process."""

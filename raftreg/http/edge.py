@@ -8,7 +8,7 @@ that pass these checks, and calls `accepts_host` once for each block of header f
 from __future__ import annotations
 
 import socket
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from enum import Enum, auto
 from pathlib import Path
 from typing import Any, Final
@@ -16,9 +16,7 @@ from typing import Any, Final
 import structlog
 from aiohttp import web
 
-from raftreg.config import split_host_port
 from raftreg.config.processes import ProcessSettings
-from raftreg.errors import ConfigurationError
 from raftreg.http.cors import is_preflight, preflight_answer, share
 from raftreg.http.guard import SAFE_METHODS, Guard, host_name
 from raftreg.http.middleware import RequestMeter
@@ -191,21 +189,12 @@ def edge_of(settings: ProcessSettings, meter: RequestMeter, now: Callable[[], fl
     http = settings.http
     own = (settings.node, settings.address, settings.client, *settings.http_hosts)
     guard = Guard(
-        names=(*own, *_joined(settings), *host_names()),
+        names=(*own, *settings.join_names, *host_names()),
         domains=(settings.dns.domain, settings.dns.alt_domain),
         allowed_hosts=http.allowed_hosts,
         allowed_origins=http.allowed_origins,
     )
     return Edge(guard, refuse_everywhere=http.host_check == "all", meter=meter, now=now)
-
-
-def _joined(settings: ProcessSettings) -> Iterator[str]:
-    """Yield the host names in `join`: one of them often names this host."""
-    for address in settings.join:
-        try:
-            yield split_host_port(address.rpartition("//")[2], 1)[0]
-        except ConfigurationError:
-            continue  # reported where the address is used
 
 
 def host_names(hosts_file: Path = Path("/etc/hosts")) -> set[str]:

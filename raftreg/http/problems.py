@@ -41,12 +41,12 @@ class TooManyWatches(RaftregError):
 
 
 def check_datacenter(requested: str, own: str) -> None:
-    """Check the datacenter of a request. "" means the own one.
+    """Check the datacenter of a request, in any case of its letters. "" means the own one.
 
     Raises:
         NoPathToDatacenter: It is another one.
     """
-    if requested and requested != own:
+    if requested and requested.lower() != own.lower():
         raise NoPathToDatacenter("No path to datacenter")
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from pathlib import Path
 from typing import Final
@@ -16,7 +16,7 @@ from prometheus_client.registry import Collector
 
 from raftreg.clock import Clock, SystemClock
 from raftreg.config.certificates import client_context, server_context
-from raftreg.config.processes import ProcessSettings
+from raftreg.config.processes import AgentSettings, ProcessSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError
 
@@ -36,16 +36,16 @@ class CertificateFiles:
 
     Args:
         settings: The files.
-        server_name: Name in certificates of servers, besides their address.
+        server_names: Names in certificates of servers, besides their address.
         clock: Source of time.
 
     Raises:
         ConfigurationError: A file can't be used.
     """
 
-    def __init__(self, settings: TlsSettings, server_name: str, clock: Clock) -> None:
+    def __init__(self, settings: TlsSettings, server_names: Sequence[str], clock: Clock) -> None:
         self._settings = settings
-        self._server_name = server_name
+        self._server_names = server_names
         self._clock = clock
         self._paths = [
             Path(each) for each in (settings.cert_file, settings.key_file, settings.ca_file) if each
@@ -71,7 +71,7 @@ class CertificateFiles:
             ca_file=settings.ca_file,
             cert_file=settings.cert_file,
             key_file=settings.key_file,
-            further_names=[self._server_name],
+            further_names=self._server_names,
         )
         self._incoming = incoming
         if settings.cert_file:
@@ -180,8 +180,8 @@ class CertificateCollector(Collector):
 
 
 @lru_cache(maxsize=64)
-def _shared(settings: TlsSettings, server_name: str) -> CertificateFiles:
-    return CertificateFiles(settings, server_name, SystemClock())
+def _shared(settings: TlsSettings, server_names: tuple[str, ...]) -> CertificateFiles:
+    return CertificateFiles(settings, server_names, SystemClock())
 
 
 def certificate_files(settings: ProcessSettings) -> CertificateFiles:
@@ -190,4 +190,9 @@ def certificate_files(settings: ProcessSettings) -> CertificateFiles:
     Raises:
         ConfigurationError: A file can't be used.
     """
-    return _shared(settings.tls, f"server.{settings.datacenter}.{settings.dns.domain}")
+    # An agent calls the single addresses behind the names in `join`. The agent inside a server
+    # shares the contexts of that server.
+    joined = (
+        settings.join_names if isinstance(settings, AgentSettings) and not settings.server else ()
+    )
+    return _shared(settings.tls, (f"server.{settings.datacenter}.{settings.dns.domain}", *joined))

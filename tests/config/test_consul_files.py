@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import json
-import socket
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from types import SimpleNamespace
 from typing import Any
 
-import psutil
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -103,7 +100,7 @@ def test_certificates_of_consul_serve_https(tmp_path: Path) -> None:
     warnings: list[str] = []
     found = load(ServerSettings, file, warnings=warnings, data_dir="d")
     assert (found.http_port, found.https_port) == (-1, 8501)
-    assert (found.ca_file, found.cert_file, found.key_file) == ("ca.pem", "a.pem", "a.key")
+    assert (found.ca_file, found.cert_file, found.key_file) == ("", "", "")
     assert found.tls == TlsSettings(
         cert_file="web.pem", key_file="web.key", ca_file="ca.pem", verify_client=True
     )
@@ -213,24 +210,6 @@ def test_tokens_are_read_from_files(tmp_path: Path) -> None:
         found.token("dns")
 
 
-def test_the_address_of_an_interface(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two templates are common in such files; another one is refused."""
-    addresses = {
-        "lo": [SimpleNamespace(family=socket.AF_INET, address="127.0.0.1")],
-        "eth0": [SimpleNamespace(family=socket.AF_INET, address="1.2.3.4")],
-        "eth1": [SimpleNamespace(family=socket.AF_INET, address="10.0.0.7")],
-    }
-    monkeypatch.setattr(psutil, "net_if_addrs", lambda: addresses)
-    file = tmp_path / "consul.hcl"
-    file.write_text(r'bind_addr = "{{ GetInterfaceIP \"eth0\" }}" client_addr = "{{GetPrivateIP}}"')
-    found = load(DevSettings, file)
-    assert (found.bind, found.client) == ("1.2.3.4", "10.0.0.7")
-    for template in (r"GetInterfaceIP \"eth9\"", "GetPublicIP"):
-        file.write_text(f'bind_addr = "{{{{ {template} }}}}"')
-        with pytest.raises(ConfigurationError, match=r"bind_addr in .*consul\.hcl: .*address"):
-            load(DevSettings, file)
-
-
 @pytest.mark.parametrize(
     ("text", "told"),
     [
@@ -244,7 +223,12 @@ def test_the_address_of_an_interface(tmp_path: Path, monkeypatch: pytest.MonkeyP
         ("enable_script_checks = 'yes'", "must be true or false"),
         ("bind = '127.0.0.1:8300'", "bind takes an address without a port"),
         ("bind = '[::1]:8300'", "bind takes an address without a port"),
-        ("client_addr = '10.0.0.1 127.0.0.1'", "client takes one address"),
+        ("bind_addr = '10.0.0.1 127.0.0.1'", "bind takes one address"),
+        ("client = '127.0.0.1 10.0.0.1:80'", "client takes an address without a port"),
+        ("node_id = 'a'", "must be a UUID"),
+        ("[node_meta]\nhttp_port = -1", "belongs above the first table"),
+        ("[tls]\nhttp_port = -1", "belongs above the first table"),
+        ("[chaos]\nbind = 'a'", "belongs above the first table"),
         ("https_port = 8501", "https_port needs cert_file and key_file in the table [tls]"),
         ("http_port = -1", "set one of them, or http.unix_socket"),
         ("https_port = 8500", "both 8500"),

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftreg import config
-from raftreg.config import AgentSettings, DevSettings, ServerSettings, loader
+from raftreg.config import AgentSettings, DevSettings, ServerSettings
 from raftreg.errors import ConfigurationError
 
 DATA = {"data_dir": "d"}
@@ -151,13 +151,6 @@ def test_the_agent_inside_a_server() -> None:
     assert agent.join == ("127.0.0.1:81",)
     assert (agent.node, agent.server, agent.raft_port) == ("s", True, 9)
     assert agent.data_dir == "d/agent"
-
-
-def test_a_wildcard_needs_one_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without --advertise the only address of the host is taken; between two none is guessed."""
-    monkeypatch.setattr(loader, "only_address", lambda bind: "10.0.0.7")
-    assert server({"bind": "0.0.0.0"}).address == "10.0.0.7"
-    assert server({"bind": "0.0.0.0", "advertise": "10.1.1.1"}).address == "10.1.1.1"
 
 
 @pytest.mark.parametrize(

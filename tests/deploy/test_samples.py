@@ -24,7 +24,7 @@ KINDS: dict[str, type[ServerSettings | AgentSettings | SidecarSettings]] = {
     "proxy": SidecarSettings,
 }
 #: Set by the process itself, not by a person.
-INTERNAL = {"agent": {"server", "raft_port"}}
+INTERNAL = {"agent": {"server", "raft_port", "found_address"}, "server": {"found_address"}}
 #: Settings with another name, and tokens themselves.
 NOT_SHOWN = {"datacenter", "recursors", "short_way", "tokens"}
 ONLY_SERVERS = {
@@ -32,7 +32,7 @@ ONLY_SERVERS = {
 }
 #: Either a shared key or certificates: a sample can't hold both.
 TLS = ("ca_file", "cert_file", "key_file")
-COMMENTED_KEY = re.compile(r"^# (\w+ = .+)$", re.MULTILINE)
+COMMENTED_KEY = re.compile(r"^# ([\w.]+ = .+)$", re.MULTILINE)
 
 
 def plain(value: object) -> Any:
@@ -66,6 +66,17 @@ def test_each_commented_key_may_be_uncommented(kind: str, tmp_path: Path) -> Non
     load(KINDS[kind], flags={}, env={}, file=file)
 
 
+@pytest.mark.parametrize("kind", ["server", "agent"])
+def test_settings_and_tables_may_be_appended(kind: str, tmp_path: Path) -> None:
+    """The guides add both to the end of a sample."""
+    file = tmp_path / "more.toml"
+    more = 'http_port = 80\n[tls]\nca_file = "a"\n[acl]\nopen = true\n'
+    file.write_text((CONFIG / f"{kind}.toml").read_text() + more)
+    found = load(KINDS[kind], flags={"advertise": "10.0.0.11"}, env={}, file=file)
+    assert not isinstance(found, SidecarSettings)
+    assert (found.http_port, found.tls.ca_file, found.acl.open) == (80, "a", True)
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_sample_shows_every_setting_with_its_default(kind: str) -> None:
     """No setting is left out, and a value in a comment is the default (addresses are examples)."""
@@ -78,7 +89,7 @@ def test_the_sample_shows_every_setting_with_its_default(kind: str) -> None:
         known = {name: value for name, value in defaults.items() if name in shown[table]}
         assert shown[table] == known
         assert set(defaults) - set(shown[table]) <= NOT_SHOWN | ONLY_SERVERS.get(kind, set())
-    commented = tomllib.loads("\n".join(COMMENTED_KEY.findall(text.partition("[dns]")[0])))
+    commented = tomllib.loads("\n".join(COMMENTED_KEY.findall(text.partition("# dns.")[0])))
     examples = {"node", "advertise", "recursors", "config_entries_dir", "forget_after_s", *TLS}
     for name in commented.keys() - examples:
         assert commented[name] == plain(fields[name].default), name

@@ -29,6 +29,7 @@ ROOT = Path(__file__).parents[2]
 CONFIGURATION = (ROOT / "docs" / "configuration.md").read_text()
 #: Set by the process itself, or another table's.
 INTERNAL = {"server", "dns", "http", "tls", "acl", "tokens", "external_checks", "consul", "chaos"}
+INTERNAL |= {"found_address"}
 #: The document tells these in words.
 IN_WORDS = {"node", "data_dir", "advertise", "bootstrap_expect", "datacenter", "recursors"}
 IN_WORDS |= {"bind", "forget_after_s"}

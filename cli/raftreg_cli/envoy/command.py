@@ -61,7 +61,8 @@ def envoy(
         return
     program = find_envoy(envoy_binary)
     logs.configure(settings.log_format, settings.log_level)
-    if code := process.run(_run(settings, program, arguments), stays=True):
+    stop_s = settings.drain_s + process.AFTER_DRAIN_S
+    if code := process.run(_run(settings, program, arguments), stays=True, stop_s=stop_s):
         sys.exit(code)
 
 

@@ -53,7 +53,8 @@ def proxy(settings: SidecarSettings, command: tuple[str, ...]) -> None:
     if not command:  # the program would inherit the limit
         raise_descriptor_limit()
     logs.configure(settings.log_format, settings.log_level)
-    if code := process.run(_run(settings, command), stays=True):
+    stop_s = settings.drain_s + process.AFTER_DRAIN_S
+    if code := process.run(_run(settings, command), stays=True, stop_s=stop_s):
         sys.exit(code)
 
 

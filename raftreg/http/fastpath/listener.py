@@ -18,6 +18,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.web_protocol import RequestHandler
 
 from raftreg.config import HttpLimits, join_host_port
+from raftreg.config.binding import listen_on_all, listen_tcp
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
@@ -28,7 +29,7 @@ from raftreg.http.fastpath.limits import ConnectionLimits, RefusedConnection, la
 from raftreg.http.fastpath.router import FastRouter, HeaderCache
 from raftreg.http.fastpath.unix_socket import open_unix_socket, remove_unix_socket
 from raftreg.http.middleware import RequestMeter
-from raftreg.listening import AppRunner, listen_on_all, listen_tcp, stop_accepting
+from raftreg.listening import AppRunner, stop_accepting
 from raftreg.tls.reloading import certificate_files
 
 REQUEST_LINE_BYTES_MAX: Final = 64 * 1024  #: a key of 8 KiB with every byte escaped, and a query

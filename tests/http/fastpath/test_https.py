@@ -118,7 +118,7 @@ async def test_clients_may_need_a_certificate(authority: Authority) -> None:
 async def test_new_certificates_break_no_connection(authority: Authority) -> None:
     """Files are read when two looks in a row find them alike; a broken pair is only logged."""
     clock = ManualClock()
-    files = CertificateFiles(authority.settings(), "server.dc1.consul", clock)
+    files = CertificateFiles(authority.settings(), ["server.dc1.consul"], clock)
     first = files.incoming()
     authority.issue("server", "127.0.0.1")
     assert files.incoming() is first
@@ -146,7 +146,7 @@ def test_the_log_and_a_metric_tell_when_a_certificate_ends(authority: Authority)
     ends = datetime.datetime.fromtimestamp(clock.wall() + 20 * DAY_S, datetime.UTC)
     authority.issue("server", "127.0.0.1", not_after=ends)
     with capture_logs() as lines:
-        files = CertificateFiles(authority.settings(), "server.dc1.consul", clock)
+        files = CertificateFiles(authority.settings(), ["server.dc1.consul"], clock)
         assert files.left_s() == 20 * DAY_S
         for _ in range(22):
             clock.advance(DAY_S)

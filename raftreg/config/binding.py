@@ -1,0 +1,73 @@
+"""Opens the listening sockets for a list of addresses in the settings."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+import structlog
+
+from raftreg.config.addresses import covers, join_host_port, why_not_bound
+from raftreg.errors import ConfigurationError
+
+#: The socket of the other IP family that belongs to a wildcard; see `covers`.
+_OTHER_FAMILY: Final = {"0.0.0.0": "::1", "::": "0.0.0.0"}
+
+_log = structlog.get_logger(__name__)
+
+
+def socket_hosts(hosts: Sequence[str]) -> list[str]:
+    """Return the addresses to bind for a listener on `hosts`. No two of them overlap."""
+    kept = [
+        host
+        for host in dict.fromkeys(hosts)
+        if not any(other != host and covers(other, host) for other in hosts)
+    ]
+    return [*kept, *(_OTHER_FAMILY[host] for host in kept if host in _OTHER_FAMILY)]
+
+
+async def listen_on_all(
+    protocol: str, hosts: Sequence[str], port: int, listen: Callable[[str, int], Awaitable[int]]
+) -> int:
+    """Listen on several addresses with one port, and return that port.
+
+    A wildcard also works on a host without IPv6, and if another program has the port in the other
+    IP family.
+
+    Args:
+        protocol: Name of the protocol, for messages.
+        hosts: The addresses of the settings.
+        port: The port; 0 takes one that is free on the first address.
+        listen: Opens a port on one address and returns its number. Raises `OSError`.
+
+    Raises:
+        ConfigurationError: An address can't be used. The caller closes the others.
+    """
+    needed = set(hosts)
+    for host in socket_hosts(hosts):
+        try:
+            port = await listen(host, port)
+        except OSError as error:
+            text = f"can't listen on {join_host_port(host, port)} for {protocol}"
+            is_taken = error.errno == errno.EADDRINUSE
+            if host == "::" and not is_taken:
+                needed.add(_OTHER_FAMILY[host])
+            elif host in needed:
+                raise ConfigurationError(f"{text}: {why_not_bound(error)}") from error
+            elif is_taken:
+                _log.warning("address_left_out", reason=f"{text}: {why_not_bound(error)}")
+    return port
+
+
+async def listen_tcp(
+    protocol: Callable[[], asyncio.Protocol], host: str, port: int, backlog: int
+) -> asyncio.Server:
+    """Open a TCP port on one address or name. Raises `OSError` if that is not possible."""
+    loop = asyncio.get_running_loop()
+    listener = await loop.create_server(protocol, host, port, backlog=backlog, reuse_address=True)
+    if not listener.sockets:  # the loop skips an IP family that the kernel does not have
+        listener.close()
+        raise OSError(errno.EAFNOSUPPORT, "no socket")
+    return listener
