@@ -14,6 +14,7 @@ import structlog
 
 from raftreg.errors import ConfigurationError, NoLeader
 from raftreg.raft.bootstrap import Begin, Candidate, Pin, Wait, next_step
+from raftreg.raft.copies import REMEDY, Copies
 from raftreg.raft.membership import (
     Configuration,
     decode_configuration,
@@ -35,6 +36,7 @@ _STARTING_S = 60.0
 #: A healthy majority elects a leader long before this.
 _NO_LEADER_LOGGED_S = 3.0
 PEERS_MAX = 64
+_RECOVERY = 'see "A majority is gone for good" in docs/operations.md'
 
 
 class OtherCluster(ConfigurationError):
@@ -85,28 +87,34 @@ class Cluster:
     Args:
         settings: Settings of this server.
         pin: The pin file.
+        copies: Knows the copies of servers.
         transport: Connections to the other servers.
         runner: Runs this server's node.
 
     Attributes:
         hellos: Last hello of each peer, by id, with its advertised address in "address".
         may_begin: This server may form or join a cluster.
+        copies_at, replacements: See `ReplicaStatus`; updated about every second.
     """
 
     def __init__(
         self,
         settings: ReplicaSettings,
         pin: PinFile,
+        copies: Copies,
         transport: PeerTransport,
         runner: NodeRunner,
     ) -> None:
         self._settings = settings
         self._pin = pin
+        self._copies = copies
         self._transport = transport
         self._runner = runner
         self._node = runner.node
         self.hellos: dict[str, dict[str, Any]] = {}
         self.may_begin = False
+        self.copies_at: dict[str, list[str]] = {}
+        self.replacements: dict[str, str] = {}
         self._opened_s = runner.now()
         self._seen_configuration: Configuration | None = None
         self._seen_committed = False
@@ -121,7 +129,7 @@ class Cluster:
 
     def hello(self) -> dict[str, Any]:
         """Return the hello that this server sends to its peers."""
-        hello = self._own_hello()
+        hello = self._own_hello() | self._copies.hello_fields()
         # Peers must not act on a configuration that may never be committed.
         committed = self._node.configuration_tracker.committed
         return hello if committed else {**hello, "members": {}}
@@ -213,6 +221,7 @@ class Cluster:
             if not self.removed:
                 log.error("server_removed", told_by=hello["name"], remedy=self._rejoin_advice())
             self._removed_at = max(self._removed_at, number(hello, "members_at"))
+        self._copies.on_hello(hello)
         if before != self.hellos[peer]:
             self.connect_known()
 
@@ -292,11 +301,14 @@ class Cluster:
         return changed
 
     def _sweep(self) -> None:
-        """Forget the servers that are neither members nor connected, such as removed ones."""
+        """Forget copies that have gone, and servers that are neither members nor connected."""
         self._sweep_at_s = self._runner.now() + self._settings.transport.ping_s
-        configuration = self._node.configuration
+        self._copies.sweep()
+        self.copies_at, self.replacements = self._copies.addresses(), self._find_replacements()
+        self.announce()
+        configuration, in_contact = self._node.configuration, self._transport.hellos()
         for peer in list(self.hellos) if configuration.servers else ():
-            if configuration.get(peer) is None and self._transport.hello_of(peer) is None:
+            if configuration.get(peer) is None and peer not in in_contact:
                 del self.hellos[peer]
                 self.connect_known()
 
@@ -314,9 +326,9 @@ class Cluster:
         """Refuse an operation that this server could never complete.
 
         Raises:
-            NoLeader: The cluster has removed this server.
+            NoLeader: The cluster has removed this server, or it is a copy.
         """
-        if self.removed:
+        if self.removed or self._copies.is_copy:
             raise self.no_leader()
 
     def no_leader(self) -> NoLeader:
@@ -327,8 +339,10 @@ class Cluster:
         """Return the reason for a missing leader; "" if an election should succeed."""
         if self.removed:
             return f"this server was removed from the cluster; {self._rejoin_advice()}"
+        if self._copies.is_copy:
+            return f"{self._settings.data_dir} is a copy of another server's data: {REMEDY}"
         if not self._is_member():
-            return self._waiting_for
+            return self._why_no_cluster()
         configuration, own_id = self._node.configuration, self._node.server.id
         voters = [server for server in configuration.servers if server.voter]
         missing = [
@@ -340,7 +354,35 @@ class Cluster:
         if connected >= configuration.majority():
             return ""
         names = ", ".join(sorted(missing))
-        return f"{connected} of {len(voters)} servers are connected; missing: {names}"
+        reason = f"{connected} of {len(voters)} servers are connected; missing: {names}"
+        replaced = self._find_replacements()
+        if empty := ", ".join(sorted(server.name for server in voters if server.id in replaced)):
+            return f"{reason}; started again without data, and can't vote: {empty}; {_RECOVERY}"
+        return reason
+
+    def _why_no_cluster(self) -> str:
+        """Return what this server waits for before it belongs to a cluster."""
+        if any(hello.get("member") for hello in self._transport.hellos().values()):
+            return f"{self._waiting_for}; if it has no leader, {_RECOVERY}"
+        addresses = ", ".join(map(str, self._transport.unanswered_seeds()))
+        return (
+            f"{self._waiting_for}; no connection to {addresses}" if addresses else self._waiting_for
+        )
+
+    def _find_replacements(self) -> dict[str, str]:
+        """Return the addresses of new servers with the name of a missing member, by its id."""
+        new = {
+            hello["name"]: hello["address"]
+            for peer, hello in self.hellos.items()
+            if self._transport.connected(peer) and not hello.get("member")
+        }
+        return {
+            server.id: new[server.name]
+            for server in self._node.configuration.servers
+            if server.name in new
+            and server.id != self._node.server.id
+            and not self._transport.connected(server.id)
+        }
 
     def _rejoin_advice(self) -> str:
         return (

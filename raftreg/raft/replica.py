@@ -18,6 +18,7 @@ from raftreg.errors import InvalidRequest, NoLeader, NotProposed, RaftregError, 
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
 from raftreg.raft.cluster import Cluster, PinFile
 from raftreg.raft.compaction import STATE_SHARE
+from raftreg.raft.copies import Copies
 from raftreg.raft.dedup import Forgotten
 from raftreg.raft.entries import SMALL_COMMAND_BYTES_MAX
 from raftreg.raft.errors import ProtocolViolation
@@ -164,11 +165,11 @@ class Replica:
                 offset=found.cut_offset,
                 reason=found.cut_reason,
             )
-        pin = PinFile(self._disk)
+        pin, run = PinFile(self._disk), new_id()
         self.transport = self._make_transport(server.id)
         self.node = RaftNode(
             server=server,
-            incarnation=new_id(),
+            incarnation=run,
             journal=self._journal,
             snapshots=SnapshotStore(self._disk),
             machine=self._machine,
@@ -186,7 +187,8 @@ class Replica:
             log.warning("snapshot_passed_over", file=error.file, reason=error.message)
         self.node.on_role_change(self._role_changed)
         self.runner.start(self.node)
-        self._cluster = Cluster(self.settings, pin, self.transport, self.runner)
+        self._copies = Copies(run, self._disk, self.transport, self.runner, self.settings.transport)
+        self._cluster = Cluster(self.settings, pin, self._copies, self.transport, self.runner)
         self._peer_requests = PeerRequests(self.transport.send, self.runner.spawn)
         self._leader = LeaderRequests(
             self._peer_requests, self._cluster, self.transport, self.runner
@@ -214,7 +216,7 @@ class Replica:
             bind=Address(settings.bind_host, settings.bind_port),
             security=self._security,
             hello=lambda: self._cluster.hello(),  # noqa: PLW0108 - created later
-            refusal=lambda hello: self._cluster.refusal(hello),  # noqa: PLW0108 - created later
+            refusal=lambda hello: self._cluster.refusal(hello) or self._copies.refusal(hello),
             on_message=self._on_message,
             on_connected=self._on_connected,
             on_disconnected=self._on_disconnected,
@@ -286,7 +288,7 @@ class Replica:
 
     def _on_message(self, sender: str, message: dict[str, Any]) -> None:
         """Process a message of a peer. An invalid one is counted, logged and dropped."""
-        if not self.runner.running:
+        if not self.runner.running or self._copies.is_copy:
             return
         try:
             if not self._peer_requests.receive(sender, message):
@@ -307,6 +309,7 @@ class Replica:
     def _on_disconnected(self, peer: str) -> None:
         self.node.peer_disconnected(peer)
         self._peer_requests.peer_disconnected(peer)
+        self._cluster.announce()
         self.runner.wake()
 
     def _role_changed(self, role: Role, term: int) -> None:
@@ -465,8 +468,15 @@ class Replica:
 
     def status(self) -> ReplicaStatus:
         """See `ReplicaAPI.status`."""
-        status = self.node.status()
-        return msgspec.structs.replace(status, removed=True) if self._cluster.removed else status
+        status, cluster = self.node.status(), self._cluster
+        if cluster.removed or cluster.copies_at or cluster.replacements:
+            return msgspec.structs.replace(
+                status,
+                removed=cluster.removed,
+                copies_at=cluster.copies_at,
+                replacements=cluster.replacements,
+            )
+        return status
 
     async def measure_disk(self) -> int | None:
         """See `ReplicaAPI.measure_disk`."""

@@ -4,7 +4,7 @@ Required fields are `id`, `name`, `datacenter`, `host`, `port` and `version`. A 
 `members`, the addresses of its cluster's servers by id, once that configuration is committed, and
 `members_at`, a log index that is higher for a later configuration. A server without a cluster sends
 `met`, the addresses of the servers it is connected to, so that new servers find each other through
-any one of them. Version 0.1 sends only the required fields.
+any one of them. `copies.py` adds fields of its own. Version 0.1 sends only the required fields.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class HelloExchange:
         if hello["version"] != PROTOCOL_VERSION:
             raise Refused(f"peer has version {hello['version']}, this server {PROTOCOL_VERSION}")
         try:
-            reason = self._refusal(hello)
+            reason = self._refusal({**hello, "remote": connection.remote})
         except Exception as error:
             self._on_error(error)
             raise Refused("the hello could not be checked") from error

@@ -75,7 +75,8 @@ class PeerTransport:
         bind: Listen address; port 0 takes a free port, see `address`.
         security: Authentication of the servers.
         hello: Returns this server's hello; see `hello.py` for the required fields.
-        refusal: Returns why a peer is refused because of its hello, or None to accept it.
+        refusal: Returns why a peer is refused because of its hello, or None to accept it. The
+            field "remote" is added: "host:port" of the connection's other end.
         on_message: Receives (peer id, message).
         on_connected: Receives the id of a peer once messages can be sent to it.
         on_disconnected: Receives the id of a peer once messages can no longer be sent to it.
@@ -275,10 +276,26 @@ class PeerTransport:
         """Return whether messages can be sent to a peer."""
         return peer_id in self._outbound
 
-    def hello_of(self, peer_id: str) -> dict[str, Any] | None:
-        """Return the last hello of a peer; None if there is no connection in either direction."""
-        connection = self._outbound.get(peer_id) or self._inbound.get(peer_id)
-        return connection.hello if connection is not None else None
+    def hellos(self) -> dict[str, dict[str, Any]]:
+        """Return the last hello of each peer with an open connection in either direction, by id."""
+        return {
+            peer_id: connection.hello
+            for peer_id, connection in [*self._inbound.items(), *self._outbound.items()]
+            if connection.hello is not None
+        }
+
+    def unanswered_seeds(self) -> list[Address]:
+        """Return the IP addresses of seeds where no server is known, and names without any."""
+        known = {self._self_id, *self._outbound}
+        answered = {at for at, dialler in self._diallers.items() if dialler.peer_id in known}
+        addresses = {at for seed in self._seeds for at in self._names.expand([seed]) or [seed]}
+        return sorted(addresses - answered)
+
+    def disconnect(self, peer_id: str, reason: RaftregError) -> None:
+        """Close both connections with a peer at once. It is dialled again."""
+        for connection in filter(None, (self._outbound.get(peer_id), self._inbound.get(peer_id))):
+            connection.abort(reason)
+            self._forget(connection)
 
     def _has_room(self, connection: Connection, size_bytes: int) -> bool:
         return connection.buffered_bytes + size_bytes <= self._limits.outbound_bytes_max
@@ -300,13 +317,7 @@ class PeerTransport:
     # --- called by connections (`ConnectionOwner`)
 
     def authenticated(self, connection: Connection) -> None:
-        """Allow frames up to the size of a hello; as the listener, send this server's hello.
-
-        Raises:
-            SelfConnected: The peer is this server itself.
-        """
-        if connection.peer_id == self._self_id:
-            raise SelfConnected("this server dialled itself")
+        """Allow frames up to the size of a hello; as the listener, send this server's hello."""
         connection.set_limit(self._limits.hello_bytes_max)
         if connection.side is Side.LISTENER:
             self._send_hello(connection)
@@ -342,8 +353,16 @@ class PeerTransport:
     # --- hellos
 
     def _receive_hello(self, connection: Connection, hello: dict[str, Any]) -> None:
-        """Check a hello. The first one on a connection decides whether to keep it."""
+        """Check a hello. The first one on a connection decides whether to keep it.
+
+        Raises:
+            RaftregError: The hello is refused, or the connection is of no use.
+        """
         self._hellos.check(connection, hello)
+        if connection.peer_id == self._self_id:
+            if connection in self._dialled_by:
+                self._dialled_by[connection].peer_id = self._self_id
+            raise SelfConnected("this server dialled itself")
         first = connection.hello is None
         connection.hello = hello
         if connection.side is Side.DIALLER and first:
@@ -388,8 +407,8 @@ class PeerTransport:
         self._outbound[peer_id] = connection
         self.counters["reconnects"] += reconnected
         connection.establish()
-        self._report_hello(connection, hello)
         self._call_soon(self._on_connected, peer_id)
+        self._report_hello(connection, hello)
         log.info("peer_connected", peer=peer_id, name=hello["name"], address=str(dialler.address))
 
     def _report_hello(self, connection: Connection, hello: dict[str, Any]) -> None:

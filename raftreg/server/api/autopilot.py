@@ -350,7 +350,7 @@ def _health_of(
         and contact_s <= settings.last_contact_threshold_s
         and trailing <= settings.max_trailing_logs
     )
-    return {
+    health: ServerHealthJson = {
         "ID": server.id,
         "Name": server.name,
         "Address": server.address,
@@ -363,6 +363,11 @@ def _health_of(
         "Healthy": healthy,
         "Voter": server.voter,
     }
+    if server.id in status.copies_at:
+        health["CopiesAt"] = status.copies_at[server.id]
+    if server.id in status.replacements:
+        health["ReplacementAt"] = status.replacements[server.id]
+    return health
 
 
 def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:

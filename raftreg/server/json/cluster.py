@@ -34,10 +34,12 @@ class TransferJson(TypedDict):
 class ServerHealthJson(TypedDict):
     """Health of a server.
 
-    The last six fields are not in Consul. They are missing if they are unknown: with a server of
-    an earlier version, or with a log in memory. 99 of 100 log syncs (fsync) of the last minute
-    took at most `FsyncP99Ms`. With `QuotaByDisk` the quota is below the setting, since the disks
-    have no room for more.
+    The fields after `Voter` are not in Consul. Those about disk and store are missing if they are
+    unknown: with a server of an earlier version, or with a log in memory. 99 of 100 log syncs
+    (fsync) of the last minute took at most `FsyncP99Ms`. With `QuotaByDisk` the quota is below the
+    setting, since the disks have no room for more. `CopiesAt` has the addresses of refused
+    processes that run on a copy of this server's data. At `ReplacementAt` a new, empty server waits
+    to take the place of this missing one.
     """
 
     ID: str
@@ -57,6 +59,8 @@ class ServerHealthJson(TypedDict):
     StoreBytes: NotRequired[int]
     QuotaBytes: NotRequired[int]
     QuotaByDisk: NotRequired[bool]
+    CopiesAt: NotRequired[list[str]]
+    ReplacementAt: NotRequired[str]
 
 
 class ClusterHealthJson(TypedDict):
