@@ -63,6 +63,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     peers: dict[str, PeerStatus] = {}
     level: int = 0  #: feature level of the cluster, as this server's configuration has it
     removed: bool = False  #: the cluster has removed this server, so its state is no longer updated
+    why_no_leader: str = ""  #: "" if there is a leader, or an election should succeed
     #: Raft addresses of further live processes with the id of a server, by that id.
     copies_at: dict[str, list[str]] = {}
     #: Raft addresses of new, empty servers that have the name of a missing member, by its id.

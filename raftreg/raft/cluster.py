@@ -297,7 +297,7 @@ class Cluster:
             self._seen_leader_id = leader_id
             if configuration.servers and not self.removed:
                 leader = self._name_of(leader_id)
-                self._leader_log.observe(self._runner.now(), leader, self._why_no_leader)
+                self._leader_log.observe(self._runner.now(), leader, self.why_no_leader)
         return changed
 
     def _sweep(self) -> None:
@@ -333,9 +333,9 @@ class Cluster:
 
     def no_leader(self) -> NoLeader:
         """Create the error for a missing leader, with the reason if it is known."""
-        return NoLeader(self._why_no_leader())
+        return NoLeader(self.why_no_leader())
 
-    def _why_no_leader(self) -> str:
+    def why_no_leader(self) -> str:
         """Return the reason for a missing leader; "" if an election should succeed."""
         if self.removed:
             return f"this server was removed from the cluster; {self._rejoin_advice()}"

@@ -469,10 +469,12 @@ class Replica:
     def status(self) -> ReplicaStatus:
         """See `ReplicaAPI.status`."""
         status, cluster = self.node.status(), self._cluster
-        if cluster.removed or cluster.copies_at or cluster.replacements:
+        leaderless = status.leader_id is None or cluster.removed
+        if leaderless or cluster.copies_at or cluster.replacements:
             return msgspec.structs.replace(
                 status,
                 removed=cluster.removed,
+                why_no_leader=cluster.why_no_leader() if leaderless else "",
                 copies_at=cluster.copies_at,
                 replacements=cluster.replacements,
             )

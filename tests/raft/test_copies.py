@@ -178,4 +178,4 @@ async def test_a_first_server_names_the_addresses_that_do_not_answer(tmp_path: P
         cluster.place("a", "b", "c")
         a, _ = await cluster.start("a", expect=3), await cluster.start("b", expect=3)
         reason = f"2 of 3 expected servers are connected; no connection to {_address(cluster, 'c')}"
-        await eventually(lambda: a._cluster.no_leader().message.endswith(reason))
+        await eventually(lambda: a.status().why_no_leader.endswith(reason))
