@@ -8,9 +8,6 @@ from typing import Final, cast
 
 from aiohttp import web
 
-from raftreg.config.binding import listen_on_all as listen_on_all  # noqa: PLC0414
-from raftreg.config.binding import listen_tcp as listen_tcp  # noqa: PLC0414
-
 #: Turns of the event loop from `accept` to the first step of a stream's callback.
 _ACCEPT_TURNS: Final = 3
 

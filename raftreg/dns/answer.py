@@ -108,6 +108,21 @@ class Answerer:
             return self._bare(message, refused).to_wire()
         return self._answer(query, message, view, transport, external)
 
+    def of_other_domain(self, query: bytes, view: Catalog) -> bytes | Forward | None:
+        """Answer a query that the view has nothing for, as `answer` does; None for all others."""
+        message = read_query(query)
+        if not isinstance(message, dns.message.Message) or _refusal(message) is not None:
+            return None
+        name, rdtype = message.question[0].name, message.question[0].rdtype
+        if name.is_subdomain(self.zone(name).domain):
+            return None
+        if (
+            self._collector.collect(name, rdtype, view, NO_EXTERNAL_DATA, recursive=False)
+            is not None
+        ):
+            return None  # the name of an address in the view
+        return self._other_domain(query, message, recursive=self._recurses(message))
+
     def servfail(self, query: bytes) -> bytes | None:
         """Return a SERVFAIL reply, or None when the query deserves no reply."""
         message = read_query(query)
@@ -152,6 +167,9 @@ class Answerer:
     def _recursive(self) -> bool:
         return bool(self._settings.recursors)
 
+    def _recurses(self, message: dns.message.Message) -> bool:
+        return self._recursive and bool(message.flags & dns.flags.RD)
+
     def _answer(
         self,
         query: bytes,
@@ -164,7 +182,7 @@ class Answerer:
         question = message.question[0]
         if question.rdtype in (dns.rdatatype.AXFR, dns.rdatatype.IXFR):
             return self._bare(message, dns.rcode.NOTIMP).to_wire()
-        recursive = self._recursive and bool(message.flags & dns.flags.RD)
+        recursive = self._recurses(message)
         bytes_max, answers_max = self._limits(message, transport)
         draft = self._collector.collect(
             question.name,

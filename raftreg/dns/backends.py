@@ -6,6 +6,7 @@ Servers execute prepared queries (`name.query.domain`) and find ingress gateways
 
 from __future__ import annotations
 
+import asyncio
 from typing import Protocol
 
 import msgspec
@@ -93,8 +94,10 @@ class Backends(msgspec.Struct, frozen=True, kw_only=True):
         queries: Executes prepared queries.
         ingress: Finds the ingress gateways of a service, whatever their health.
         freshness: Limits the age of the view as the settings demand; None: any age is accepted.
+        ready: Set once the view has content; None: it has some from the start.
     """
 
     queries: QueryLookup = no_queries
     ingress: QueryLookup = no_queries
     freshness: Freshness | None = None
+    ready: asyncio.Event | None = None

@@ -7,7 +7,7 @@ are limited.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from random import Random
 
 import dns.rcode
@@ -39,6 +39,7 @@ from raftreg.slices import Busy, finish
 
 ROUNDS_MAX = 3  #: rounds of external lookups for one answer
 QUERY_DEADLINE_S = 5.0  #: the timeout of most resolvers
+CONTENT_WAIT_S = 2.0  #: longest wait of a query for the first content of the view
 #: A limit of this size, ten years (the default), counts as no limit.
 FOREVER_S = 315_360_000.0
 RCODE = 0x0F  #: mask of the fourth byte
@@ -47,7 +48,7 @@ _log = structlog.get_logger(__name__)
 
 
 class StaleView(msgspec.Struct, frozen=True):
-    """The view is too old: its age has to be confirmed by the leader before it is used."""
+    """The view has no content yet, or is so old that the leader has to confirm it first."""
 
 
 class Records(msgspec.Struct, frozen=True):
@@ -109,29 +110,39 @@ class Responder:
         rng: Random,
     ) -> None:
         self._view = view
-        self._settings = settings
         self._backends = backends
-        self._answerer = Answerer(settings, rng, clock.wall)
-        self.recursors = Recursors(
-            settings.recursors,
-            settings.recursor_timeout_s,
-            rng,
-            shuffled=settings.recursor_strategy == "random",
-        )
+        self._clock = clock
+        self._rng = rng
         self._confirming = Coalescer(self._confirm)
         self.counts = AnswerCounts()
-        self._by_transport = {
-            transport: TransportResponder(
-                self,
-                view,
-                self._answerer,
-                PacketCache(self._answerer, settings, transport, rng, clock.wall),
-                transport,
-            )
-            for transport in Transport
-        }
+        self._by_transport = {each: TransportResponder(self, view, each) for each in Transport}
         self._group = asyncio.TaskGroup()
         self._tasks: set[asyncio.Task[None]] = set()
+        self.configure(settings)
+
+    def configure(self, settings: DnsSettings, own: Iterable[tuple[str, int]] = ()) -> None:
+        """Answer by these settings from now on.
+
+        Args:
+            settings: DNS settings.
+            own: Addresses and ports of this server.
+
+        Raises:
+            ConfigurationError: A recursor is invalid, or is this server. Nothing was changed.
+        """
+        rng, wall = self._rng, self._clock.wall
+        shuffled = settings.recursor_strategy == "random"
+        recursors = Recursors(
+            settings.recursors, settings.recursor_timeout_s, rng, shuffled=shuffled
+        )
+        for host, port in own:
+            recursors.refuse_self(host, port)
+        self._settings, self.recursors = settings, recursors
+        self._answerer = Answerer(settings, rng, wall)
+        for transport, responder in self._by_transport.items():
+            responder.use(
+                self._answerer, PacketCache(self._answerer, settings, transport, rng, wall)
+            )
 
     async def start(self) -> None:
         """Allow queries that need external lookups."""
@@ -209,15 +220,25 @@ class Responder:
 
     @property
     def may_be_stale(self) -> bool:
-        """Report whether the settings limit the age of the view at all."""
+        """Report whether the view has no content yet, or the settings limit its age at all."""
+        return self._lacks_content or self._limits_age
+
+    @property
+    def _lacks_content(self) -> bool:
+        return self._backends.ready is not None and not self._backends.ready.is_set()
+
+    @property
+    def _limits_age(self) -> bool:
         settings = self._settings
         forever = settings.allow_stale and settings.max_stale_s >= FOREVER_S
         return self._backends.freshness is not None and not forever
 
     def is_stale(self) -> bool:
-        """Report whether the leader has to confirm the view before the next answer."""
+        """Report whether the next answer has to wait for content, or for the leader's word."""
         settings, freshness = self._settings, self._backends.freshness
-        if freshness is None:
+        if self._lacks_content:
+            return True
+        if freshness is None or not self._limits_age:
             return False
         if not settings.allow_stale:
             return True
@@ -225,10 +246,14 @@ class Responder:
         return age_s is None or age_s > settings.max_stale_s
 
     async def _confirm(self) -> None:
-        """Wait until the leader has confirmed that the view is up to date."""
-        assert self._backends.freshness is not None
-        async with asyncio.timeout(QUERY_DEADLINE_S):
-            await self._backends.freshness.confirm()
+        """Wait until the view has content, and the leader has confirmed it if that is needed."""
+        ready, freshness = self._backends.ready, self._backends.freshness
+        if ready is not None:
+            async with asyncio.timeout(CONTENT_WAIT_S):
+                await ready.wait()
+        if freshness is not None and self.is_stale():
+            async with asyncio.timeout(QUERY_DEADLINE_S):
+                await freshness.confirm()
 
     # -- external lookups ----------------------------------------------------------------------
 
@@ -320,26 +345,22 @@ class TransportResponder:
     Args:
         responder: Logs internal errors and checks the age of the view.
         view: Returns the current catalog.
-        answerer: Answers any query.
-        packets: Fast path: answers frequent questions from prepared packets.
         transport: Transport of the queries.
     """
 
     def __init__(
-        self,
-        responder: Responder,
-        view: Callable[[], Catalog],
-        answerer: Answerer,
-        packets: PacketCache,
-        transport: Transport,
+        self, responder: Responder, view: Callable[[], Catalog], transport: Transport
     ) -> None:
         self._responder = responder
         self._view = view
-        self._answerer = answerer
-        self._packets = packets
         self._transport = transport
         self._counts = responder.counts.by_rcode[transport]
-        self._may_be_stale = responder.may_be_stale
+
+    def use(self, answerer: Answerer, packets: PacketCache) -> None:
+        """Answer with these from now on: any query, and frequent ones from prepared packets."""
+        self._answerer = answerer
+        self._packets = packets
+        self._may_be_stale = self._responder.may_be_stale
 
     def respond(self, query: bytes) -> bytes | Pending | None:
         """Answer one query. Never raises.
@@ -348,13 +369,16 @@ class TransportResponder:
             The reply; None when the query deserves none; or the reason to call
                 `Responder.answer_later`.
         """
+        found: bytes | Pending | None
         try:
-            if self._may_be_stale and self._responder.is_stale():
-                return _STALE_VIEW
             view = self._view()
-            found = self._packets.get(query, view) or self._answerer.answer(
-                query, view, self._transport
-            )
+            if self._may_be_stale and self._is_stale():
+                # The host may need another domain to find the servers at all.
+                found = self._answerer.of_other_domain(query, view) or _STALE_VIEW
+            else:
+                found = self._packets.get(query, view) or self._answerer.answer(
+                    query, view, self._transport
+                )
         except NotReady as records:
             return Records(records.ready, view.index)
         except Busy:
@@ -364,6 +388,10 @@ class TransportResponder:
         if isinstance(found, bytes):
             self._counts[found[3] & RCODE] += 1
         return found
+
+    def _is_stale(self) -> bool:
+        self._may_be_stale = self._responder.may_be_stale  # it ends with the first content
+        return self._responder.is_stale()
 
     def prepared(self, query: bytes, since: int) -> bytes | Records | None:
         """Ask the fast path again for a query that has waited; see `PacketCache.get`."""

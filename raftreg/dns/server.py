@@ -11,6 +11,7 @@ from prometheus_client import CollectorRegistry
 
 from raftreg.clock import Clock
 from raftreg.config import DnsSettings, join_host_port
+from raftreg.config.binding import listen_on_all, listen_tcp
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.core.catalog import Catalog
 from raftreg.dns import datagram
@@ -18,7 +19,7 @@ from raftreg.dns.backends import Backends
 from raftreg.dns.responder import Responder
 from raftreg.dns.stream import QUERY_BYTES_MAX, Stream
 from raftreg.errors import ConfigurationError
-from raftreg.listening import listen_on_all, listen_tcp, stop_accepting
+from raftreg.listening import stop_accepting
 
 PORT_TRIES = 20
 _BACKLOG = 256
@@ -87,6 +88,10 @@ class DnsServer:
         except BaseException:
             await self.stop()
             raise
+
+    def configure(self, settings: DnsSettings) -> None:
+        """Answer by other settings; those of TCP connections stay. See `Responder.configure`."""
+        self._responder.configure(settings, [(host, self.port) for host in self._hosts])
 
     async def _listen(self) -> None:
         """Bind TCP and UDP to the same port. Any free port is tried `PORT_TRIES` times.

@@ -101,3 +101,21 @@ async def test_without_stale_reads_every_answer_is_confirmed() -> None:
         age.leader = False
         reply = await dns.asyncquery.udp(web_query(), HOST, port=server.port, timeout=5)
         assert addresses(reply) == WEB
+
+
+async def test_other_domains_need_no_leader() -> None:
+    """A host whose resolver this is must not lose all names with the servers."""
+    age = Age()
+    age.leader = False
+    async with (
+        serving(domain="example") as recursor,
+        serving(
+            backends=Backends(freshness=age),
+            allow_stale=False,
+            recursors=(f"{HOST}:{recursor.port}",),
+        ) as server,
+    ):
+        query = dns.message.make_query("web.service.example", "A")
+        assert addresses(await dns.asyncquery.udp(query, HOST, port=server.port, timeout=5)) == WEB
+        own = await dns.asyncquery.udp(web_query(), HOST, port=server.port, timeout=5)
+        assert own.rcode() == dns.rcode.SERVFAIL
