@@ -47,7 +47,7 @@ class Admission:
         client: Client for the servers.
         clock: Source of time.
         lease_ttl_s: Duration of a lease in seconds.
-        replace_id: Gives this host a new id.
+        replace_id: Gives this host a new id; None if the settings fix it.
         ask_for_twins: Asks the leader whether another address renews this host's lease.
 
     Attributes:
@@ -63,7 +63,7 @@ class Admission:
         client: RegistryClient,
         clock: Clock,
         lease_ttl_s: float,
-        replace_id: Callable[[], Awaitable[None]],
+        replace_id: Callable[[], Awaitable[None]] | None,
         ask_for_twins: Callable[[], Awaitable[Twins | None]],
     ) -> None:
         self._client = client
@@ -235,6 +235,11 @@ class Admission:
             )
 
     async def _take_new_id(self, reason: str) -> None:
+        """Replace the id; refuse for good if the settings fix it."""
+        if self._replace_id is None:
+            self.granted.clear()
+            self._refuse(f"{reason}: give this host another node_id, or none")
+            return
         log.warning(
             "node_id_replaced",
             reason=reason,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -18,11 +17,11 @@ from raftreg.background import keep_running, run_logged
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings, join_host_port
-from raftreg.config.addresses import why_not_bound
+from raftreg.config.processes import local_host
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.dns.visible_view import VisibleView
-from raftreg.errors import ConfigurationError, NotProposed
+from raftreg.errors import NotProposed
 from raftreg.http.access import PUBLIC
 from raftreg.http.authorizer import AUTHORIZER, TOKEN_FROM_HEADER, TOKEN_HEADER
 from raftreg.http.exposure import warn_if_open
@@ -48,7 +47,8 @@ from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
 from raftreg_agent.metrics import AgentCollector
 from raftreg_agent.proxy import WATCHES_MAX, ServerProxy
-from raftreg_agent.replace_consul import ConsulAgent, until_free
+from raftreg_agent.reloading import DNS, SettingsReloader, reloaded_dns
+from raftreg_agent.replace_consul import ConsulAgent
 from raftreg_agent.saved_view import SavedView
 from raftreg_agent.server_tls import server_tls
 from raftreg_agent.servers import ServerFinder
@@ -162,6 +162,8 @@ class AgentApp:
             ConsulAgent(settings, self.local, clock, rng) if settings.replace_consul else None
         )
         self._saved = SavedView(data_dir, self.view, clock) if data_dir else None
+        if self._saved is not None:
+            self.local.problems.add_source(self._saved.problems)
         self.metrics = CollectorRegistry()
         self._meter = HttpMeter()
         self.metrics.register(self._meter)
@@ -196,7 +198,7 @@ class AgentApp:
         return DnsServer(
             self._dns_view.catalog,
             settings.dns,
-            host=settings.client,
+            host=settings.dns_hosts,
             port=max(settings.dns_port, 0),
             clock=clock,
             rng=rng,
@@ -205,6 +207,7 @@ class AgentApp:
                 queries=PreparedQueryClient(client, settings.node, token),
                 ingress=IngressGatewayClient(client, settings.node, token),
                 freshness=freshness,
+                ready=self.view.ready,
             ),
         )
 
@@ -227,7 +230,7 @@ class AgentApp:
 
     @property
     def dns_port(self) -> int:
-        """Port of the DNS listener, which opens when the view has its first content."""
+        """Port of the DNS listener, once `dns_ready` is set."""
         return self._dns.port
 
     @property
@@ -241,7 +244,13 @@ class AgentApp:
         """Address of the HTTP listener: "host:port", or a URL if there is no plain HTTP."""
         if self.settings.http_port < 0:
             return self.settings.local_http
-        return join_host_port(self.settings.client, self.http_port)
+        return join_host_port(local_host(self.settings.http_hosts), self.http_port)
+
+    def follow(self, reloader: SettingsReloader) -> None:
+        """Let a reload apply changed settings."""
+        self.local.follow(reloader)
+        reloader.on(("join",), lambda new: self.servers.use_join(new.join))
+        reloader.on(DNS, lambda new: self._dns.configure(reloaded_dns(self.settings.dns, new.dns)))
 
     async def start(self, tasks: asyncio.TaskGroup) -> None:
         """Open the HTTP listener, register this host and its services, and follow the catalog.
@@ -294,8 +303,7 @@ class AgentApp:
     async def _replace(self, consul: ConsulAgent, tasks: asyncio.TaskGroup) -> None:
         """Open the HTTP listener as soon as Consul's agent on this host has closed its own."""
         async with consul.following(tasks):
-            for port in (self.settings.http_port, self.settings.https_port):
-                await until_free(self.settings.client, port, socket.SOCK_STREAM)
+            await consul.until_http_is_free()
         await self._listen()
         await consul.finish()
 
@@ -326,15 +334,8 @@ class AgentApp:
         Raises:
             ConfigurationError: The address can't be used.
         """
-        settings = self.settings
         assert self._http is not None
-        try:
-            await self._http.listen(settings.client, settings.http_port)
-        except OSError as error:
-            address = f"{settings.client}:{settings.http_port}"
-            raise ConfigurationError(
-                f"can't listen on {address}: {why_not_bound(error)}"
-            ) from error
+        await self._http.listen()
 
     async def stop(self, *, leave: bool) -> None:
         """Close the listeners and end all tasks.
@@ -365,7 +366,7 @@ class AgentApp:
         await self.view.ready.wait()
         if self.settings.dns_port >= 0:
             await self.dns_ready.wait()
-            dns = join_host_port(self.settings.client, self.dns_port)
+            dns = self._dns.address
         log.info("agent_ready", node=self.settings.node, http=http, dns=dns)
         warn_if_open(self.settings, checks_permissions=self.view.acl.is_on)
 
@@ -380,18 +381,11 @@ class AgentApp:
             raise lease.admission.refusal
 
     async def _serve_dns(self) -> None:
-        """Serve DNS once the view has content: before that, every name would get NXDOMAIN."""
-        await self.view.ready.wait()
+        """Serve DNS, also before a server was reached: this host may need it to find one."""
         if self._consul is not None and self._consul.runs:
-            kinds = (socket.SOCK_STREAM, socket.SOCK_DGRAM)
-            await until_free(self.settings.client, self.settings.dns_port, *kinds)
-        try:
-            await self._dns.start()
-        except OSError as error:
-            address = f"{self.settings.client}:{self.settings.dns_port}"
-            raise ConfigurationError(
-                f"can't listen on {address}: {why_not_bound(error)}"
-            ) from error
+            await self.view.ready.wait()
+            await self._consul.until_dns_is_free()
+        await self._dns.start()
         self.dns_ready.set()
         try:
             await asyncio.get_running_loop().create_future()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import ClientTls
+from raftreg.config.addresses import is_address
 from raftreg.core.catalog import Catalog
 from raftreg.errors import ConfigurationError, NotFound, RaftregError, Rejected
 from raftreg_agent.coordinates import PING_PATH
@@ -16,7 +17,8 @@ _GOSSIP_PORT = ":8301"
 
 def http_address(address: str) -> str:
     """Return the HTTP address of a server whose gossip address may have been given."""
-    return address.removeprefix("tcp://").removesuffix(_GOSSIP_PORT)
+    address = address.removeprefix("tcp://")
+    return address if is_address(address) else address.removesuffix(_GOSSIP_PORT)
 
 
 def is_member(catalog: Catalog, address: str) -> bool:

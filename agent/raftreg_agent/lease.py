@@ -72,7 +72,7 @@ class LeaseKeeper:
         *,
         renew_s: float,
         ttl_s: float,
-        replace_id: Callable[[], Awaitable[None]],
+        replace_id: Callable[[], Awaitable[None]] | None,
     ) -> None:
         self._client = client
         self._ledger = ledger
@@ -93,8 +93,8 @@ class LeaseKeeper:
             clock,
             broken="lease_not_renewed",
             mended="lease_renewed_again",
-            consequence=f"after {ttl_s:g} s the host and its services count as critical; names are "
-            "still resolved here",
+            consequence=f"after {ttl_s:g} s the host and its services count as critical; DNS "
+            "answers from this agent's copy of the catalog, if it has one",
         )
 
     @property

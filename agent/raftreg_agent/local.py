@@ -21,10 +21,11 @@ from raftreg.background import keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
+from raftreg.config.processes import ProcessSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.core.catalog import Catalog
 from raftreg.core.results import quoted
-from raftreg.errors import NotFound, NotProposed, RaftregError, Rejected
+from raftreg.errors import ConfigurationError, NotFound, NotProposed, RaftregError, Rejected
 from raftreg.model import (
     FORGET_AFTER_META,
     NODE_MAINTENANCE,
@@ -36,7 +37,7 @@ from raftreg.model import (
 )
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.node_sync import check_key, service_key
-from raftreg.schema.servers import HTTP_META
+from raftreg.schema.servers import HTTP_META, HTTPS_META
 from raftreg.schema.service_definition import ServiceDefinition
 from raftreg.tls.reloading import certificate_files
 from raftreg.version import CONSUL_API_VERSION
@@ -69,7 +70,9 @@ from raftreg_agent.registration.registrations import Registrations
 from raftreg_agent.registration.row_tokens import RowTokens
 from raftreg_agent.registration.state import LocalState, Source
 from raftreg_agent.registration.store import Store, StoredRegistrations
+from raftreg_agent.reloading import TOKENS, SettingsReloader
 from raftreg_agent.server_tls import server_tls
+from raftreg_agent.stopping import begin_stop
 from raftreg_agent.tokens import ProcessTokens
 
 #: Node metadata of an agent that replaces Consul's. A bridge then copies its services to Consul,
@@ -156,9 +159,12 @@ class LocalAgent:
         self.tokens.load()
         self.ledger = SyncLedger()
         self.state = LocalState(
-            node_row(settings, self._store.node_id(rng)), self.ledger, damping=damping
+            node_row(settings, settings.node_id or self._store.node_id(rng)),
+            self.ledger,
+            damping=damping,
         )
         self._persistence = RegistrationPersistence(self._store, self.state)
+        self.problems.add_source(self._persistence.problems)
         self.row_tokens = RowTokens(
             self.state,
             self._persistence,
@@ -177,7 +183,7 @@ class LocalAgent:
             clock,
             renew_s=settings.renew_s,
             ttl_s=settings.lease_ttl_s,
-            replace_id=self._replace_id,
+            replace_id=None if settings.node_id else self._replace_id,
         )
         self.problems.add_source(self.lease.admission.problems)
         self.scheduler = CheckScheduler(
@@ -190,6 +196,8 @@ class LocalAgent:
         self._loops: list[asyncio.Task[None]] = []
         self.background = BackgroundTasks()
         self._stopped = False
+        self._reloader = SettingsReloader(settings)
+        self._reloading = asyncio.Lock()
         self._aliases = AliasChecks(self.state, catalog or Catalog, clock.monotonic, self._edge)
         self.registrations = Registrations(
             settings,
@@ -268,7 +276,7 @@ class LocalAgent:
                 id=SERVER_SERVICE,
                 name=SERVER_SERVICE,
                 port=self.settings.raft_port,
-                meta={HTTP_META: self.settings.public_http, "version": CONSUL_API_VERSION},
+                meta=server_meta(self.settings),
             )
             self.state.put_service(ServiceDefinition(row), Source.BUILTIN, self._clock.monotonic())
         for name, run in self._all_loops(tasks).items():
@@ -321,6 +329,7 @@ class LocalAgent:
 
         If no server answers, they stay registered until the lease ends.
         """
+        begin_stop()
         admitted = self.registrar.may_send.is_set()
         await self.stop()
         if not admitted:  # the registry may have another host under this name
@@ -338,22 +347,56 @@ class LocalAgent:
             log.warning("host_not_deregistered", error=error.message)
         self.left.set()
 
-    async def reload(self) -> None:
-        """Read the definition files again: register changes, deregister what they no longer define.
+    def follow(self, reloader: SettingsReloader) -> None:
+        """Let `reload` read the settings again, and apply new tokens and metadata of this host."""
+        self._reloader = reloader
+        reloader.on(TOKENS, lambda new: self.tokens.use(new.acl))
+        reloader.on(("node_meta", "forget_after_s"), self._use_meta)
 
-        Tokens and certificates are read again too. The sync runs in the background.
+    def _use_meta(self, new: ProcessSettings) -> None:
+        forget_after_s = new.forget_after_s if isinstance(new, AgentSettings) else None
+        self.settings = msgspec.structs.replace(
+            self.settings, node_meta=new.node_meta, forget_after_s=forget_after_s
+        )
+        self.state.node = node_row(self.settings, self.node.id)
+        self.registrar.require_full()
+
+    async def reload(self) -> None:
+        """Read settings, tokens, certificates and definition files again, and apply the changes.
+
+        The sync runs in the background. A refusal and settings that need a restart are problems of
+        this host until the next reload.
 
         Raises:
             ConfigurationError: A file can't be used. Nothing that it defines was changed.
         """
+        errors = []
+        async with self._reloading:
+            for step in (self._reloader.reload, self._reload_secrets, self._reload_definitions):
+                try:
+                    await step()
+                except ConfigurationError as error:
+                    errors.append(error)
+        self.problems.clear("reload_refused")
+        self.problems.clear("restart_needed")
+        if waiting := self._reloader.waiting:
+            fact = f"Changed settings are not in force: {', '.join(waiting)}."
+            self.problems.set("restart_needed", fact, "Restart this process.", warning=True)
+        if errors:
+            fact = f"The last reload was refused: {errors[0].message}."
+            self.problems.set("reload_refused", fact, "Correct it: the next start fails with it.")
+            raise errors[0]
+
+    async def _reload_secrets(self) -> None:
         self.tokens.reload()
         if self.settings.tls != TlsSettings():
             certificate_files(self.settings).reload()
-        if not self.settings.config_dir:
-            return
-        await self.registrations.reload()
-        self.ledger.retry_denied()  # a definition may have another token now
-        self.registrar.kick()
+
+    async def _reload_definitions(self) -> None:
+        if self.settings.config_dir:
+            await self.registrations.reload()
+            self.ledger.retry_denied()  # a definition may have another token now
+            self.registrar.kick()
 
     # -- registrations -----------------------------------------------------------------------
 
@@ -586,6 +629,12 @@ def node_row(settings: AgentSettings, node_id: str) -> Node:
         tagged_addresses=places | {f"{place}_{kind}": address for place in places},
         meta={**settings.node_meta, **own, "consul-network-segment": ""},
     )
+
+
+def server_meta(settings: AgentSettings) -> dict[str, str]:
+    """Build the metadata of the instance that represents this server."""
+    https = {HTTPS_META: settings.public_https} if settings.public_https else {}
+    return {HTTP_META: settings.public_http, **https, "version": CONSUL_API_VERSION}
 
 
 def maintenance_check(service_id: str, reason: str) -> CheckDefinition:

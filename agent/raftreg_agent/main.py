@@ -17,6 +17,8 @@ from raftreg.errors import ConfigurationError
 from raftreg_agent.app import AgentApp
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.notify import READY, STOPPING, sd_notify
+from raftreg_agent.reloading import SettingsReloader
+from raftreg_agent.stopping import begin_stop
 
 log = structlog.get_logger(__name__)
 
@@ -27,30 +29,32 @@ async def run_agent(
     clock: Clock | None = None,
     rng: Random | None = None,
     ready: Callable[[AgentApp], None] | None = None,
+    reloader: SettingsReloader | None = None,
 ) -> None:
     """Run an agent until SIGTERM, SIGINT or `/v1/agent/leave`, then deregister this host.
 
-    SIGHUP reads the definition files again. If one is bad, the error is logged and the former
-    definitions stay.
+    SIGHUP reads settings and definitions again. If a file is bad, the error is logged, and what it
+    defined before stays.
 
     Args:
         settings: Settings of the process.
         clock: Source of time; None: the system clock.
         rng: Source of jitter and ids; None: the system's random numbers.
         ready: Called once the listeners are open.
+        reloader: Reads the settings again; None: they stay as they are.
 
     Raises:
         ConfigurationError: The settings or a definition file can't be used, or the registry refuses
             this host.
     """
     with for_this_process(settings.data_dir):
-        await _run_agent(settings, clock or SystemClock(), rng or SystemRandom(), ready)
+        app = AgentApp(settings, clock or SystemClock(), rng or SystemRandom())
+        if reloader is not None:
+            app.follow(reloader)
+        await _run_agent(app, ready)
 
 
-async def _run_agent(
-    settings: AgentSettings, clock: Clock, rng: Random, ready: Callable[[AgentApp], None] | None
-) -> None:
-    app = AgentApp(settings, clock, rng)
+async def _run_agent(app: AgentApp, ready: Callable[[AgentApp], None] | None) -> None:
     ending = asyncio.Event()
     hangup = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -89,6 +93,7 @@ async def _run(
         await ending.wait()
         leave = True
     finally:
+        begin_stop()
         sd_notify(STOPPING)
         for task in tasks_here:
             task.cancel()
@@ -96,7 +101,7 @@ async def _run(
 
 
 async def reload_on(hangup: asyncio.Event, local: LocalAgent) -> None:
-    """Read the definition files again each time the event is set, until cancelled."""
+    """Read settings and definitions again each time the event is set, until cancelled."""
     while True:
         await hangup.wait()
         hangup.clear()

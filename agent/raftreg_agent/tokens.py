@@ -11,12 +11,12 @@ import enum
 import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 import structlog
 
-from raftreg.config.acl import AccessSettings
+from raftreg.config.acl import AccessSettings, TokenName
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import hash_secret
 from raftreg.core.access.rights import Level, Resource, Rights, Rule
@@ -60,10 +60,12 @@ KINDS: Final[Mapping[str, TokenKind]] = {
     "acl_replication_token": TokenKind.REPLICATION,
 }
 #: Tokens that the settings may have, with their names there.
-_SETTINGS: Final[Mapping[TokenKind, Literal["agent", "default", "dns"]]] = {
+SETTINGS: Final[Mapping[TokenKind, TokenName]] = {
     TokenKind.AGENT: "agent",
     TokenKind.DEFAULT: "default",
     TokenKind.DNS: "dns",
+    TokenKind.FILES: "config_file_service_registration",
+    TokenKind.RECOVERY: "agent_recovery",
 }
 
 
@@ -122,6 +124,10 @@ class ProcessTokens:
         is_it = bool(recovery) and hash_secret(secret) == hash_secret(recovery)
         return self._recovery if is_it else None
 
+    def is_from_api(self, kind: TokenKind) -> bool:
+        """Return whether the API has set a token, so that the settings have no effect on it."""
+        return kind in self._from_api
+
     def on_change(self, callback: Callable[[], None]) -> None:
         """Add a callback that runs after each change."""
         self._changed.append(callback)
@@ -132,7 +138,7 @@ class ProcessTokens:
         Raises:
             ConfigurationError: A file can't be used.
         """
-        self._from_settings = {kind: self._read(kind) for kind in _SETTINGS}
+        self._from_settings = {kind: self._read(kind) for kind in SETTINGS}
         if self._kept_in is not None and self._kept_in.exists():
             try:
                 data = self._kept_in.read_bytes()
@@ -151,7 +157,7 @@ class ProcessTokens:
     def reload(self) -> None:
         """Read the files again. A file that can't be used is logged, and its last token stays."""
         before = dict(self._from_settings)
-        for kind in _SETTINGS:
+        for kind in SETTINGS:
             try:
                 self._from_settings[kind] = self._read(kind)
                 self.unreadable.pop(kind, None)
@@ -162,6 +168,11 @@ class ProcessTokens:
         if before != self._from_settings:
             log.info("tokens_reloaded")
             self._notify()
+
+    def use(self, settings: AccessSettings) -> None:
+        """Take the tokens from other settings; see `reload`."""
+        self._settings = settings
+        self.reload()
 
     async def run(self) -> None:
         """Look for changed files until cancelled."""
@@ -199,7 +210,7 @@ class ProcessTokens:
         Raises:
             ConfigurationError: The file can't be read, or holds something else.
         """
-        name = _SETTINGS[kind]
+        name = SETTINGS[kind]
         secret = self._settings.token(name)
         if secret and not _SECRET.fullmatch(secret):
             raise ConfigurationError(f"acl.{name}_token_file must hold one token and nothing else")

@@ -162,3 +162,16 @@ async def test_a_copy_with_a_name_and_a_token_of_its_own_takes_a_new_id(
             async with running(await settings("n2")):
                 await eventually(lambda: "n2" in nodes)
                 assert nodes["n1"].id != nodes["n2"].id
+
+
+async def test_an_id_from_the_settings_is_never_replaced(eventually: Any) -> None:
+    node_id = "11111111-2222-4333-8444-555555555555"
+    async with registry() as found, running(agent_of(found, node_id=node_id)):
+        nodes = found.machine.state.catalog.nodes
+        await eventually(lambda: "n1" in nodes)
+        with pytest.RaisesGroup(
+            pytest.RaisesExc(NotAdmitted, match="another node_id"), flatten_subgroups=True
+        ):
+            async with running(agent_of(found, node="n2", node_id=node_id)):
+                await eventually(lambda: False)
+        assert {name: nodes[name].id for name in nodes.keys() - {"s1"}} == {"n1": node_id}

@@ -14,6 +14,7 @@ from raftreg.core.commands import ConfigDelete, ConfigSet, Deregister, NodeSync,
 from raftreg.model import ConfigEntry, Node, ServiceInstance
 from raftreg.schema import view_frames
 from tests.agent.mesh import Server, running, servers, settings_for
+from tests.dns.test_server import serving
 
 
 def put(server: Server, service_id: str, *, name: str = "web") -> None:
@@ -236,12 +237,22 @@ async def test_dns_keeps_answering(session: Any, eventually: Any) -> None:
         await eventually(lambda: (app.view.age_s or 0.0) > age_s)
 
 
-async def test_no_name_is_denied_before_the_view_is_there(eventually: Any) -> None:
-    """An agent that has not seen the catalog yet does not say that a name does not exist."""
-    async with servers() as (server,):
+async def test_dns_without_a_view_denies_no_name_and_resolves_other_domains(
+    eventually: Any,
+) -> None:
+    """The agent may be the resolver by which its host finds the servers."""
+
+    async def rcode(name: str) -> dns.rcode.Rcode:
+        query = dns.message.make_query(name, "A")
+        return (await dns.asyncquery.udp(query, "127.0.0.1", port=app.dns_port, timeout=20)).rcode()
+
+    async with servers() as (server,), serving(domain="example") as recursor:
         await server.stop()
-        async with running(settings_for(server, dns_port=0)) as app:
-            await eventually(lambda: app.local.lease.failing)
-            assert not app.dns_ready.is_set()
-            await server.start()
+        recursors = (f"127.0.0.1:{recursor.port}",)
+        async with running(settings_for(server, dns_port=0, recursors=recursors)) as app:
             await app.dns_ready.wait()
+            assert await rcode("web.service.example") == dns.rcode.NOERROR
+            assert await rcode("db.service.consul") == dns.rcode.SERVFAIL
+            await server.start()
+            await eventually(app.view.ready.is_set)
+            assert await rcode("db.service.consul") == dns.rcode.NXDOMAIN

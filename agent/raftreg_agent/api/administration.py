@@ -157,9 +157,9 @@ class Administration:
         }
         return json_response(request, body)
 
-    @operation("Reads the files of definitions and tokens again", tag="agent", needs=WRITE_AGENT)
+    @operation("Reads settings, definitions and tokens again", tag="agent", needs=WRITE_AGENT)
     async def reload(self, request: web.Request) -> web.Response:
-        """Read the files of definitions and tokens again."""
+        """Read settings, definitions and tokens again."""
         del request
         await self._local.reload()
         return web.Response()

@@ -152,6 +152,7 @@ def _large_proxy() -> dict[str, Any]:
 def _of_agents() -> Iterator[Request]:
     yield VIEW
     yield Request("GET /v1/internal/view-index", about="without a node's name")
+    yield Request("GET /v1/internal/identity")
     node = {"name": "spare", "address": "10.1.0.3"}
     drop = Request("PUT /v1/catalog/deregister", {"Node": "spare"})
     services = filling(lambda n: {"node": "spare", "id": f"{n}", "name": f"s{n}"})

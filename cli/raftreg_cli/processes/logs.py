@@ -49,8 +49,6 @@ def configure(log_format: Literal["text", "json"], log_level: str) -> None:
         cache_logger_on_first_use=True,
     )
     handler = logging.StreamHandler(sys.stderr)
-    # The level is set here too: clients of /v1/agent/monitor may lower that of the root logger.
-    handler.setLevel(_LEVELS[log_level])
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
             foreign_pre_chain=shared,
@@ -60,8 +58,15 @@ def configure(log_format: Literal["text", "json"], log_level: str) -> None:
             ],
         )
     )
+    logging.getLogger().handlers[:] = [handler]
+    use_level(log_level)
+
+
+def use_level(log_level: str) -> None:
+    """Change the lowest level that is written, after `configure`."""
     root = logging.getLogger()
-    root.handlers[:] = [handler]
+    # The handler has the level too: clients of /v1/agent/monitor may lower that of the root logger.
+    root.handlers[0].setLevel(_LEVELS[log_level])
     root.setLevel(_LEVELS[log_level])
     for name in _QUIET:
         logging.getLogger(name).setLevel(max(_LEVELS[log_level], logging.WARNING))

@@ -19,12 +19,13 @@ from raftreg.config.processes import local_host
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.server.machine import RegistryMachine
+from raftreg_agent.reloading import SettingsReloader
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 
 _log = structlog.get_logger(__name__)
 
 
-async def run_dev(settings: DevSettings) -> None:
+async def run_dev(settings: DevSettings, *, reloader: SettingsReloader | None = None) -> None:
     """Run the server until SIGTERM or SIGINT, then delete its files.
 
     Raises:
@@ -51,6 +52,7 @@ async def run_dev(settings: DevSettings) -> None:
                 machine=machine,
                 clock=clock,
                 rng=rng,
+                reloader=reloader,
                 ready=ready,
             )
         )

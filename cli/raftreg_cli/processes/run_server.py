@@ -15,12 +15,13 @@ from raftreg.raft.node import Timing
 from raftreg.raft.replica import open_replica
 from raftreg.raft.settings import ReplicaSettings
 from raftreg.server.machine import RegistryMachine
+from raftreg_agent.reloading import SettingsReloader
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 
 _log = structlog.get_logger(__name__)
 
 
-async def run_server(settings: ServerSettings) -> None:
+async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | None = None) -> None:
     """Run a server until SIGTERM, SIGINT, a request to leave, or a failure of its disk.
 
     Raises:
@@ -37,6 +38,7 @@ async def run_server(settings: ServerSettings) -> None:
         clock=clock,
         rng=rng,
         reload=replica.reload,
+        reloader=reloader,
         failed=lambda: replica.failed,
     )
     with for_this_process(settings.agent().data_dir):

@@ -2,52 +2,69 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
 import click
 
 from raftreg.config import AgentSettings, DevSettings, ServerSettings
 from raftreg.config.descriptors import raise_descriptor_limit
+from raftreg.config.processes import ProcessSettings
 from raftreg_cli.processes import logs, process
 from raftreg_cli.processes.settings_options import settings_options
 
+if TYPE_CHECKING:
+    from raftreg_agent.reloading import SettingsReloader
+
 
 @click.command()
-@settings_options(ServerSettings)
-def server(settings: ServerSettings) -> None:
+@settings_options(ServerSettings, reloads=True)
+def server(settings: ServerSettings, read_settings: Callable[[], ServerSettings]) -> None:
     """Run a server of the cluster. It also serves HTTP and DNS, and is the agent of its host.
 
     SIGTERM transfers leadership and keeps the host registered, so that a restart interrupts
-    nothing. SIGHUP reloads definitions and certificates.
+    nothing. SIGHUP reloads settings, definitions and certificates.
     """
     process.collect_rarely()
     raise_descriptor_limit()
     from raftreg_cli.processes.run_server import run_server  # noqa: PLC0415  # heavy; not for --help
 
-    logs.configure(settings.log_format, settings.log_level)
-    process.run(run_server(settings), stays=True, stop_s=process.STOP_S)
+    reloader = _prepare(settings, read_settings)
+    process.run(run_server(settings, reloader=reloader), stays=True, stop_s=process.STOP_S)
 
 
 @click.command()
-@settings_options(AgentSettings)
-def agent(settings: AgentSettings) -> None:
+@settings_options(AgentSettings, reloads=True)
+def agent(settings: AgentSettings, read_settings: Callable[[], AgentSettings]) -> None:
     """Run the agent of this host. It registers and checks services, and serves HTTP and DNS.
 
-    SIGTERM removes the host from the registry. SIGHUP reloads definitions.
+    SIGTERM removes the host from the registry. SIGHUP reloads settings and definitions.
     """
     process.collect_rarely()
     raise_descriptor_limit()
     from raftreg_agent.main import run_agent  # noqa: PLC0415  # heavy; not for --help
 
-    logs.configure(settings.log_format, settings.log_level)
-    process.run(run_agent(settings), stays=True, stop_s=process.STOP_S)
+    reloader = _prepare(settings, read_settings)
+    process.run(run_agent(settings, reloader=reloader), stays=True, stop_s=process.STOP_S)
 
 
 @click.command()
-@settings_options(DevSettings)
-def dev(settings: DevSettings) -> None:
+@settings_options(DevSettings, reloads=True)
+def dev(settings: DevSettings, read_settings: Callable[[], DevSettings]) -> None:
     """Run one in-memory server with an agent, for development. No data is kept."""
     process.collect_rarely()
     raise_descriptor_limit()
     from raftreg_cli.processes.run_dev import run_dev  # noqa: PLC0415  # heavy; not for --help
 
+    reloader = _prepare(settings, read_settings)
+    process.run(run_dev(settings, reloader=reloader), stays=True, stop_s=process.STOP_S)
+
+
+def _prepare(settings: ProcessSettings, read: Callable[[], ProcessSettings]) -> SettingsReloader:
+    """Configure the log, and return a reloader that applies a new level of the log."""
+    from raftreg_agent.reloading import SettingsReloader  # noqa: PLC0415  # heavy; not for --help
+
     logs.configure(settings.log_format, settings.log_level)
-    process.run(run_dev(settings), stays=True, stop_s=process.STOP_S)
+    reloader = SettingsReloader(settings, read)
+    reloader.on(("log_level",), lambda new: logs.use_level(new.log_level))
+    return reloader

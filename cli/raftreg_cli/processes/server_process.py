@@ -18,7 +18,6 @@ from raftreg.background import keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock, new_id
 from raftreg.config import ServerSettings, join_host_port
-from raftreg.config.addresses import why_not_bound
 from raftreg.core.catalog import Catalog
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
@@ -35,6 +34,8 @@ from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.metrics import AgentCollector, ExternalCollector
 from raftreg_agent.notify import READY, RELOADING, STOPPING, sd_notify
+from raftreg_agent.reloading import DNS, SettingsReloader, reloaded_dns
+from raftreg_agent.stopping import begin_stop
 from raftreg_cli.processes.adapters import (
     ServerRegistry,
     StateFreshness,
@@ -45,6 +46,9 @@ from raftreg_cli.processes.adapters import (
     raft_stats,
 )
 from raftreg_cli.processes.process import stop_on_signals
+
+#: Stands for the server in the errors of its own agent, which calls it without a port.
+_OWN_ADDRESS = "unix://this-process"
 
 _log = structlog.get_logger(__name__)
 
@@ -70,6 +74,7 @@ class ServerParts:
         clock: Source of time.
         rng: Source of randomness.
         reload: Called on SIGHUP, in addition to the reload of the agent's definitions.
+        reloader: Reads the settings again; None: they stay as they are.
         failed: Returns a future that is done when the replica had to stop by itself.
         ready: Called once all parts have started.
     """
@@ -80,6 +85,7 @@ class ServerParts:
     clock: Clock
     rng: Random
     reload: Callable[[], None] = _nothing
+    reloader: SettingsReloader | None = None
     failed: Callable[[], asyncio.Future[BaseException]] | None = None
     ready: Callable[[], None] = _nothing
 
@@ -115,7 +121,7 @@ async def run_server_process(parts: ServerParts) -> None:
     own, own_token = _OwnServer(), new_id(rng)
     async with (
         RegistryClient(
-            ["http://localhost"], token=own_token, dial=own.connect, clock=clock, rng=rng
+            [_OWN_ADDRESS], token=own_token, dial=own.connect, clock=clock, rng=rng
         ) as client,
         asyncio.TaskGroup() as tasks,
         AsyncExitStack() as stack,
@@ -133,13 +139,13 @@ async def run_server_process(parts: ServerParts) -> None:
                 "server_started",
                 node=settings.node,
                 http=settings.local_http,
-                dns=join_host_port(settings.client, settings.dns_port)
-                if settings.dns_port > 0
-                else "off",
+                dns=" ".join(join_host_port(host, settings.dns_port) for host in settings.dns_hosts)
+                or "off",
             )
             warn_if_open(settings, checks_permissions=settings.acl.enabled)
             parts.ready()
             failure = await _wait_for_end(stop, agent, parts.failed)
+            begin_stop()
             sd_notify(STOPPING)
             # The host stays registered, so that a restart ends no session and shows no gap. A
             # server that is removed for good gets a request to leave, or its lease runs out.
@@ -160,6 +166,8 @@ async def _start(
 ) -> None:
     """Start the parts in the order of their dependencies; the stack stops them in reverse."""
     settings, replica, machine = parts.settings, parts.replica, parts.machine
+    reloader = parts.reloader or SettingsReloader(settings)
+    agent.follow(reloader)
     # Created before the replica starts, so that it observes every change of role.
     server = own.server = RegistryServer(
         settings,
@@ -203,7 +211,7 @@ async def _start(
         dns = DnsServer(
             view.catalog,
             settings.dns,
-            host=settings.client,
+            host=settings.dns_hosts,
             port=settings.dns_port,
             clock=parts.clock,
             rng=parts.rng,
@@ -214,7 +222,8 @@ async def _start(
                 freshness=StateFreshness(replica, settings.http.read_timeout_s),
             ),
         )
-        await _start_part(stack, partial(_start_dns, dns), dns.stop)
+        await _start_part(stack, dns.start, dns.stop)
+        reloader.on(DNS, lambda new: dns.configure(reloaded_dns(settings.dns, new.dns)))
     replica.begin()
 
 
@@ -231,14 +240,6 @@ async def _start_part(
     """Start a part, and let the stack stop it. A part that fails to start is not stopped."""
     await start()
     stack.push_async_callback(stop)
-
-
-async def _start_dns(dns: DnsServer) -> None:
-    """Start DNS. A port that can't be used is a ConfigurationError."""
-    try:
-        await dns.start()
-    except OSError as error:
-        raise ConfigurationError(f"DNS can't listen: {why_not_bound(error)}") from error
 
 
 async def _wait_for_end(
@@ -258,7 +259,7 @@ async def _wait_for_end(
 
 
 async def _reload_on(hangup: asyncio.Event, parts: ServerParts, agent: LocalAgent) -> None:
-    """Read certificates and definitions again on each SIGHUP; invalid ones change nothing."""
+    """Read the files of this process again on each SIGHUP; invalid ones change nothing."""
     while True:
         await hangup.wait()
         hangup.clear()
