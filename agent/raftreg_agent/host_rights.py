@@ -37,6 +37,8 @@ DENIALS_PATH: Final = "/v1/internal/denials"
 REPORT_EVERY_S: Final = 30.0
 #: Changes within this time are reported together.
 GATHER_S: Final = 0.5
+#: Share of the time for comparing tokens and rows, on a host with many rows that keep changing.
+_BUSY_SHARE_MAX: Final = 0.01
 
 
 class Lack(NamedTuple):
@@ -64,6 +66,8 @@ class HostRights:
     def __init__(self, local: LocalAgent, view: CatalogView, authorizer: Authorizer) -> None:
         self._local = local
         self._authorizer = authorizer
+        #: The leader may have a report that is not empty, also from before a restart.
+        self._has_reported = True
         self._changed = asyncio.Event()
         view.on_access(self._changed.set)
         local.tokens.on_change(self._changed.set)
@@ -133,28 +137,39 @@ class HostRights:
 
         In audit mode a report also has the present `lacks`, and is sent as soon as they change.
         """
-        sent: list[Denial] | None = None
-        sent_s, is_listed = self._local.now(), False
+        now = self._local.now
+        reported: list[Denial] | None = None
+        due_s = now() + REPORT_EVERY_S
         while True:
             self._changed.clear()
+            began_s = now()
             lasting = self._lasting()
-            every_s = LASTING_EVERY_S if lasting else REPORT_EVERY_S
-            if lasting != sent or self._local.now() - sent_s >= every_s:
-                denials = [*lasting, *self._authorizer.denials.all()]
-                sent, sent_s = None, self._local.now()
-                with contextlib.suppress(RaftregError):  # the next report contains them again
-                    if self._authorizer.settings.mode is not Mode.OFF and (denials or is_listed):
-                        await client.request("PUT", DENIALS_PATH, data=encode_report(denials))
-                    sent, is_listed = lasting, bool(denials)
-            await asyncio.sleep(GATHER_S)
+            pause_s = max(GATHER_S, (now() - began_s) / _BUSY_SHARE_MAX)
+            if lasting != reported or began_s >= due_s:
+                reported = lasting
+                is_taken = await self._send(client, lasting or [])
+                due_s = now() + (REPORT_EVERY_S if is_taken and not lasting else LASTING_EVERY_S)
+            await asyncio.sleep(pause_s)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(every_s):
+                async with asyncio.timeout(due_s - now()):
                     await self._changed.wait()
 
-    def _lasting(self) -> list[Denial]:
-        """Return the `lacks` as denials; none unless the mode is audit."""
+    async def _send(self, client: RegistryClient, lasting: list[Denial]) -> bool:
+        """Send a report, unless it is empty as the last one was. Return False after an error."""
+        denials = [*lasting, *self._authorizer.denials.all()]
+        if self._authorizer.settings.mode is not Mode.OFF and (denials or self._has_reported):
+            self._has_reported = True
+            try:
+                await client.request("PUT", DENIALS_PATH, data=encode_report(denials))
+            except RaftregError:
+                return False
+            self._has_reported = bool(denials)
+        return True
+
+    def _lasting(self) -> list[Denial] | None:
+        """Return the `lacks` as denials; None unless the mode is audit."""
         if self._authorizer.settings.mode is not Mode.AUDIT:
-            return []
+            return None
         groups = dict.fromkeys(
             (lack.principal, "registration" if lack.row else AGENT_SOURCE, lack.missing)
             for lack in self.lacks()

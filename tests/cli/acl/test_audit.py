@@ -100,6 +100,17 @@ async def test_a_host_that_has_left_does_not_prevent_enforcement(found: Registry
     assert await admin.row("acl", "enforce") == {"Mode": "enforce"}
 
 
+async def test_a_restart_with_the_token_ends_the_rows_of_the_earlier_process(
+    found: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(access_reports, "SILENT_S", 3600.0)
+    admin = shell_at(found.address)
+    async with host(found, data_dir=str(tmp_path)):
+        await until_listed(admin, ("agent", "node:write", "n1"), ("agent", "service:read", ""))
+    async with host(found, await token(found, NODE_N1), data_dir=str(tmp_path)):
+        await until_listed(admin)
+
+
 async def test_an_agent_with_its_node_identity_causes_no_denial(found: Registry) -> None:
     """It looks for other hosts with its id, which this token may not read."""
     admin = shell_at(found.address)
