@@ -42,6 +42,7 @@ from raftreg_cli.status.host import HostProblem, HostReport, host_report
 from raftreg_cli.status.report import Member
 
 _NO_SETTINGS: Final = Unknown("name the settings file with --config")
+_NO_SERVER: Final = Unknown("no server can check the token")
 _LOOPBACK: Final = "127.0.0.1"
 
 
@@ -61,9 +62,10 @@ async def collect(call: Call, settings: SettingsFile | None) -> Facts:
         if settings is None:
             raise
         return _offline(settings, Unknown(error.message), call.client.clock.wall())
-    report = await remote.ask(call.client)
     own = await host_report(call.client)
-    is_cut_off = own is not None and own.has("no_server")
+    is_closed = own is not None and own.waits_for_servers
+    is_cut_off = is_closed or (own is not None and own.has("no_server"))
+    report = remote.nothing(_NO_SERVER.reason) if is_closed else await remote.ask(call.client)
     members = () if is_cut_off else await servers(call)
     url = call.client.last_good or base_url(call.addresses[0])
     others = await _ask_others(call, report, members)
@@ -74,7 +76,7 @@ async def collect(call: Call, settings: SettingsFile | None) -> Facts:
         process=report.process,
         problems=_problems(own, report),
         settings=settings or _NO_SETTINGS,
-        access=Unknown("no server answers") if is_cut_off else await access_of(call.client),
+        access=_NO_SERVER if is_cut_off else await access_of(call.client),
         servers=members or Unknown("no server answers, or the token lacks operator:read"),
         others=tuple(each.process for each in others),
         clocks=_clocks([report, *others]),

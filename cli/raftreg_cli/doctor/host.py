@@ -13,12 +13,11 @@ from typing import Final
 import dns.asyncresolver
 import dns.exception
 import dns.resolver
-import msgspec
 import psutil
 from cryptography import x509
 
 from raftreg import config
-from raftreg.config import AgentSettings, ServerSettings
+from raftreg.config import ServerSettings
 from raftreg.config.acl import AclTokens
 from raftreg.errors import ConfigurationError
 from raftreg_agent.coordinates import SERVER_SERVICE
@@ -48,26 +47,13 @@ def settings_of(path: Path | None, env: Mapping[str, str]) -> SettingsFile:
     warnings: list[str] = []
     settings, error = None, ""
     try:
-        settings = _loaded(path, env, warnings)
+        kind = config.process_kind(env=env, file=path)
+        settings = config.load(kind, flags={}, env=env, file=path, warn=warnings.append)
     except ConfigurationError as problem:
         error = problem.message
     return SettingsFile(
         path=str(path or ""), settings=settings, error=error, warnings=tuple(warnings)
     )
-
-
-def _loaded(
-    path: Path | None, env: Mapping[str, str], warnings: list[str]
-) -> ServerSettings | AgentSettings:
-    """Load settings. They are a server's if they have a setting that only servers have."""
-    settings = config.load(ServerSettings, flags={}, env=env, file=path, warn=warnings.append)
-    only_servers = set(ServerSettings.__struct_fields__) - set(AgentSettings.__struct_fields__)
-    defaults = {field.name: field.default for field in msgspec.structs.fields(ServerSettings)}
-    if any(getattr(settings, name) != defaults[name] for name in only_servers):
-        return settings
-    if (Path(settings.data_dir) / "raft").exists():
-        return settings
-    return config.load(AgentSettings, flags={}, env=env, file=path)
 
 
 def disk_of(directory: Path) -> Disk | Unknown:

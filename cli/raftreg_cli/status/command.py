@@ -58,8 +58,8 @@ async def _observe(call: Call) -> Observation:
     report = await host_report(call.client)
     if report is None:
         return await _observe_all(call, await call.client.agent.self(), None)
-    if not report.complete and report.has("no_server", "no_leader"):
-        return _only_problems(report, NoLeader(), "")  # nothing can confirm the token
+    if report.waits_for_servers:
+        return _only_problems(report, NoLeader(), "")
     try:
         own = await call.client.agent.self()
     except RaftregError as error:

@@ -33,6 +33,11 @@ class HostReport(msgspec.Struct, frozen=True, rename="pascal"):
     complete: bool
     problems: tuple[HostProblem, ...]
 
+    @property
+    def waits_for_servers(self) -> bool:
+        """True if the caller's token is unknown here, and no server can confirm it."""
+        return not self.complete and self.has("no_server", "no_leader")
+
     def has(self, *codes: str) -> bool:
         """Return whether there is a problem with one of these codes."""
         return any(problem.code in codes for problem in self.problems)

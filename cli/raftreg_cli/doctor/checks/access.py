@@ -73,8 +73,7 @@ def _audit_mode(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             what="Access control is in audit mode.",
             why="Until it is enforced, every request is answered, with or without a token.",
-            fix="Run `raftreg acl denials` on each host. If the list stays empty, run `raftreg acl "
-            "enforce`.",
+            fix="If the list of `raftreg acl denials` stays empty, run `raftreg acl enforce`.",
         )
 
 
@@ -128,7 +127,7 @@ def _raft_port(facts: Facts) -> Iterator[Finding]:
     settings = known(facts.settings).settings
     if not isinstance(settings, ServerSettings):
         raise Skip("the settings can't be used")
-    if is_loopback(settings.bind) or settings.encrypt_key_file or settings.cert_file:
+    if is_loopback(settings.bind) or settings.raft_is_protected:
         return
     yield Finding(
         what=f"The Raft port {settings.raft_port} on {settings.bind} accepts any peer.",
