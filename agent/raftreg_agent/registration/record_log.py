@@ -32,6 +32,7 @@ _CRC_CHARS = 8
 _Line = tuple[str, str, msgspec.Raw]
 _decoder = msgspec.json.Decoder(_Line)
 _NULL = b"null"
+_FRAME_BYTES = _CRC_CHARS + len(' ["","",]\n')
 
 
 class RecordLog:
@@ -125,10 +126,10 @@ class RecordLog:
     def _keep(self, key: Key, value: bytes | None) -> None:
         old = self._live.pop(key, None)
         if old is not None:
-            self._live_bytes -= len(_line(key, old))
+            self._live_bytes -= _size(key, old)
         if value is not None:
             self._live[key] = value
-            self._live_bytes += len(_line(key, value))
+            self._live_bytes += _size(key, value)
 
     def _append(self, lines: bytes) -> None:
         handle = os.open(self._path, os.O_WRONLY | os.O_APPEND)
@@ -148,6 +149,11 @@ class RecordLog:
 def _line(key: Key, value: bytes | None) -> bytes:
     text = msgspec.json.encode((*key, msgspec.Raw(_NULL if value is None else value)))
     return b"%08x %b\n" % (zlib.crc32(text), text)
+
+
+def _size(key: Key, value: bytes) -> int:
+    """Return the size of a record's line; a little less if its key is not plain ASCII."""
+    return _FRAME_BYTES + len(key[0]) + len(key[1]) + len(value)
 
 
 def _parse(line: bytes) -> tuple[Key, bytes | None] | None:
