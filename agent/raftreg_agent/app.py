@@ -269,6 +269,10 @@ class AgentApp:
         replaces = self._consul is not None and self._consul.runs
         if self._consul is not None and replaces:
             await self._consul.adopt()
+        if self.settings.dns_port >= 0:
+            self._loops.append(tasks.create_task(self._serve_dns()))
+            if not replaces:  # the first request to a server may need it
+                await self.dns_ready.wait()
         await self.local.start(tasks)
         await self._prepare(tasks)
         if self._consul is not None and replaces:
@@ -283,8 +287,6 @@ class AgentApp:
         ):
             self._keep_running(tasks, name, run)
         self._loops.append(tasks.create_task(self._end_when_refused()))
-        if self.settings.dns_port >= 0:
-            self._loops.append(tasks.create_task(self._serve_dns()))
         self._loops.append(tasks.create_task(self._log_ready()))
         log.info("agent_started", node=self.settings.node, http=self.http_address)
         if not self.servers.knows_any:

@@ -198,10 +198,10 @@ class CatalogView:
             self._access_changed()
 
     async def _follow(self) -> None:
-        """Apply the frames of one stream.
+        """Apply the frames of one stream; return when the client no longer has its server.
 
         Raises:
-            RaftregError: Always, when the stream ends or fails.
+            RaftregError: The stream ends or fails.
         """
         self.servers = ()
         params: dict[str, ParamValue] = {DECIDES: ""}
@@ -222,7 +222,7 @@ class CatalogView:
                     ) from error
                 if frame.kind == "beat":
                     if not self._client.uses(stream.address):
-                        raise ConnectionLost(f"{stream.address}: the agent uses other addresses")
+                        return
                     await self._leave_if_lagging(frame, stream)
             raise ConnectionLost(f"{stream.address}: the view stream ended")
 

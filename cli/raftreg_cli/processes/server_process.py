@@ -188,7 +188,9 @@ async def _start(
     )
     agent.tokens.on_change(server.authorizer.default_token_changed)
     server.metrics.register(AgentCollector(agent))
-    agent.problems.add_source(partial(host_problems, agent))
+    agent.problems.add_source(
+        partial(host_problems, agent, why_no_leader=lambda: replica.status().why_no_leader)
+    )
     # `begin` forms or joins a cluster after all ports are open: a failed start changes no data.
     await _start_part(stack, partial(replica.start, begin=False), replica.stop)
     await _start_part(stack, partial(server.start, tasks), server.stop)
