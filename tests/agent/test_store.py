@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import stat
 import threading
@@ -262,6 +263,17 @@ async def test_a_data_dir_that_can_not_be_made_is_refused(tmp_path: Path) -> Non
     (tmp_path / "file").write_text("")
     with pytest.raises(ConfigurationError, match="data directory"):
         Store(tmp_path / "file" / "data").open()
+
+
+def test_a_first_start_on_a_read_only_disk_is_refused_with_that_reason(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_: Path) -> None:
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    monkeypatch.setattr("raftreg_agent.registration.store.make_directory_durably", refuse)
+    with pytest.raises(ConfigurationError, match="Read-only"):
+        Store(tmp_path / "data").open()
 
 
 def test_a_node_id_that_can_not_be_written_is_refused(tmp_path: Path) -> None:

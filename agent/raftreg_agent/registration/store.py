@@ -163,7 +163,7 @@ class Store:
                 self._log.prove()
                 sync_directory(self.directory)  # the node id was renamed into it
         except OSError as error:
-            raise self._unusable(error) from error
+            raise self._unusable(self.error or error) from error
         return msgspec.structs.replace(remembered, results=results)
 
     def _last_results(self, directory: Path, check_ids: set[str]) -> tuple[LastResult, ...]:
