@@ -20,7 +20,7 @@ from raftreg.http.authorizer import Authorizer, Token
 from raftreg.http.denials import Missing
 from raftreg_agent.dns_backends import ViewFreshness
 from raftreg_agent.problems import Problem
-from raftreg_agent.tokens import ProcessTokens
+from raftreg_agent.tokens import ProcessTokens, TokenKind
 from raftreg_agent.view import CatalogView
 
 #: Longest wait for the view to receive a token that was created just now.
@@ -187,8 +187,8 @@ class DnsIdentity:
         yield Problem(
             "dns_token_insufficient",
             f"{cause}: {effect}{when}.",
-            "Create a token with `raftreg acl token create --templated-policy builtin/dns`, put it "
-            "into the file that acl.dns_token_file names, and reload. Or set dns_port = -1.",
+            "Create a token with `raftreg acl token create --templated-policy builtin/dns`, and "
+            f"{how_to_set(self._tokens, TokenKind.DNS)}. Or set dns_port = -1.",
             warning=not (found.enforced and self._was_denied),
         )
 
@@ -208,3 +208,10 @@ class DnsIdentity:
                 self._was_denied = True
                 missing = Missing(resource, name, Level.READ)
                 self._authorizer.denials.count(self._principal(), "dns", missing)
+
+
+def how_to_set(tokens: ProcessTokens, kind: TokenKind) -> str:
+    """Return the step by which a process gets another token. One from the API hides the file."""
+    if tokens.is_from_api(kind):
+        return f"set it with PUT /v1/agent/token/{kind.value}, like the present one"
+    return f"put it into the file that acl.{kind.value}_token_file names; then reload this process"

@@ -55,10 +55,10 @@ def host_problems(
 def _no_leader(reason: str) -> Problem | None:
     if not reason:
         return None
-    # Other reasons name their own remedy.
-    remedy = "Start the missing servers." if "are connected" in reason else ""
     fact = f"There is no leader, so changes are refused: {reason}."
-    return Problem("no_leader", fact, remedy, public=True)
+    if "are connected" not in reason:  # other reasons name their own remedy
+        return Problem("no_leader", fact, "", public=True)
+    return Problem("servers_missing", fact, "Start the missing servers.", public=True)
 
 
 def _not_admitted(local: LocalAgent) -> Problem | None:
@@ -90,7 +90,7 @@ def _token_refused(local: LocalAgent, view: CatalogView | None) -> Problem | Non
     else:
         fact = f"The token of the agent of {node} lacks a permission ({_short(reason)})"
     effect = "" if local.lease.held and not local.registrar.outage.lasts else f": {_NOT_FOUND}"
-    return Problem("token_refused", f"{fact}{effect}.", agent_token_remedy(node), public=True)
+    return Problem("token_refused", f"{fact}{effect}.", agent_token_remedy(local), public=True)
 
 
 def _cut_off(local: LocalAgent, view: CatalogView | None) -> Problem | None:

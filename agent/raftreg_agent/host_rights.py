@@ -28,8 +28,10 @@ from raftreg.http.denials import (
     lasting_denial,
 )
 from raftreg.schema.node_sync import check_key, service_key
+from raftreg_agent.access import how_to_set
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.problems import Problem, listed
+from raftreg_agent.tokens import TokenKind
 from raftreg_agent.view import CatalogView
 
 DENIALS_PATH: Final = "/v1/internal/denials"
@@ -116,7 +118,7 @@ class HostRights:
                 "token_insufficient",
                 f"The agent of {self._local.node.name} has no token with its node identity: after "
                 "`raftreg acl enforce` its services are not found.",
-                agent_token_remedy(self._local.node.name),
+                agent_token_remedy(self._local),
                 warning=True,
             )
         names = sorted(
@@ -177,12 +179,10 @@ class HostRights:
         return [lasting_denial(*group) for group in list(groups)[:GROUPS_MAX]]
 
 
-def agent_token_remedy(node: str) -> str:
+def agent_token_remedy(local: LocalAgent) -> str:
     """Return how an agent gets the token that it needs."""
-    return (
-        f"Create a token with `raftreg acl token create --node-identity {node}`, put it into the "
-        "file that acl.agent_token_file names, and reload the agent."
-    )
+    create = f"Create a token with `raftreg acl token create --node-identity {local.node.name}`"
+    return f"{create}, and {how_to_set(local.tokens, TokenKind.AGENT)}."
 
 
 def service_token_remedy(name: str) -> str:

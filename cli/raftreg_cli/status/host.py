@@ -10,6 +10,8 @@ import msgspec
 from raftreg.client.api import RegistryClient
 from raftreg.errors import RaftregError
 
+#: Codes of the problems that tell why there is no leader.
+NO_LEADER: Final = ("no_leader", "servers_missing")
 _ANSWER_S: Final = 3.0
 
 
@@ -36,7 +38,7 @@ class HostReport(msgspec.Struct, frozen=True, rename="pascal"):
     @property
     def waits_for_servers(self) -> bool:
         """True if the caller's token is unknown here, and no server can confirm it."""
-        return not self.complete and self.has("no_server", "no_leader")
+        return not self.complete and self.has("no_server", *NO_LEADER)
 
     def has(self, *codes: str) -> bool:
         """Return whether there is a problem with one of these codes."""

@@ -12,7 +12,7 @@ from raftreg.errors import NoLeader
 from raftreg.quota import WARNING_SHARE, StoreUsage
 from raftreg_cli.durations import duration_text
 from raftreg_cli.output import counted
-from raftreg_cli.status.host import HostProblem
+from raftreg_cli.status.host import NO_LEADER, HostProblem
 
 #: Time without contact after which a server counts as silent; heartbeats come every 0.1 s.
 SILENT_S: Final = 2.0
@@ -144,7 +144,9 @@ def exit_code(seen: Observation) -> int:
 
 def problems(seen: Observation) -> list[str]:
     """Return a sentence for each problem, the worst first."""
-    told = {"no_leader"} if seen.servers and seen.leader is None else set()  # with more detail
+    told = (
+        {"servers_missing"} if seen.servers and seen.leader is None else set()
+    )  # with more detail
     own = [str(each) for each in seen.own_problems if not each.warning and each.code not in told]
     if seen.failure_code:
         return own
@@ -194,12 +196,12 @@ def _without_servers(seen: Observation) -> Iterator[str]:
     """Yield why the servers are unknown, unless the host tells it itself."""
     if seen.leader is not None:
         yield "The servers can't be listed: the token lacks operator:read, or they are too slow."
-    elif seen.is_server and not seen.reports("no_leader"):
+    elif seen.is_server and not seen.reports(*NO_LEADER):
         yield (
             f"{seen.asked} belongs to no cluster yet: it waits for the number of servers that "
             "--bootstrap-expect requires."
         )
-    elif not seen.reports("no_server", "no_leader"):
+    elif not seen.reports("no_server", *NO_LEADER):
         yield (
             f"{seen.asked} can't reach a server: changes are refused. The data below is "
             f"{duration_text(seen.age_s)} old."

@@ -204,7 +204,9 @@ async def test_dns_without_a_token_is_a_warning_until_it_is_asked(
         await eventually(lambda: not app.local.problems.all()[0].warning)
         await shown(shell, "it finds no service.", "acl.dns_token_file")
         await app.local.tokens.put(TokenKind.DNS, "unknown")
-        assert "The token of DNS does not exist" in app.local.problems.all()[0].fact
+        (problem,) = app.local.problems.all()
+        assert "The token of DNS does not exist" in problem.fact
+        assert "PUT /v1/agent/token/dns" in problem.remedy, "a file would have no effect"
         await app.local.tokens.put(TokenKind.DNS, MANAGEMENT)
         await until_codes(app)
         await eventually(lambda: not app.access.denials.all())

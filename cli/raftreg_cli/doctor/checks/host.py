@@ -64,6 +64,7 @@ _OF_REGISTRATION: Final = frozenset(
         "not_admitted",
         "registration_at_risk",
         "registration_refused",
+        "servers_missing",
         "token_insufficient",
         "token_refused",
     }
