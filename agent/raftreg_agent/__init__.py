@@ -5,6 +5,7 @@
     registration/    changes, storage and synchronization with the servers
     checks/          probes and health
     lease            shows the servers that this host is alive
+    problems         what is wrong on this host, from host_problems, host_rights and other parts
     coordinates      network distance to the servers
     view             copy of the catalog, for reads while no server answers
     discovery        catalog reads: from the view, or from a server

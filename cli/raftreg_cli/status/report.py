@@ -144,9 +144,8 @@ def exit_code(seen: Observation) -> int:
 
 def problems(seen: Observation) -> list[str]:
     """Return a sentence for each problem, the worst first."""
-    told = (
-        {"servers_missing"} if seen.servers and seen.leader is None else set()
-    )  # with more detail
+    # The problems of the cluster name each missing server.
+    told = {"servers_missing"} if seen.servers and seen.leader is None else set()
     own = [str(each) for each in seen.own_problems if not each.warning and each.code not in told]
     if seen.failure_code:
         return own
@@ -166,6 +165,8 @@ def _cluster_problems(seen: Observation) -> Iterator[str]:
 
     If the cluster is unknown, only the reason for that.
     """
+    if seen.is_server and seen.reports("no_leader"):
+        return  # it is a copy, or was removed: the others don't talk to it
     if not seen.servers:
         yield from _without_servers(seen)
         return

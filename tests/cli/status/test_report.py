@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from raftreg.quota import StoreUsage
+from raftreg_cli.status.host import HostProblem
 from raftreg_cli.status.report import (
     FailingCheck,
     Member,
@@ -172,3 +173,11 @@ def test_old_data_of_an_earlier_agent_are_a_problem() -> None:
     seen = _with(age_s=40.0)
     assert problems(seen)[0].startswith("The data of host-1 are 40s old")
     assert "4 of 4 alive" not in "\n".join(lines(seen))
+
+
+def test_a_refused_copy_of_a_server_does_not_judge_the_cluster() -> None:
+    """The others look silent to it."""
+    own = HostProblem("no_leader", "There is no leader: this is a copy.")
+    servers = (_server("a", address=""), _server("b", address="", alive=False), _DEAD)
+    seen = _with(asked="a", is_server=True, servers=servers, own_problems=(own,))
+    assert (problems(seen), exit_code(seen)) == ([own.fact], 6)
