@@ -27,6 +27,9 @@ GUARD = Guard(
         "localhost:8500",
         "LOCALHOST",
         "app.localhost:8500",
+        "localhost.localdomain",
+        "Host.Docker.Internal.:8500",
+        "host.containers.internal:8500",
         "consul:8500",
         "raftreg",
         "host-1.corp.example:8500",
@@ -47,6 +50,7 @@ def test_own_names_are_known(host: str) -> None:
     "host",
     [
         "other.example",
+        "host.docker.internal.other.example",
         "other.example:8500",
         "apps.example",
         "evilapps.example",
