@@ -16,6 +16,7 @@ declare -A PACKAGE_OF=(
   [fusermount3]=fuse3
   [haproxy]=haproxy
   [ip]=iproute2
+  [ss]=iproute2
   [nginx]=nginx-light
   [node]=nodejs
   [npm]=npm
@@ -23,6 +24,7 @@ declare -A PACKAGE_OF=(
   [systemd-analyze]=systemd
   [unbound]=unbound
   [unshare]=util-linux
+  [nsenter]=util-linux
   # Debian builds Prometheus without discovery by Consul's API. VictoriaMetrics reads the same file.
   [victoria-metrics]=victoria-metrics
 )

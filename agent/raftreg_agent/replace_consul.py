@@ -28,9 +28,9 @@ from raftreg.background import keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
-from raftreg.config.binding import socket_hosts
 from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
+from raftreg.http.fastpath.unix_socket import is_served
 from raftreg.model import Status
 from raftreg.schema.checks import CheckDefinition, CheckKind, check_definition
 from raftreg.schema.node_sync import check_key, service_key
@@ -43,6 +43,7 @@ from raftreg_agent.registration.store import RowToken, StoredRegistrations
 DONE_NAME: Final = "consul-replaced"
 _FOLLOW_S: Final = 1.0
 _PORT_TRIED_S: Final = 0.005
+_SOCKET_TRIED_S: Final = 0.05  #: each try is a connection to Consul's agent
 _ANSWER_S_MAX: Final = 2.0
 
 log = structlog.get_logger(__name__)
@@ -113,15 +114,17 @@ class ConsulAgent:
             await asyncio.wait([task])
 
     async def until_http_is_free(self) -> None:
-        """Wait until Consul's agent has closed the ports of HTTP and HTTPS."""
+        """Wait until Consul's agent has closed the ports of HTTP and HTTPS, and the Unix socket."""
         at = self._settings
         for hosts, port in ((at.http_hosts, at.http_port), (at.https_hosts, at.https_port)):
-            for host in socket_hosts(hosts):
+            for host in hosts:
                 await until_free(host, port, socket.SOCK_STREAM)
+        if at.http.unix_socket:
+            await until_closed(at.http.unix_socket)
 
     async def until_dns_is_free(self) -> None:
         """Wait until Consul's agent has closed the port of DNS."""
-        for host in socket_hosts(self._settings.dns_hosts):
+        for host in self._settings.dns_hosts:
             await until_free(host, self._settings.dns_port, socket.SOCK_STREAM, socket.SOCK_DGRAM)
 
     async def finish(self) -> None:
@@ -314,6 +317,12 @@ async def until_free(host: str, port: int, *kinds: socket.SocketKind) -> None:
     for kind in kinds:
         while port > 0 and _is_taken(host, port, kind):  # noqa: ASYNC110  # the kernel tells nobody
             await asyncio.sleep(_PORT_TRIED_S)
+
+
+async def until_closed(path: str) -> None:
+    """Wait until no other process listens on a Unix socket."""
+    while is_served(path):  # noqa: ASYNC110  # the kernel tells nobody
+        await asyncio.sleep(_SOCKET_TRIED_S)
 
 
 def _is_taken(host: str, port: int, kind: socket.SocketKind) -> bool:

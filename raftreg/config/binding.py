@@ -18,7 +18,7 @@ _OTHER_FAMILY: Final = {"0.0.0.0": "::1", "::": "0.0.0.0"}
 _log = structlog.get_logger(__name__)
 
 
-def socket_hosts(hosts: Sequence[str]) -> list[str]:
+def _socket_hosts(hosts: Sequence[str]) -> list[str]:
     """Return the addresses to bind for a listener on `hosts`. No two of them overlap."""
     kept = [
         host
@@ -46,7 +46,7 @@ async def listen_on_all(
         ConfigurationError: An address can't be used. The caller closes the others.
     """
     needed = set(hosts)
-    for host in socket_hosts(hosts):
+    for host in _socket_hosts(hosts):
         try:
             port = await listen(host, port)
         except OSError as error:

@@ -54,8 +54,9 @@ class InterfaceAddress(NamedTuple):
 
 def addresses() -> list[InterfaceAddress]:
     """List the IP addresses of this host."""
-    default, stats = _default_interface(), psutil.net_if_stats()
-    flags = {name: frozenset(each.flags.split(",")) for name, each in stats.items()}
+    default, flags = _default_interface(), {}
+    with suppress(OSError):  # a sandbox may hide the flags; all interfaces count as up then
+        flags = {name: frozenset(s.flags.split(",")) for name, s in psutil.net_if_stats().items()}
     return [
         InterfaceAddress(name, _network(entry), flags.get(name, frozenset({"up"})), name == default)
         for name, entries in psutil.net_if_addrs().items()
@@ -82,7 +83,9 @@ def _default_interface() -> str:
 def _table(name: str) -> list[list[str]]:
     """Read a routing table of Linux; it is empty on other systems."""
     try:
-        lines = Path("/proc/net", name).read_text(encoding="utf-8", errors="replace").splitlines()
+        lines = (
+            Path("/proc/self/net", name).read_text(encoding="utf-8", errors="replace").splitlines()
+        )
     except OSError:
         return []
     return [row for row in map(str.split, lines) if len(row) >= 10]

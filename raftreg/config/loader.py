@@ -22,17 +22,12 @@ from raftreg.config import consul
 from raftreg.config.addresses import is_loopback, split_host_port
 from raftreg.config.host_address import with_host_address
 from raftreg.config.listeners import with_listeners
-from raftreg.config.processes import (
-    AgentSettings,
-    ProcessSettings,
-    ServerSettings,
-)
+from raftreg.config.processes import AgentSettings, ProcessSettings, ServerSettings
 from raftreg.config.sources import Sources, Values
 from raftreg.config.tls import check_listeners
 from raftreg.errors import ConfigurationError
 
 _S = TypeVar("_S", bound=msgspec.Struct)
-_T = TypeVar("_T", bound=ProcessSettings)
 
 
 def load(
@@ -60,12 +55,15 @@ def load(
     values = source.read_all(flags, env, file)
     if not issubclass(kind, ProcessSettings):
         return _built(kind, values)
-    if "auto_encrypt.tls" in source.consuls and not values.get("tls.cert_file"):
+    if source.consuls & {"auto_encrypt.tls", "ports.https"} and not values.get("tls.cert_file"):
         _drop_https(values, warn)
-    settings = _checked(_built(kind, with_listeners(values, warn)))
+    settings = _built(kind, with_listeners(values, warn))
+    _check(settings)
     settings = with_host_address(settings, has_bind="bind" in values, warn=warn)
     if isinstance(settings, ServerSettings):
         _check_raft_port(settings, source.consuls)
+        if "0.0.0.0" in settings.http_hosts + settings.https_hosts and not settings.public_http:
+            warn(f"agents can't reach {settings.address}: 0.0.0.0 means IPv4; write :: instead")
     return settings
 
 
@@ -88,7 +86,9 @@ def process_kind(
 def is_setting(name: str) -> bool:
     """Return whether a name at the top of a file is a setting of raftreg or Consul."""
     name = name.replace("-", "_").lower()
-    return name in consul.TOP or name in ServerSettings.__struct_fields__
+    return name in consul.TOP or any(
+        name in kind.__struct_fields__ for kind in (ServerSettings, AgentSettings)
+    )
 
 
 def _built(kind: type[_S], values: Values, above: str = "") -> _S:
@@ -103,21 +103,21 @@ def _built(kind: type[_S], values: Values, above: str = "") -> _S:
 
 
 def _drop_https(values: Values, warn: Callable[[str], None]) -> None:
-    """Turn off the HTTPS port for which Consul's servers would issue the certificate.
+    """Turn off an HTTPS port without a certificate: Consul starts, and may get one later.
 
     Raises:
         ConfigurationError: The API would have no listener.
     """
     if values.get("https_port", -1) == -1:
         return
-    text = "auto_encrypt gives no certificate for HTTPS: set cert_file and key_file"
+    text = "HTTPS needs cert_file and key_file, also with auto_encrypt"
     if values.get("http_port") == -1 and not values.get("http.unix_socket"):
         raise ConfigurationError(text)
     warn(f"port {values.pop('https_port')} stays closed; {text}")
 
 
-def _checked(settings: _T) -> _T:
-    """Check the rules that concern several settings, and return the settings.
+def _check(settings: ProcessSettings) -> None:
+    """Check the rules that concern several settings.
 
     Raises:
         ConfigurationError: A rule is broken.
@@ -135,7 +135,6 @@ def _checked(settings: _T) -> _T:
         _check_server(settings)
     elif isinstance(settings, AgentSettings):
         _require_data_dir(settings)
-    return settings
 
 
 def _check_server(settings: ServerSettings) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 from raftreg.model import Status
 from raftreg.schema.checks import CheckKind
 from raftreg.schema.node_sync import service_key
-from raftreg_agent.replace_consul import read_registrations, until_free
+from raftreg_agent.replace_consul import read_registrations, until_closed, until_free
 
 
 def put(directory: Path, name: str, row: Any) -> None:
@@ -76,4 +76,15 @@ async def test_a_port_is_taken_until_its_process_closes_it() -> None:
             waiting = group.create_task(until_free("127.0.0.1", port, socket.SOCK_STREAM))
             done, _ = await asyncio.wait([waiting], timeout=0.05)
             assert not done
+            other.close()
+
+
+async def test_a_unix_socket_is_taken_until_its_process_closes_it(tmp_path: Path) -> None:
+    """Consul's API may be on nothing else."""
+    path = str(tmp_path / "api")
+    with closing(socket.create_server(path, family=socket.AF_UNIX)) as other:
+        async with asyncio.timeout(20), asyncio.TaskGroup() as group:
+            waiting = group.create_task(until_closed(path))
+            await asyncio.sleep(0)
+            assert not waiting.done()
             other.close()

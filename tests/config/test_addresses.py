@@ -109,6 +109,11 @@ def test_a_server_announces_only_listeners_that_other_hosts_reach(
     assert found.agent().public_http == public
 
 
+def test_a_server_in_an_ipv6_network_names_the_right_wildcard(load: Loader) -> None:
+    load(ServerSettings, 'bind = "fd00::5" client = "0.0.0.0"')
+    assert load.warned("write :: instead")
+
+
 def test_a_cluster_on_one_host_announces_loopback() -> None:
     assert ServerSettings(bind="127.0.0.2").public_http == "127.0.0.1:8500"
 
@@ -262,8 +267,17 @@ def test_a_file_with_auto_encrypt_starts_without_https(load: Loader) -> None:
     assert load(AgentSettings, text).https_hosts == ()
     assert load.warned("port 8501 stays closed")
     assert load(AgentSettings, f"{text} {CERTIFICATES}").https_hosts == (LOCAL,)
-    with pytest.raises(ConfigurationError, match="auto_encrypt gives no certificate"):
+    with pytest.raises(ConfigurationError, match="HTTPS needs cert_file"):
         load(AgentSettings, text, http_port=-1)
+
+
+def test_the_settings_of_a_test_server_start(load: Loader) -> None:
+    """Test suites generate such JSON: all ports, no certificate, and empty blocks."""
+    text = """{"node_name": "n", "node_id": "", "bind_addr": "127.0.0.1", "server": true,
+    "bootstrap": true, "addresses": {}, "acl": {"tokens": {}}, "connect": {"enabled": true},
+    "ports": {"dns": 1, "http": 2, "https": 3, "serf_lan": 4, "server": 5}}"""
+    found = load(DevSettings, text, "a.json")
+    assert (found.local_http, found.https_hosts) == ("127.0.0.1:2", ())
 
 
 def test_names_are_spelled_as_consul_compares_them(load: Loader) -> None:

@@ -17,9 +17,8 @@ from raftreg.config.addresses import join_host_port
 from raftreg.core.access.records import Mode
 from raftreg.core.catalog import Catalog
 from raftreg.http.authorizer import Authorizer
-from raftreg.model import KV_VALUE_BYTES_MAX, SERF_HEALTH, Node, Status
+from raftreg.model import KV_VALUE_BYTES_MAX, SERF_HEALTH, SERVER_SERVICE, Node, Status
 from raftreg.version import CONSUL_API_VERSION, build
-from raftreg_agent.coordinates import SERVER_SERVICE
 
 BUILD_DATE = "1970-01-01T00:00:01Z"  #: Consul's value for builds without a date
 LAN_PORT = 8301

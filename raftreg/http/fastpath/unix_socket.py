@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import socket
 import stat
@@ -55,13 +56,14 @@ def _remove_stale(path: str) -> None:
         return
     if not stat.S_ISSOCK(kind):
         raise ConfigurationError(f"can't listen on {path}: the file exists and is no socket")
+    if is_served(path):
+        raise ConfigurationError(f"can't listen on {path}: another process does")
+    remove_unix_socket(path)
+
+
+def is_served(path: str) -> bool:
+    """Return whether a process listens on a socket file, or may do so."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)
-        try:
-            probe.connect(path)
-        except ConnectionRefusedError:
-            Path(path).unlink()
-            return
-        except OSError:
-            pass  # such as a full backlog: a process listens
-    raise ConfigurationError(f"can't listen on {path}: another process does")
+        # Other errors, such as a full backlog, don't show that no process listens.
+        return probe.connect_ex(path) not in {errno.ECONNREFUSED, errno.ENOENT}
