@@ -119,6 +119,10 @@ class LeaseKeeper:
             started_s = self._clock.monotonic()
             try:
                 if self.admission.granted.is_set() or await self.admission.ask(self._host.node):
+                    if not self.held:
+                        # A renewal brings the host back into discovery, with the statuses that the
+                        # registry has. So send the present ones first.
+                        await self._registrar.synced(self._ledger.revision, self._renew_s / 2)
                     await self.renew()
             except RaftregError as error:
                 self._failed(error)
