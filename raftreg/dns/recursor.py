@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import struct
 from collections.abc import Sequence
 from random import Random
+from typing import Any
 
 import dns.exception
 import dns.message
@@ -162,8 +164,13 @@ class Recursors:
     async def _udp(self, query: bytes, host: str, port: int) -> bytes:
         """Send a query over UDP and wait for its reply; other datagrams are ignored."""
         loop = asyncio.get_running_loop()
+        # With `remote_addr`, uvloop queues even an IP address behind the name lookups of this
+        # process. If this is the host's resolver, those wait for this very query.
+        where: dict[str, Any] = (
+            {"remote_addr": (host, port)} if as_ip(host) is None else {"sock": _udp_to(host, port)}
+        )
         transport, protocol = await loop.create_datagram_endpoint(
-            lambda: _ReplyWaiter(query), remote_addr=(host, port)
+            lambda: _ReplyWaiter(query), **where
         )
         try:
             transport.sendto(query)
@@ -181,6 +188,17 @@ class Recursors:
             return await reader.readexactly(length)
         finally:
             writer.close()
+
+
+def _udp_to(address: str, port: int) -> socket.socket:
+    """Return a UDP socket that is connected to an IP address."""
+    sock = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
+    try:
+        sock.connect((address, port))
+    except OSError:
+        sock.close()
+        raise
+    return sock
 
 
 def _is_reply_to(query: bytes, reply: bytes) -> bool:

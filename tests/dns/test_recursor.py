@@ -7,6 +7,7 @@ import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from random import Random
+from typing import Any
 
 import dns.asyncquery
 import dns.flags
@@ -305,3 +306,17 @@ async def test_a_slow_answer_holds_up_no_other_on_its_connection() -> None:
         assert await reader.read() == b""
         writer.close()
         await writer.wait_closed()
+
+
+async def test_a_recursor_is_asked_without_a_name_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If this is the host's resolver, the lookups of this process may all be waiting for it."""
+    loop = asyncio.get_running_loop()
+    async with upstream(with_addresses("10.1.2.3")) as recursor:
+        create = loop.create_datagram_endpoint
+
+        async def only_with_a_socket(factory: Any, *, sock: Any) -> Any:
+            return await create(factory, sock=sock)
+
+        monkeypatch.setattr(loop, "create_datagram_endpoint", only_with_a_socket)
+        query = dns.message.make_query("servers.example", "A").to_wire()
+        assert await Recursors([recursor.address], 20, Random(1)).ask(query, Transport.UDP)
