@@ -12,7 +12,6 @@ import msgspec
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.catalog import Catalog
 from raftreg.decoding import JsonDecoder, MsgpackDecoder
 from raftreg.errors import InvalidRequest, NoLeader
 from raftreg.http.access import (
@@ -31,14 +30,15 @@ from raftreg.http.params import parse_uint
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
-from raftreg.model import SERVER_SERVICE, Node
+from raftreg.model import Node
 from raftreg.raft.api import ReplicaStatus
 from raftreg.schema.json import dumps
 from raftreg.schema.node_sync import NodeSyncReply, NodeSyncRequest
-from raftreg.schema.servers import HTTP_META, HTTPS_META, IDENTITY_PATH, Identity, ListedServer
+from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
 from raftreg.schema.view_frames import DECIDES, frame
 from raftreg.server.api.base import Context, Endpoints, read_body
 from raftreg.server.expiry.renewals import BATCH_MAX, NodeRenewal, Renewal, RenewalResponse
+from raftreg.server.server_list import listed_servers
 from raftreg.server.sync_permissions import FindDenial, permitted
 
 BEAT_S = 1.0
@@ -295,7 +295,7 @@ class _Stream:
             "leader": status.leader_id is not None,
             "last_contact_ms": None if age_s is None else round(age_s * 1000),
         }
-        servers = _listed(status, self._context.machine.state.catalog)
+        servers = listed_servers(status, self._context.machine.state.catalog)
         if servers != self._servers and _knows_leader(status):
             self._servers, beat["servers"] = servers, msgspec.to_builtins(servers)
         return frame(beat)
@@ -320,19 +320,6 @@ class _Stream:
 
 def _knows_leader(status: ReplicaStatus) -> bool:
     return status.leader_id is not None and not status.removed
-
-
-def _listed(status: ReplicaStatus, catalog: Catalog) -> list[ListedServer]:
-    """List the members of the Raft configuration with the addresses that they have registered.
-
-    Other instances of their service don't count: agents send tokens to these addresses.
-    """
-    listed = []
-    for server in status.servers:
-        row = catalog.service(server.name, SERVER_SERVICE)
-        meta = row.meta if row is not None else {}
-        listed.append(ListedServer(server.id, meta.get(HTTP_META, ""), meta.get(HTTPS_META, "")))
-    return listed
 
 
 def _require_view(caller: WaitingCaller, node: str) -> None:

@@ -1,0 +1,38 @@
+"""The list of servers that agents follow."""
+
+from __future__ import annotations
+
+from raftreg.core.catalog import Catalog
+from raftreg.model import SERVER_SERVICE
+from raftreg.raft.api import ReplicaStatus, Server
+from raftreg.schema.servers import HTTP_META, HTTPS_META, ListedServer
+
+
+def listed_servers(status: ReplicaStatus, catalog: Catalog) -> list[ListedServer]:
+    """List the members of the Raft configuration with the addresses that they have registered.
+
+    Other instances of their service don't count: agents send tokens to these addresses.
+    """
+    return [_listed(server, catalog) for server in status.servers]
+
+
+def _listed(server: Server, catalog: Catalog) -> ListedServer:
+    row = catalog.service(server.name, SERVER_SERVICE)
+    if row is None:
+        return ListedServer(server.id)
+    registered = catalog.nodes[row.node].address
+
+    def present(address: str) -> str:
+        """Replace the node's address by the one in the Raft configuration.
+
+        A server that has moved, or replaces one with its name, registers only when the former lease
+        has ended.
+        """
+        scheme, separator, rest = address.rpartition("://")
+        host, _, port = rest.rpartition(":")
+        if host.strip("[]") != registered:
+            return address
+        return f"{scheme}{separator}{server.address.rpartition(':')[0]}:{port}"
+
+    http, https = (present(row.meta.get(name, "")) for name in (HTTP_META, HTTPS_META))
+    return ListedServer(server.id, http, https)
