@@ -10,7 +10,6 @@ from collections.abc import Iterable
 from typing import Any, Final, Literal, NotRequired, TypedDict
 
 from raftreg.model import Check, Node, ServiceAddress, ServiceInstance, Weights
-from raftreg.schema.url_secrets import shown_url
 
 Json = dict[str, Any]
 StatusName = Literal["passing", "warning", "critical"]
@@ -251,16 +250,10 @@ def check_json(check: Check) -> CheckJson:
         "Interval": definition.get("Interval", ""),
         "Timeout": definition.get("Timeout", ""),
         "ExposedPort": 0,  # port of a path that a proxy exposes for checks, which none does here
-        "Definition": {} if definition.keys() <= _TIMES else _shown(definition),
+        "Definition": {} if definition.keys() <= _TIMES else definition,
         "CreateIndex": check.create_index,
         "ModifyIndex": check.modify_index,
     }
-
-
-def _shown(definition: dict[str, Any]) -> dict[str, Any]:
-    """Return the definition of a check without the credentials in its URL."""
-    url = definition.get("HTTP")
-    return {**definition, "HTTP": shown_url(url)} if isinstance(url, str) else definition
 
 
 def health_entry_json(

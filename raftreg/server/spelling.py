@@ -1,8 +1,7 @@
 """Replace names in writes by the names under which the rows are stored.
 
 Node names match in any letter case, as in reads. But commands in the log name rows exactly, so a
-write gets the stored spelling before it is proposed. Likewise a check that is written back as the
-catalog shows it keeps the credentials of its URL.
+write gets the stored spelling before it is proposed.
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ from raftreg.core.commands import (
 )
 from raftreg.http.params import DEFAULT_READ, ReadOptions
 from raftreg.model import Check, ServiceInstance
-from raftreg.schema.url_secrets import HIDDEN, shown_url
 from raftreg.server.reads import Reads
 
 Operation = KVOp | NodeOp | ServiceOp | CheckOp
@@ -149,11 +147,6 @@ class _Names:
     def check(self, row: Check) -> Check:
         """Return a check with stored names. An empty id becomes the check's name."""
         check_id, owner = self.check_id(row.check_id or row.name), self.service_id(row.service_id)
-        if HIDDEN in (url := row.definition.get("HTTP", "")):
-            stored = self._catalog.check(self.node, check_id)
-            whole = "" if stored is None else str(stored.definition.get("HTTP", ""))
-            if shown_url(whole) == url:
-                row = replace(row, definition={**row.definition, "HTTP": whole})
         if (row.node, row.check_id, row.service_id) == (self.node, check_id, owner):
             return row
         return replace(row, node=self.node, check_id=check_id, service_id=owner)

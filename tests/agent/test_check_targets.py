@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from typing import Any
 
 import aiohttp
 import pytest
@@ -13,7 +12,7 @@ from raftreg.model import Check, Status
 from raftreg.schema.checks import CheckKind, check_definition, with_host
 from raftreg.schema.external_checks import external_definition
 from raftreg.schema.registration_warnings import check_warnings
-from raftreg.schema.url_secrets import HIDDEN, shown_url
+from raftreg.schema.url_secrets import shown_url
 from raftreg_agent.checks.http import HttpRunner
 from tests.agent.registry import registry
 from tests.agent.test_runners import check, http_server
@@ -83,30 +82,3 @@ async def test_no_failure_shows_credentials(url: str) -> None:
 @pytest.mark.parametrize("url", ["http://web/@me?to=a@b", "http://web:80/@me", "http://[::1]/@me"])
 def test_a_url_without_credentials_is_shown_whole(url: str) -> None:
     assert shown_url(url) == url
-
-
-async def test_the_catalog_hides_credentials_and_keeps_them_when_a_check_is_written_back(
-    session: aiohttp.ClientSession,
-) -> None:
-    url = "http://me:sesame@web/?token=sesame"
-    async with registry() as found:
-
-        async def ask(method: str, path: str, body: object = None) -> Any:
-            async with session.request(method, f"http://{found.address}/v1/{path}", json=body) as r:
-                assert (r.status, "sesame" in await r.text()) == (200, False)
-                return await r.json()
-
-        node = {"Node": "x", "Address": "10.0.0.1"}
-        first = {"CheckID": "c", "Definition": {"HTTP": url}}
-        await ask("PUT", "catalog/register", node | {"Check": first})
-        await ask("GET", "internal/ui/node/x")
-        (row,) = await ask("GET", "health/node/x")
-        assert row["Definition"]["HTTP"] == f"http://{HIDDEN}@web/?token={HIDDEN}"
-        for status, path, body in (
-            ("passing", "txn", lambda row: [{"Check": {"Verb": "cas", "Check": row}}]),
-            ("warning", "catalog/register", lambda row: node | {"Check": row}),
-        ):
-            await ask("PUT", path, body(row | {"Status": status}))
-            stored = found.machine.state.catalog.check("x", "c")
-            assert stored is not None
-            assert (stored.status.value, stored.definition["HTTP"]) == (status, url)

@@ -26,7 +26,7 @@ def test_a_server_is_listed_at_its_present_address(node, registered, raft, liste
     meta = {HTTP_META: f"{registered}:80", HTTPS_META: f"https://{registered}:443"}
     catalog.put_node(Node(name="s1", address=node), 1, Changes())
     catalog.put_service(
-        ServiceInstance(node="s1", id="consul", name="consul", meta=meta), Changes()
+        ServiceInstance(node="s1", id="consul", name="consul", meta=meta), 1, Changes()
     )
     servers = (
         Server(id="a", name="s1", address=f"{raft}:1"),
