@@ -9,7 +9,7 @@ import errno
 import os
 import sys
 from importlib.metadata import version
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import msgspec
@@ -62,7 +62,6 @@ COMMANDS = {
     "watch": "raftreg_cli.watch.command:watch",
 }
 
-_E = TypeVar("_E", bound=BaseException)
 _DISK_FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _UNUSABLE = 2
 _INTERRUPTED = 130
@@ -177,18 +176,16 @@ class Commands(LazyGroup):
     def _invoke(self, ctx: click.Context) -> Any:
         """Run the command; convert each `RaftregError` to a `Failure` unless --debug is given."""
         try:
-            return super().invoke(ctx)
+            try:
+                return super().invoke(ctx)
+            except ExceptionGroup as group:
+                if _debug(ctx):
+                    raise
+                raise _cause_in(group) from group
         except RaftregError as error:
             if _debug(ctx):
                 raise
             raise Failure(error, ctx) from error
-        except BaseExceptionGroup as group:
-            if (lost := _only(group, OSError)) is not None:
-                raise lost from group
-            ours = _only(group, RaftregError)
-            if ours is None or _debug(ctx):
-                raise
-            raise Failure(ours, ctx) from group
 
 
 @click.group(
@@ -252,15 +249,12 @@ def _hint(error: RaftregError, *, takes_stale: bool) -> str:
     return ""
 
 
-def _only(group: BaseExceptionGroup[BaseException], kind: type[_E]) -> _E | None:
-    """Return the first error of a group; None if it has errors of other kinds, too."""
-    found, others = group.split(kind)
-    if others is not None or found is None:
-        return None
-    first: Any = found
-    while isinstance(first, BaseExceptionGroup):
+def _cause_in(group: ExceptionGroup[Exception]) -> Exception:
+    """Return the first error of raftreg in the group of a task group, or else its first error."""
+    first: Exception = group.subgroup(RaftregError) or group
+    while isinstance(first, ExceptionGroup):
         first = first.exceptions[0]
-    return first if isinstance(first, kind) else None
+    return first
 
 
 def _forget_stdout() -> None:

@@ -21,6 +21,16 @@ class DiskFailure(StorageError):
 
     code = "disk_failure"
 
+    @staticmethod
+    def of(error: OSError) -> DiskFailure:
+        """Create the failure for an error of the operating system."""
+        failure = DiskFailure(
+            f"the disk of the data directory refused: {error}; make room or replace the disk, and "
+            "start the server again"
+        )
+        failure.__cause__ = error
+        return failure
+
 
 class DirectoryInUse(DiskFailure):
     """Another process uses the data directory."""

@@ -9,6 +9,7 @@ from typing import Any
 import structlog
 
 from raftreg.clock import Clock
+from raftreg.raft.errors import DiskFailure
 from raftreg.raft.node import RaftNode
 
 log = structlog.get_logger(__name__)
@@ -57,9 +58,14 @@ class NodeRunner:
         self.node.stop("the server is stopping")
 
     def fail(self, error: BaseException) -> None:
-        """Stop the node because it can't continue safely, and resolve `failed`."""
+        """Stop the node because it can't continue safely, and resolve `failed`.
+
+        An `OSError` becomes a `DiskFailure`: errors of the network never get here.
+        """
         if self.failed.done():
             return
+        if isinstance(error, OSError):
+            error = DiskFailure.of(error)
         log.critical("replica_stopped", error=str(error), kind=type(error).__name__)
         self.running = False
         self.failed.set_result(error)

@@ -21,7 +21,7 @@ from raftreg.raft.compaction import STATE_SHARE
 from raftreg.raft.copies import Copies
 from raftreg.raft.dedup import Forgotten
 from raftreg.raft.entries import SMALL_COMMAND_BYTES_MAX
-from raftreg.raft.errors import ProtocolViolation
+from raftreg.raft.errors import DiskFailure, ProtocolViolation
 from raftreg.raft.leader_requests import Handler, LeaderRequests, PeerRequests
 from raftreg.raft.membership_changes import CHANNEL as MEMBERSHIP_CHANNEL
 from raftreg.raft.membership_changes import MembershipChanges
@@ -134,10 +134,12 @@ class Replica:
         try:
             self._open_parts()
             await self.transport.start()
-        except BaseException:
+        except BaseException as error:
             self.runner.running = False
             self._snapshot_thread.stop()
             self._disk.close()
+            if isinstance(error, OSError):
+                raise DiskFailure.of(error) from error
             raise
         self._open = True
         self.transport.set_seeds(Address.parse(seed, RAFT_PORT) for seed in self.settings.seeds)

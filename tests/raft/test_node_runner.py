@@ -17,6 +17,6 @@ async def test_an_error_after_a_tick_stops_the_node() -> None:
     runner = NodeRunner(SystemClock(), after_tick=Mock(side_effect=error))
     runner.start(node)
     runner.wake()
-    assert await runner.failed is error
+    assert (await runner.failed).__cause__ is error
     assert not runner.running
     node.stop.assert_called_once()
