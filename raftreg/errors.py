@@ -129,6 +129,10 @@ class NoLeader(RaftregError):
         super().__init__(message)
 
 
+class Excluded(NoLeader):
+    """This server was removed from its cluster, or is a copy: it will never have a leader again."""
+
+
 class NotProposed(RaftregError):
     """The request did not enter the log: a queue was full, or the server is stopping."""
 

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import structlog
 
-from raftreg.errors import ConfigurationError, NoLeader
+from raftreg.errors import ConfigurationError, Excluded, NoLeader
 from raftreg.raft.bootstrap import Begin, Candidate, Pin, Wait, next_step
 from raftreg.raft.copies import REMEDY, Copies
 from raftreg.raft.membership import (
@@ -326,10 +326,10 @@ class Cluster:
         """Refuse an operation that this server could never complete.
 
         Raises:
-            NoLeader: The cluster has removed this server, or it is a copy.
+            Excluded: The cluster has removed this server, or it is a copy.
         """
         if self.removed or self._copies.is_copy:
-            raise self.no_leader()
+            raise Excluded(self.why_no_leader())
 
     def no_leader(self) -> NoLeader:
         """Create the error for a missing leader, with the reason if it is known."""

@@ -253,10 +253,8 @@ class MembershipChanges:
         return now.with_server(server)
 
     async def _remove(self, server_id: str) -> None:
-        """Remove a member and forget its hello."""
+        """Remove a member. It stays connected: it may be waiting for the response."""
         await self._commit(lambda now: now.without(server_id))
-        self._cluster.hellos.pop(server_id, None)
-        self._cluster.connect_known()
         log.info("server_removed", server_id=server_id)
 
     async def _commit(self, change: Callable[[Configuration], Configuration]) -> None:

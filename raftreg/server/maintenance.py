@@ -1,6 +1,7 @@
 """Maintenance of the registry by its leader.
 
-It writes the cluster id and the first entries, deletes old tombstones, and turns access control on.
+It writes the cluster id and the first entries, deletes old tombstones, turns access control on, and
+deregisters the hosts of removed servers.
 """
 
 from __future__ import annotations
@@ -8,21 +9,22 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import structlog
 
-from raftreg.background import logged_errors
+from raftreg.background import keep_running, logged_errors
 from raftreg.clock import Clock
 from raftreg.core import reads
-from raftreg.core.changes import ALL, Topic
-from raftreg.core.commands import Command, ConfigBatch, ConfigSet, ReapTombstones
+from raftreg.core.changes import ALL, Topic, fold
+from raftreg.core.commands import Command, ConfigBatch, ConfigSet, Deregister, ReapTombstones
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.entry_writes import entry_form_refusal
 from raftreg.core.identity import identity_entry, identity_of
 from raftreg.core.results import Outcome, Refused
 from raftreg.errors import ConfigurationError, RaftregError
-from raftreg.model import ConfigEntry
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE, ConfigEntry, Status
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.schema.config_body import config_entry
 from raftreg.schema.config_files import FiledEntry, read_entries
@@ -82,6 +84,34 @@ class Maintenance:
 
     async def run(self) -> None:
         """Work until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(keep_running("removed servers", self._forget_removed_servers))
+            await self._run_steps()
+
+    async def _forget_removed_servers(self) -> None:
+        """Deregister the host of each removed server once its lease has ended, until cancelled.
+
+        The server can't do it itself. A host that goes on as an agent keeps its lease, and stays.
+        """
+        while True:
+            await asyncio.sleep(RETRY_S)
+            if (term := self._term) is not None and (node := self._dead_former_server()):
+                with suppress(RaftregError):  # tried again, by this leader or the next
+                    await self._propose(Deregister(node=node), term)
+                    _log.info("removed_server_deregistered", node=node)
+
+    def _dead_former_server(self) -> str | None:
+        """Return a node without a lease that is registered as a server but is no member."""
+        catalog = self._machine.state.catalog
+        for row in catalog.instances(SERVER_SERVICE):
+            lease = catalog.check(row.node, SERF_HEALTH)
+            if lease is None or lease.status is not Status.CRITICAL:
+                continue
+            if fold(row.node) not in {fold(each.name) for each in self._replica.status().servers}:
+                return row.node
+        return None
+
+    async def _run_steps(self) -> None:
         while True:
             self._wake.clear()
             try:

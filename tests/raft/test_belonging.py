@@ -158,3 +158,18 @@ def test_a_missing_leader_is_told_once_and_so_is_its_return() -> None:
     _, first, last = logged
     assert (first["event"], first["reason"]) == ("no_leader", reason)
     assert (last["event"], last["leader"], last["after_s"]) == ("leader_is_back", "b", 60.0)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("names", ["ab", "abc"])
+async def test_a_server_that_is_asked_to_remove_itself_answers(
+    tmp_path: Path, names: str, role: str
+) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        await cluster.begin(*names)
+        leader = await cluster.leader()
+        gone = leader if role == "leader" else cluster.followers(leader)[0]
+        for replica in cluster.replicas.values():
+            replica.transport.set_seeds([])  # so that only membership keeps a connection
+        await cluster.replicas[gone].remove_server(cluster.id_of(gone))
+        await eventually(lambda: cluster.replicas[gone].status().removed, STEP_S)

@@ -78,7 +78,10 @@ async def add(call: Call, address: str, server_id: str, name: str) -> None:
 @click.argument("server", metavar="NAME|ID|ADDRESS")
 @with_client
 async def remove(call: Call, server: str) -> None:
-    """Remove a server from the cluster, dead or alive. Its data can't be used again."""
+    """Remove a server from the cluster, dead or alive. Its data can't be used again.
+
+    Its host leaves the catalog within seconds.
+    """
     found = await _server(call, server)
     await call.client.operator.remove_peer(server_id=found.id)
     text = (
