@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from raftreg.config import is_loopback
 from raftreg.errors import NoLeader
-from raftreg_agent.coordinates import SERVER_SERVICE
+from raftreg.model import SERVER_SERVICE
 from raftreg_agent.host_rights import agent_token_remedy, service_token_remedy
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.problems import Problem

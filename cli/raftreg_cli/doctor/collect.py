@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import psutil
 
 from raftreg.client.retry import base_url
-from raftreg.client.tls import client_tls
+from raftreg.client.tls import ClientTls
 from raftreg.config import (
     AgentSettings,
     ServerSettings,
@@ -19,7 +19,8 @@ from raftreg.config import (
     reachable,
 )
 from raftreg.errors import RaftregError, Unreachable
-from raftreg_agent.coordinates import HTTP_META, SERVER_SERVICE
+from raftreg.model import SERVER_SERVICE
+from raftreg.schema.servers import HTTP_META
 from raftreg_cli.call import CONNECT_S_MAX, Call
 from raftreg_cli.doctor import host, remote
 from raftreg_cli.doctor.acl import access_of
@@ -46,18 +47,19 @@ _NO_SERVER: Final = Unknown("no server can check the token")
 _LOOPBACK: Final = "127.0.0.1"
 
 
-async def collect(call: Call, settings: SettingsFile | None) -> Facts:
+async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> Facts:
     """Collect all facts about the host that the command was pointed at.
 
     Args:
         call: Context of the command.
         settings: The settings of this host; None if no file was named.
+        tls: TLS of the call's client.
 
     Raises:
         Unreachable: No process answers, and there are no settings to check.
     """
     try:
-        await check_listener(call.addresses, CONNECT_S_MAX, client_tls(call.tls))
+        await check_listener(call.addresses, CONNECT_S_MAX, tls)
     except Unreachable as error:
         if settings is None:
             raise

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 import click
@@ -12,8 +12,9 @@ import msgspec
 from click.core import ParameterSource
 
 from raftreg.client.retry import base_url
-from raftreg.client.tls import client_tls
+from raftreg.client.tls import ClientTls, TlsOptions, client_tls
 from raftreg.config import AgentSettings, ServerSettings, env_name
+from raftreg.config.certificates import client_context
 from raftreg_cli.call import Call, with_patient_client
 from raftreg_cli.doctor import report, services
 from raftreg_cli.doctor.checks import ALL
@@ -60,29 +61,47 @@ async def doctor(call: Call, config_file: Path | None, service: str | None) -> i
     has_settings = config_file is not None or env_name("data_dir") in os.environ
     settings = settings_of(config_file, os.environ) if has_settings else None
     if settings is None or settings.settings is None:
-        facts = await collect(call, settings)
+        facts = await collect(call, settings, client_tls(call.tls))
     else:
-        call = _as_in(settings.settings, call)
+        tls = _tls_of(settings.settings, call.tls)
+        call = _as_in(settings.settings, call, tls)
         async with call.client:
-            facts = await collect(call, settings)
+            facts = await collect(call, settings, tls)
     return _show(call, facts.process, diagnose(facts, ALL))
 
 
-def _as_in(settings: ServerSettings | AgentSettings, call: Call) -> Call:
-    """Return a call with a new client, for the address and with the certificates in the settings.
-
-    Options and variables take precedence. Files that this user can't read are left out.
-    """
-    files, tls = settings.tls, call.tls
-    if not (tls.ca_file or tls.ca_path) and os.access(files.ca_file, os.R_OK):
-        tls = msgspec.structs.replace(tls, ca_file=files.ca_file)
-    if not tls.client_cert and os.access(files.key_file, os.R_OK):
-        tls = msgspec.structs.replace(tls, client_cert=files.cert_file, client_key=files.key_file)
+def _as_in(settings: ServerSettings | AgentSettings, call: Call, tls: ClientTls) -> Call:
+    """Return a call with a new client, for the address in the settings unless one was given."""
     addresses = call.addresses
     if click.get_current_context().get_parameter_source("addresses") is ParameterSource.DEFAULT:
         addresses = (base_url(settings.local_http),)
-    connect = partial(call.connect, tls=client_tls(tls))
-    return Call(connect(addresses), call.output, addresses, connect, tls)
+    connect = partial(call.connect, tls=tls)
+    return msgspec.structs.replace(
+        call, client=connect(addresses), addresses=addresses, connect=connect
+    )
+
+
+def _tls_of(settings: ServerSettings | AgentSettings, given: TlsOptions) -> ClientTls:
+    """Return the TLS with which a process calls servers: its CA, its certificate, their name.
+
+    Options and variables take precedence. Files that this user can't read are left out.
+    """
+    files = settings.tls
+    ca_file, own = given.ca_file, (given.client_cert, given.client_key)
+    if not (ca_file or given.ca_path) and os.access(files.ca_file, os.R_OK):
+        ca_file = files.ca_file
+    if not given.client_cert and os.access(files.key_file, os.R_OK):
+        own = (files.cert_file, files.key_file)
+    context = partial(
+        client_context,
+        ca_file=ca_file,
+        ca_path=given.ca_path,
+        cert_file=own[0],
+        key_file=own[1],
+        verify=given.verify,
+        further_names=(f"server.{settings.datacenter}.{settings.dns.domain}",),
+    )
+    return msgspec.structs.replace(client_tls(given), context=cache(context))
 
 
 async def _check_services(call: Call, service: str) -> int:

@@ -20,7 +20,7 @@ from raftreg import config
 from raftreg.config import ServerSettings
 from raftreg.config.acl import AclTokens
 from raftreg.errors import ConfigurationError
-from raftreg_agent.coordinates import SERVER_SERVICE
+from raftreg.model import SERVER_SERVICE
 from raftreg_cli.doctor.facts import (
     Answer,
     Certificate,

@@ -20,13 +20,15 @@ from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
 
-@pytest.mark.parametrize("verify_client", [False, True])
+@pytest.mark.parametrize(
+    ("name", "verify_client"), [("127.0.0.1", False), ("server.dc1.consul", True)]
+)
 async def test_address_and_certificates_come_from_the_settings(
-    tmp_path: Path, verify_client: bool
+    tmp_path: Path, name: str, verify_client: bool
 ) -> None:
-    """No option and no variable names them."""
+    """No option and no variable names them. The name of all servers counts, as for an agent."""
     authority, port = Authority(tmp_path), free_port()
-    authority.issue("server", "127.0.0.1")
+    authority.issue("server", name)
     tls = authority.settings(verify_client=verify_client)
     file = tmp_path / "agent.toml"
     file.write_text(
