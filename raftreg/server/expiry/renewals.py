@@ -23,7 +23,7 @@ BATCH_MAX = 2_000  #: renewals in one request to the leader
 WAITING_MAX = 50_000
 RESPONSE_TIMEOUT_S = 2.0  #: less than an agent waits, so that it gets the leader's error
 REQUESTS_MAX = 4
-ADDRESS_CHARS_MAX = 512
+ADDRESS_CHARS_MAX = 1024
 
 LeaseStatus = Literal["ok", "sync", "unknown"]
 
