@@ -13,7 +13,7 @@ from raftreg.core.access.records import HASHED, AclSettings, Mode
 from raftreg.core.access.rights import Rights
 from raftreg.core.access.table import AclTable
 from raftreg.core.changes import Topic
-from raftreg.errors import RaftregError
+from raftreg.errors import Excluded, RaftregError
 from raftreg.http.access import (
     AUTHORIZATION,
     OWN_NODE,
@@ -261,7 +261,12 @@ class Authorizer:
                 self.url_tokens.count(request.remote or "")
             strict = _is_strict(request)
             if request.method not in SAFE_METHODS and not self._own(token.secret):
-                await self.catch_up(strict=strict)
+                try:
+                    await self.catch_up(strict=strict)
+                except Excluded:
+                    # A removed server can confirm nothing. Its last tables say who may stop it.
+                    if request.path != "/v1/agent/leave":
+                        raise
             found = await self.authorize(token, strict=strict)
             self._check(request, found, needs)
         elif self.awaits_tables() and _is_strict(request):
