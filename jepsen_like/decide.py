@@ -12,16 +12,18 @@ import msgspec
 
 from jepsen_like.checkers.verdict import Anomaly, Checker, Valid, Verdict
 from jepsen_like.cpu_contention import BUSY, FREE
+from jepsen_like.environment.api import CLONE
+from jepsen_like.environment.hosts import NO_END
 from jepsen_like.folder import FaultCount, Folder, Injection, Results, Run
 from jepsen_like.history import NEMESIS, Event, MalformedHistory, Operation, Type, operations, read
 from jepsen_like.nemeses.base import VIOLATION
 from jepsen_like.nemeses.combination import MIXED, NONE, TOGETHER
 
 ANOMALIES_MAX: Final = 100
-#: Log lines that show an error which raftreg does not handle.
+#: Log lines that show an error which raftreg does not handle, or a process that does not end.
 _UNEXPECTED: Final = re.compile(
     rb"Traceback \(most recent call last\)|a fault of raftreg itself|Fatal Python error"
-    rb"|request_failed|transport_fault|undecodable_command"
+    rb"|request_failed|transport_fault|undecodable_command|" + re.escape(NO_END.encode())
 )
 _EXCERPT_CHARS: Final = 400
 _LOG_LINE_BYTES_MAX: Final = 1 << 20
@@ -58,7 +60,7 @@ def decide(folder: Folder, run: Run, checker: Checker) -> Results:
 
 
 def crashes(events: Iterable[Event], logs: Path, hosts: Iterable[str]) -> Verdict:
-    """Return FALSE if a process ended by itself or logged an unexpected error.
+    """Return FALSE if a process ended by itself, ignored SIGTERM, or logged an unexpected error.
 
     Args:
         events: The history.
@@ -69,7 +71,7 @@ def crashes(events: Iterable[Event], logs: Path, hosts: Iterable[str]) -> Verdic
         Anomaly("crash", f"{e.value['host']} ended and no fault had ended it", (e.index,))
         for e in _notes(events, "died")
     ]
-    written = [one for name in sorted(hosts) for one in _unexpected(logs / f"{name}.log")]
+    written = [one for name in (*sorted(hosts), CLONE) for one in _unexpected(logs / f"{name}.log")]
     found = [*died, *written]
     return Verdict(
         checker="crash",
@@ -80,7 +82,7 @@ def crashes(events: Iterable[Event], logs: Path, hosts: Iterable[str]) -> Verdic
 
 
 def recovery(events: Iterable[Event]) -> Verdict:
-    """Return FALSE if a server did not answer linearizable reads after all faults were healed."""
+    """Return FALSE if a server or agent did not work again after all faults were healed."""
     last = next(iter(sorted(_notes(events, "ready", "not-ready"), key=lambda e: -e.index)), None)
     if last is None:
         return Verdict(
@@ -88,8 +90,11 @@ def recovery(events: Iterable[Event]) -> Verdict:
         )
     if last.f == "ready":
         return Verdict("recovery", Valid.TRUE, figures=dict(last.value))
-    missing = ", ".join(last.value["missing"])
-    text = f"{missing} still did not answer {last.value['waited_s']:.0f} s after all was healed"
+    why = last.value.get("why", {})
+    missing = ", ".join(
+        f"{name} {why.get(name, 'did not answer')}" for name in last.value["missing"]
+    )
+    text = f"{last.value['waited_s']:.0f} s after all was healed: {missing}"
     return Verdict("recovery", Valid.FALSE, (Anomaly("no-recovery", text, (last.index,)),))
 
 

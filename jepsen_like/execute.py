@@ -23,7 +23,7 @@ from jepsen_like.decide import decide
 from jepsen_like.environment.access import COMMON_RULES
 from jepsen_like.environment.api import Need
 from jepsen_like.environment.build import LocalEnvironment, NotReady, Settings, build
-from jepsen_like.environment.network import NetworkLost
+from jepsen_like.environment.network import NetworkLost, second_address
 from jepsen_like.folder import Folder, NoRun, Results, Run
 from jepsen_like.generator import child
 from jepsen_like.http import Endpoint, HttpClient
@@ -291,10 +291,7 @@ async def _run(
         rate=order.rate,
         concurrency=order.concurrency,
     )
-    token = environment.client_token
-    endpoints = {
-        name: Endpoint(address, token=token) for name, address in environment.addresses.items()
-    }
+    endpoints = _Endpoints(environment)
     if job.workload.mesh:
         client_endpoints = layout.client_endpoints(
             environment.addresses, [host.name for host in environment.agents]
@@ -302,6 +299,17 @@ async def _run(
         endpoints |= {name: Endpoint(*place) for name, place in client_endpoints.items()}
     async with HttpClient(endpoints) as client:
         await Runner(plan, environment, client, folder, progress, interrupt).run()
+
+
+class _Endpoints(dict[str, Endpoint]):
+    """Endpoints by name. A server or agent is called at the second of its present addresses."""
+
+    def __init__(self, environment: LocalEnvironment) -> None:
+        self._environment = environment
+
+    def __missing__(self, name: str) -> Endpoint:
+        address = second_address(self._environment.host(name).address)
+        return Endpoint(address, token=self._environment.client_token)
 
 
 async def _stop_hosts(

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from jepsen_like.client import Client, NoResponse, NotSent
+from jepsen_like.client import Client
 from jepsen_like.cpu_contention import CpuContention
 from jepsen_like.environment.api import Environment
 from jepsen_like.folder import Folder
@@ -24,11 +24,11 @@ from jepsen_like.nemeses.combination import FaultSelector
 from jepsen_like.nemeses.schedule import Nemesis
 from jepsen_like.progress import Progress
 from jepsen_like.recorder import Recorder
+from jepsen_like.recovery import trouble
 from jepsen_like.workloads.base import Workload
 
-READY_S_MAX: Final = 60.0  #: time limit for the healed cluster until all servers answer
+READY_S_MAX: Final = 60.0  #: time limit for the healed cluster until all hosts work
 _READY_POLL_S: Final = 0.2
-_READY_PATH: Final = "/v1/kv/jepsen/ready"
 _LEADER_POLL_S: Final = 2.0
 
 
@@ -145,36 +145,25 @@ class Runner:
         await self._unless_interrupted(self._load.finish(self._recorder.process_max + 1))
 
     async def _ready(self) -> bool:
-        """Wait until every server answers a linearizable read; return False after `READY_S_MAX` or
-        a signal.
-        """
+        """Wait until every server and agent works; return False after `READY_S_MAX` or a signal."""
         loop = asyncio.get_running_loop()
         start_s = loop.time()
-        missing = {host.name for host in self._environment.servers}
-        while missing and not self._interrupt.event.is_set():
-            answered = await asyncio.gather(*(self._answers(name) for name in sorted(missing)))
-            missing -= {name for name in answered if name is not None}
+        hosts = [*self._environment.servers, *self._environment.agents]
+        while not self._interrupt.event.is_set():
+            found = await asyncio.gather(*(trouble(self._client, host) for host in hosts))
+            why = {host.name: text for host, text in zip(hosts, found, strict=True) if text}
             waited_s = round(loop.time() - start_s, 3)
-            if missing and waited_s > READY_S_MAX:
-                value = {"waited_s": waited_s, "missing": sorted(missing)}
-                self._recorder.note("not-ready", value)
-                return False
-            if missing:
-                await asyncio.sleep(_READY_POLL_S)
-        if missing:
-            return False
-        self._recorder.note("ready", {"after_s": round(loop.time() - start_s, 3)})
-        return True
-
-    async def _answers(self, name: str) -> str | None:
-        """Return the name of a host if it answers a linearizable read, else None."""
-        try:
-            response = await self._client.request(
-                name, "GET", _READY_PATH, params={"consistent": ""}, timeout_s=2.0
-            )
-        except (NotSent, NoResponse):
-            return None
-        return name if response.status in {200, 404} else None
+            if not why:
+                self._recorder.note("ready", {"after_s": waited_s})
+                return True
+            if waited_s > READY_S_MAX:
+                self._recorder.note(
+                    "not-ready", {"waited_s": waited_s, "missing": [*why], "why": why}
+                )
+                break
+            hosts = [host for host in hosts if host.name in why]
+            await asyncio.sleep(_READY_POLL_S)
+        return False
 
     def _phase(self, name: str) -> None:
         self._progress.phase = name

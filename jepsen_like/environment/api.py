@@ -7,9 +7,12 @@ import signal
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from random import Random
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
+
+#: Name of the machine that runs the clone of a host, and of its log.
+CLONE: Final = "clone"
 
 
 class Need(enum.Enum):
@@ -136,7 +139,7 @@ class Host(Protocol):
 
     Attributes:
         name: "n1", …; agents "a1", …; programs "api@a1", ….
-        address: Its IP address.
+        address: Its IP address, at present.
         port: Its HTTP port.
         data_dir: Data directory, as the process sees it.
         log: File with the output of the process, over all its starts.
@@ -175,7 +178,7 @@ class Host(Protocol):
         ...
 
     async def stop(self) -> int:
-        """Send SIGTERM, and SIGKILL after 20 s; return the exit code."""
+        """Send SIGTERM, and SIGKILL after 20 s, which is an anomaly; return the exit code."""
         ...
 
     async def wipe(self) -> None:
@@ -205,6 +208,25 @@ class Environment(Protocol):
 
         Raises:
             KeyError: No host has this name.
+        """
+        ...
+
+    async def move(self, addresses: Mapping[str, str]) -> None:
+        """Give stopped servers other addresses, by name. DNS stays as it is. Needs a `network`."""
+        ...
+
+    def publish(self, listed: Sequence[Host], *, own_names: bool = True) -> None:
+        """Let the name of all servers resolve to the present addresses of those in `listed`, and
+        with `own_names` the name of every server to its own. Needs a `network`.
+        """
+        ...
+
+    async def clone(self, host: Host, name: str) -> Host:
+        """Copy a server or agent to the machine `CLONE`; return the copy, which is not started.
+
+        Args:
+            host: The original. It is paused while its data directory is copied.
+            name: Node name of the copy, with the token of that name: the original's, or `CLONE`.
         """
         ...
 

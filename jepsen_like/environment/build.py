@@ -6,6 +6,11 @@
 Inside a sandbox (`sandbox.enter`) every host has a network namespace. Elsewhere the hosts share the
 loopback interface of this machine, and `environment.network` is None. Everything is removed at the
 end.
+
+The set-up is the hardest one that users have. Every host has two addresses, and listens on both by
+a list or by 0.0.0.0. Servers join by one name for all of them. An agent is given that name, or a
+single server, and has to find its own address. On loopback there are no names and no 0.0.0.0, and
+agents are told their address.
 """
 
 from __future__ import annotations
@@ -16,7 +21,7 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -25,11 +30,11 @@ import aiohttp
 import msgspec
 
 from jepsen_like.client import TOKEN_HEADER
-from jepsen_like.environment import disk, loopback, network, sandbox
+from jepsen_like.environment import disk, loopback, names, network, sandbox
 from jepsen_like.environment.access import AccessControl
-from jepsen_like.environment.api import DiskControl, Host, Need, Network
+from jepsen_like.environment.api import CLONE, DiskControl, Host, Need, Network
 from jepsen_like.environment.clock import Clock
-from jepsen_like.environment.hosts import HTTP_PORT, RAFT_PORT, Busy, ProcessHost
+from jepsen_like.environment.hosts import Busy, ProcessHost
 from jepsen_like.mesh import layout
 from raftreg_cli.supervise import die_with_parent
 
@@ -45,6 +50,7 @@ _TEXT_BYTES_MAX: Final = 300  #: kept of a response that is not JSON
 _TAIL_BYTES: Final = 4096  #: read from the end of a log to find its last line
 _FIRST_SPARE: Final = 31  #: last byte of the address; servers start at 1
 _FIRST_AGENT: Final = 101
+_CLONE: Final = 250
 
 
 class NotReady(Exception):
@@ -107,7 +113,7 @@ class LocalEnvironment:
     Args:
         servers, spares, agents: The hosts.
         programs: Programs on the agents' hosts.
-        network: The network; None on loopback.
+        builder: Has the network, and creates clones.
         session: Sends the nemesis's own requests.
         access: Access control of the cluster; None if it is off.
     """
@@ -118,7 +124,7 @@ class LocalEnvironment:
         spares: list[Host],
         agents: list[Host],
         programs: list[Host],
-        network: Network | None,
+        builder: _HostBuilder,
         session: aiohttp.ClientSession,
         access: AccessControl | None = None,
     ) -> None:
@@ -126,7 +132,9 @@ class LocalEnvironment:
         self.spares = spares
         self.agents = agents
         self.programs = programs
-        self.network = network
+        self.network: Network | None = builder.switch
+        self._builder = builder
+        self._own_names: dict[str, str] = {}
         self._session = session
         self._access = access
 
@@ -155,6 +163,34 @@ class LocalEnvironment:
             if host.name == name:
                 return host
         raise KeyError(name)
+
+    async def move(self, addresses: Mapping[str, str]) -> None:
+        """Give stopped servers other addresses, by name. DNS stays as it is."""
+        assert self._builder.switch is not None
+        await self._builder.switch.assign(addresses)
+        for name, address in addresses.items():
+            self.host(name).address = address
+
+    def publish(self, listed: Sequence[Host], *, own_names: bool = True) -> None:
+        """Bring DNS up to date; see `api.Environment.publish`."""
+        assert self._builder.records is not None
+        if own_names:
+            self._own_names = {names.of(host.name): host.address for host in self.servers}
+        shared = [(names.SERVERS, host.address) for host in listed]
+        self._builder.records.replace([*shared, *self._own_names.items()])
+
+    async def clone(self, host: Host, name: str) -> Host:
+        """Copy a server or agent; see `api.Environment.clone`."""
+        clone = self._builder.clone(host.name, name)
+        await clone.wipe()
+        host.send(signal.SIGSTOP)
+        try:
+            await asyncio.to_thread(
+                shutil.copytree, host.data_dir, clone.data_dir, dirs_exist_ok=True
+            )
+        finally:
+            host.send(signal.SIGCONT)
+        return clone
 
     async def leader(self, timeout_s: float = 5.0) -> Host | None:
         """Return the server that says it leads, in the highest term; None if none does within
@@ -209,6 +245,8 @@ class LocalEnvironment:
         Raises:
             NotReady: A host did not respond in time, or ended.
         """
+        if self.network is not None:
+            self.publish(self.servers)
         await self._start(self.servers, timeout_s)
         if self._access is not None:
             await self._create_tokens(self._access, timeout_s)
@@ -240,8 +278,8 @@ class LocalEnvironment:
                     if not missing:
                         return
                     await asyncio.sleep(_POLL_S)
-        names = ", ".join(f"{host.name} (state {host.state()}, see {host.log})" for host in missing)
-        raise NotReady(f"no answer within {timeout_s:g} s from {names}")
+        which = ", ".join(f"{host.name} (state {host.state()}, see {host.log})" for host in missing)
+        raise NotReady(f"no answer within {timeout_s:g} s from {which}")
 
     async def _not_ready(self, hosts: list[Host]) -> list[Host]:
         """Return the hosts that do not answer a linearizable read; see `_start` for the error."""
@@ -292,7 +330,7 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
     """Build network, hosts and programs, not started yet. The stack ends and removes them."""
     data = _data_folder(settings, stack)
     addresses = _Addresses(settings)
-    switch: Network | None = None
+    switch: network.SwitchedNetwork | None = None
     if sandbox.inside() and not settings.loopback:
         named = addresses.named(network.address_of)
         log = settings.logs / "switch.log"
@@ -304,8 +342,8 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
         named = addresses.named(lambda number: f"{net}.{number}")
     rules = settings.client_rules
     access = None if rules is None else AccessControl(rules, named)
-    builder = _HostBuilder(settings, named, data, stack, access, namespaces=switch is not None)
-    hosts = {name: await builder.host(name) for name in named}
+    builder = _HostBuilder(settings, named, data, stack, access, switch)
+    hosts = {name: await builder.host(name) for name in named if name != CLONE}
     beside = layout.programs(addresses.agents) if settings.mesh else []
     programs = [builder.program(each) for each in beside]
     stack.push_async_callback(_end_all, [*hosts.values(), *programs])
@@ -316,15 +354,15 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
     )
     await stack.enter_async_context(session)
 
-    def named_hosts(names: Iterable[str]) -> list[Host]:
-        return [hosts[name] for name in names]
+    def named_hosts(wanted: Iterable[str]) -> list[Host]:
+        return [hosts[name] for name in wanted]
 
     return LocalEnvironment(
         named_hosts(addresses.servers),
         named_hosts(addresses.spares),
         named_hosts(addresses.agents),
         programs,
-        switch,
+        builder,
         session,
         access,
     )
@@ -347,17 +385,21 @@ class _Addresses:
         self.agents = [f"a{i}" for i in range(1, settings.agents + 1)]
 
     def named(self, address_of: Callable[[int], str]) -> dict[str, str]:
-        """Return the addresses by name."""
-        kinds = ((1, self.servers), (_FIRST_SPARE, self.spares), (_FIRST_AGENT, self.agents))
+        """Return the addresses by name; that of the machine for clones is the last."""
+        kinds = {1: self.servers, _FIRST_SPARE: self.spares, _FIRST_AGENT: self.agents}
         return {
             name: address_of(number)
-            for first, names in kinds
-            for number, name in enumerate(names, first)
+            for first, kind in (*kinds.items(), (_CLONE, [CLONE]))
+            for number, name in enumerate(kind, first)
         }
 
 
 class _HostBuilder:
-    """Creates the hosts of an environment."""
+    """Creates the hosts of an environment.
+
+    Attributes:
+        switch, records: The network, and the names that it resolves; None on loopback.
+    """
 
     def __init__(
         self,
@@ -366,39 +408,53 @@ class _HostBuilder:
         data: Path,
         stack: contextlib.AsyncExitStack,
         access: AccessControl | None,
-        *,
-        namespaces: bool,
+        switch: network.SwitchedNetwork | None,
     ) -> None:
         self._settings = settings
         self._access = access
         self._addresses = addresses
         self._data = data
         self._stack = stack
-        self._namespaces = namespaces
-        self._founders = list(addresses.values())[: settings.servers]
+        self._founders = list(addresses)[: settings.servers]
+        self.switch = switch
+        self.records = None
+        if switch is not None:
+            self.records = stack.enter_context(names.mounted(data / "hosts"))
 
     async def host(self, name: str) -> Host:
         """Create a server or agent, with disk and clock if the settings ask for them."""
         data_dir = self._data / name
         server = name.startswith("n")
-        environment: dict[str, str] = {}
+        environment = dict(names.ENVIRONMENT)
         disk = await self._disk(name, data_dir) if server and self._settings.disk else None
         clock = None
         if server and self._settings.clock:
             clock = Clock(self._data / f"{name}-clock")
             self._stack.callback(clock.close)
-            environment = clock.environment
-        command = self._server(name, data_dir) if server else self._agent(name, data_dir)
+            environment |= clock.environment
         return ProcessHost(
             name,
             self._addresses[name],
-            self._placed(name, command),
+            partial(self._command, name, name, name),
             data_dir=data_dir,
             log=self._settings.logs / f"{name}.log",
             environment=environment,
             disk=disk,
             clock=clock,
         )
+
+    def clone(self, original: str, name: str) -> Host:
+        """Create a process like that of another host on the machine for clones, as node `name`."""
+        clone = ProcessHost(
+            name,
+            self._addresses[CLONE],
+            partial(self._command, original, CLONE, name),
+            data_dir=self._data / CLONE,
+            log=self._settings.logs / f"{CLONE}.log",
+            environment=names.ENVIRONMENT,
+        )
+        self._stack.push_async_callback(_end_all, [clone])
+        return clone
 
     def program(self, program: layout.Program) -> Host:
         """Create a program on the host of an agent."""
@@ -408,7 +464,7 @@ class _HostBuilder:
         return ProcessHost(
             program.name,
             address,
-            self._placed(program.host, command),
+            lambda _: self._placed(program.host, command),
             port=program.port,
             data_dir=data,
             log=self._settings.logs / f"{program.name}.log",
@@ -417,7 +473,7 @@ class _HostBuilder:
 
     def _placed(self, host: str, command: list[str]) -> list[str]:
         """Return the command line that runs a command on a host."""
-        if self._namespaces:
+        if self.switch is not None:
             return [*network.prefix(host), *command]
         # A paused process reacts to no other signal.
         return die_with_parent.command(command, signal.SIGKILL)
@@ -427,25 +483,44 @@ class _HostBuilder:
         backing = self._data / f"{name}-disk"
         return await self._stack.enter_async_context(disk.mount(name, backing, at, log))
 
-    def _server(self, name: str, data_dir: Path) -> list[str]:
-        joins = [f"{address}:{RAFT_PORT}" for address in self._founders]
-        command = [*self._common("server", name, data_dir, joins), *self._settings.server_flags]
-        if self._addresses[name] in self._founders:
-            command += ["--bootstrap-expect", str(self._settings.servers)]
-        return command
+    def _command(self, like: str, machine: str, name: str, address: str) -> list[str]:
+        """Return the command line of a server or agent.
 
-    def _agent(self, name: str, data_dir: Path) -> list[str]:
-        joins = [f"{address}:{HTTP_PORT}" for address in self._founders]
-        return [*self._common("agent", name, data_dir, joins), *self._settings.agent_flags]
-
-    def _common(self, kind: str, name: str, data_dir: Path, joins: list[str]) -> list[str]:
-        address = self._addresses[name]
-        return [
-            *(*self._settings.command_prefix, kind, "--node", name),
-            *("--data-dir", str(data_dir), "--bind", address, "--client", address),
+        Args:
+            like: The host whose settings it has.
+            machine: The host that runs it, and has its data directory.
+            name: Its node name.
+            address: First address of the machine.
+        """
+        settings, number = self._settings, int(like[1:])
+        kind = "server" if like.startswith("n") else "agent"
+        client = f"{address},{network.second_address(address)}"
+        if self.switch is not None and number % 2:
+            client = "0.0.0.0"
+        joins = self._server_joins() if kind == "server" else [self._agent_join(number)]
+        command = [
+            *(*settings.command_prefix, kind, "--node", name),
+            *("--data-dir", str(self._data / machine), "--client", client),
+            *(("--bind", address) if kind == "server" or self.switch is None else ()),
             *(part for join in joins for part in ("--join", join)),
             *self._access_flags(kind, name),
+            *(settings.server_flags if kind == "server" else settings.agent_flags),
         ]
+        if like in self._founders:
+            command += ["--bootstrap-expect", str(settings.servers)]
+        return self._placed(machine, command)
+
+    def _server_joins(self) -> list[str]:
+        if self.switch is not None:
+            return [names.SERVERS]
+        return [self._addresses[name] for name in self._founders]
+
+    def _agent_join(self, number: int) -> str:
+        """Return one server for an agent with an odd number, else the name of all if it exists."""
+        server = self._founders[(number - 1) % len(self._founders)]
+        if self.switch is None:
+            return self._addresses[server]
+        return names.of(server) if number % 2 else names.SERVERS
 
     def _access_flags(self, kind: str, name: str) -> list[str]:
         if self._access is None:

@@ -214,6 +214,12 @@ class SetRules(msgspec.Struct, tag="rules", tag_field="op", frozen=True):
     rules: list[tuple[str, str, Rule]]
 
 
+class SetAddresses(msgspec.Struct, tag="addresses", tag_field="op", frozen=True):
+    """Request to replace the IPv4 addresses of some hosts, by name."""
+
+    addresses: dict[str, list[str]]
+
+
 class GetCounts(msgspec.Struct, tag="counts", tag_field="op", frozen=True):
     """Request for all counters."""
 
@@ -232,4 +238,4 @@ class Reply(msgspec.Struct, frozen=True):
     strays: int = 0
 
 
-Request = SetRules | GetCounts
+Request = SetRules | SetAddresses | GetCounts

@@ -8,17 +8,18 @@ import os
 import shutil
 import signal
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from jepsen_like.environment.api import ClockControl, DiskControl
 
-RAFT_PORT: Final = 8300
 HTTP_PORT: Final = 8500
 DNS_PORT: Final = 8600
 STOP_S_MAX: Final = 20.0
 KILL_S_MAX: Final = 30.0
+#: Line that is added to the log of a process that had to be killed; it is an anomaly.
+NO_END: Final = f"jepsen_like: the process did not end within {STOP_S_MAX:g} s of SIGTERM"
 #: Prefixes of environment variables that configure other processes.
 _FOREIGN: Final = ("RAFTREG_", "CONSUL_", "COV_", "PYTEST_")
 
@@ -33,7 +34,7 @@ class ProcessHost:
     Args:
         name: Node name.
         address: IP address.
-        command: Complete command line of the process.
+        command: Returns the complete command line of the process for its present address.
         port: HTTP port of the process.
         data_dir: Data directory, as the process sees it.
         log: File to which the output of the process is appended.
@@ -45,7 +46,7 @@ class ProcessHost:
         self,
         name: str,
         address: str,
-        command: Sequence[str],
+        command: Callable[[str], Sequence[str]],
         *,
         port: int = HTTP_PORT,
         data_dir: Path,
@@ -61,7 +62,7 @@ class ProcessHost:
         self.log = log
         self.disk = disk
         self.clock = clock
-        self._command = tuple(command)
+        self._command = command
         self._environment = {**_clean_environment(), **(environment or {})}
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -98,7 +99,7 @@ class ProcessHost:
         """Start the process in a session of its own, with its output in the log."""
         with self.log.open("ab") as log:
             return subprocess.Popen(
-                [*self._command, *flags],
+                [*self._command(self.address), *flags],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -122,7 +123,10 @@ class ProcessHost:
         await self._killed()
 
     async def stop(self) -> int:
-        """Send SIGTERM, and SIGKILL after `STOP_S_MAX`; return the exit code, -N for signal N."""
+        """Send SIGTERM; return the exit code, -N for signal N.
+
+        After `STOP_S_MAX` the process gets SIGKILL, and its log the line `NO_END`.
+        """
         self.send(signal.SIGTERM)
         # A paused process would not see the signal.
         self.send(signal.SIGCONT)
@@ -130,6 +134,8 @@ class ProcessHost:
             return await self._gone(STOP_S_MAX)
         except subprocess.TimeoutExpired:
             self.send(signal.SIGKILL)
+            with self.log.open("a", encoding="ascii") as log:
+                log.write(f"\n{NO_END}\n")
             return await self._killed()
 
     async def wipe(self) -> None:

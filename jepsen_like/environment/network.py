@@ -15,11 +15,18 @@ import msgspec
 
 from jepsen_like.environment import switch
 from jepsen_like.environment.api import PairCount, Rule
-from jepsen_like.environment.fabric import BadRule, GetCounts, Reply, Request, SetRules
+from jepsen_like.environment.fabric import (
+    BadRule,
+    GetCounts,
+    Reply,
+    Request,
+    SetAddresses,
+    SetRules,
+)
 from jepsen_like.environment.switch import Port, Setup
 
 CLIENT: Final = "client"  #: host of the clients and the nemesis: the namespace of this process
-PREFIX_BITS: Final = 24
+PREFIX_BITS: Final = 16
 HOSTS_MAX: Final = 200
 _START_S: Final = 30.0
 _ANSWER_S: Final = 10.0
@@ -33,6 +40,12 @@ class NetworkLost(Exception):
 def address_of(number: int) -> str:
     """Return the address of a host, without prefix length; 254 is the host of the clients."""
     return f"10.77.0.{number}"
+
+
+def second_address(first: str) -> str:
+    """Return the other address of a host. Its kernel never chooses that one as a source."""
+    network, _, number = first.rsplit(".", 2)
+    return f"{network}.1.{number}"
 
 
 class SwitchedNetwork:
@@ -65,6 +78,19 @@ class SwitchedNetwork:
         """
         answer = await self._ask(GetCounts())
         return {(source, target): count for source, target, count in answer.counts}
+
+    async def assign(self, hosts: Mapping[str, str]) -> None:
+        """Give hosts, by name, an address and its `second_address` instead of those that they have.
+
+        Raises:
+            NetworkLost: The kernel rejects it, or the switch does not respond.
+        """
+        both = {name: [first, second_address(first)] for name, first in hosts.items()}
+        for name, addresses in both.items():
+            added = (f"addr add {each}/{PREFIX_BITS} dev {switch.DEVICE}\n" for each in addresses)
+            steps = f"addr flush dev {switch.DEVICE}\n{''.join(added)}"
+            await _ip("-netns", name, "-batch", "-", steps=steps)
+        await self._ask(SetAddresses(both))
 
     async def _ask(self, request: Request) -> Reply:
         """Send a request to the switch and return the response.
@@ -106,7 +132,7 @@ async def open_network(
     """Create a namespace for each host, and the switch; remove all of them at the end.
 
     Args:
-        hosts: Addresses by name. The namespace of this process is added as `CLIENT`.
+        hosts: First addresses by name. The namespace of this process is added as `CLIENT`.
         seed: Random seed for losses, duplicates and jitter.
         log: File for the errors of the switch.
 
@@ -124,7 +150,9 @@ async def open_network(
         for name in hosts:
             await _ip("netns", "add", name)
             stack.push_async_callback(_ip, "netns", "delete", name)
-        yield await stack.enter_async_context(_run_switch(Setup(ports, seed), log))
+        network = await stack.enter_async_context(_run_switch(Setup(ports, seed), log))
+        await network.assign(hosts)
+        yield network
 
 
 @contextlib.asynccontextmanager
@@ -173,9 +201,14 @@ def _end(process: subprocess.Popen[bytes]) -> None:
         process.wait()
 
 
-async def _ip(*arguments: str) -> None:
+async def _ip(*arguments: str, steps: str = "") -> None:
     result = await asyncio.to_thread(
-        subprocess.run, ["ip", *arguments], capture_output=True, check=False, timeout=_START_S
+        subprocess.run,
+        ["ip", *arguments],
+        input=steps.encode(),
+        capture_output=True,
+        check=False,
+        timeout=_START_S,
     )
     if result.returncode != 0:
         words = result.stderr.decode("utf-8", "replace").strip()

@@ -34,6 +34,7 @@ from jepsen_like.environment.fabric import (
     Link,
     Reply,
     Request,
+    SetAddresses,
     SetRules,
 )
 from raftreg.clock import SystemClock
@@ -137,16 +138,19 @@ class Switch:
         self._devices = devices
         self._unknown_packets = 0
         self._fabric = Fabric([port.name for port in setup.ports], Random(setup.seed))
-        addresses = {
-            port.name: ipaddress.IPv4Interface(port.address).ip.packed for port in setup.ports
-        }
-        self._links: dict[int, dict[bytes, Link]] = {
+        self._addresses = {port.name: [port.address] for port in setup.ports}
+        self._links = self._routes()
+
+    def _routes(self) -> dict[int, dict[bytes, Link]]:
+        """Return the links that lead away from each device, by destination address."""
+        return {
             device: {
-                addresses[target]: link
+                ipaddress.IPv4Interface(address).ip.packed: link
                 for (source, target), link in self._fabric.links.items()
-                if source == port.name
+                if source == name
+                for address in self._addresses[target]
             }
-            for port, device in zip(setup.ports, devices, strict=True)
+            for name, device in zip(self._addresses, self._devices, strict=True)
         }
 
     def run(self) -> None:
@@ -215,6 +219,10 @@ class Switch:
                 case SetRules(rules=rules):
                     named = {(source, target): rule for source, target, rule in rules}
                     self._fabric.set_rules(named, self._now())
+                    return Reply()
+                case SetAddresses(addresses=addresses):
+                    self._addresses |= addresses
+                    self._links = self._routes()
                     return Reply()
                 case GetCounts():
                     return Reply(

@@ -272,9 +272,8 @@ def _server(address: str, data: Path, log: Path) -> ProcessHost:
         *(sys.executable, "-m", "raftreg_cli.main", "server", "--node", "figures"),
         *("--data-dir", str(data), "--bind", address, "--client", address),
     ]
-    return ProcessHost(
-        "figures", address, die_with_parent.command(command, signal.SIGKILL), data_dir=data, log=log
-    )
+    guarded = die_with_parent.command(command, signal.SIGKILL)
+    return ProcessHost("figures", address, lambda _: guarded, data_dir=data, log=log)
 
 
 async def _answers(host: ProcessHost) -> bool:

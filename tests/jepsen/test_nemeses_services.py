@@ -51,7 +51,9 @@ class Stage:
 
 def sleeper(name: str, folder: Path) -> Host:
     """A process that does nothing."""
-    return ProcessHost(name, "127.0.0.1", SLEEPER, data_dir=folder / name, log=folder / "log")
+    return ProcessHost(
+        name, "127.0.0.1", lambda _: SLEEPER, data_dir=folder / name, log=folder / "log"
+    )
 
 
 @pytest.fixture

@@ -268,7 +268,12 @@ def test_every_fault_that_was_named_must_act(tmp_path: Path) -> None:
     ("note", "valid", "word"),
     [
         (("died", {"host": "n1"}), Valid.FALSE, "n1 ended"),
-        (("not-ready", {"waited_s": 60.0, "missing": ["n1"]}), Valid.FALSE, "n1 still"),
+        (("not-ready", {"waited_s": 60.0, "missing": ["n1"]}), Valid.FALSE, "n1 did not answer"),
+        (
+            ("not-ready", {"waited_s": 60.0, "missing": ["a1"], "why": {"a1": "is lost"}}),
+            Valid.FALSE,
+            "a1 is lost",
+        ),
         (("interrupted", {"signal": "SIGINT"}), Valid.UNKNOWN, "interrupted"),
         (("broken", {"what": "workload: next", "error": "oops"}), Valid.UNKNOWN, "oops"),
     ],

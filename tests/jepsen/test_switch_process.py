@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from jepsen_like.environment.api import Rule
-from jepsen_like.environment.fabric import GetCounts, Reply, SetRules
+from jepsen_like.environment.fabric import GetCounts, Reply, SetAddresses, SetRules
 from jepsen_like.environment.switch import LINE_BYTES_MAX, Port, Setup, Switch
 
 HOSTS = {"n1": "10.77.0.1", "n2": "10.77.0.2", "client": "10.77.0.254"}
@@ -90,6 +90,16 @@ def test_packets_go_to_the_host_of_their_address(wired: Wired) -> None:
     wired.hosts["n2"].send(back)
     assert wired.hosts["n1"].recv(9000) == back
     assert wired.count("n1", "n2", "passed") == wired.count("n2", "n1", "passed") == 1
+
+
+def test_packets_follow_addresses_that_change(wired: Wired) -> None:
+    """A host gets the packets for each of its new addresses, and none for its former one."""
+    new = ["10.77.0.51", "10.77.1.51"]
+    assert wired.ask(SetAddresses({"n2": new})).error == ""
+    for target in (HOSTS["n2"], *new):
+        wired.hosts["n1"].send(packet(HOSTS["n1"], target))
+    assert [wired.hosts["n2"].recv(9000) for _ in new] == [packet(HOSTS["n1"], to) for to in new]
+    assert wired.ask(GetCounts()).strays == 1
 
 
 def test_packets_without_a_receiver_are_counted(wired: Wired) -> None:
