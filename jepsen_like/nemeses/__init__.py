@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from jepsen_like.nemeses import (
+    addresses,
     clock,
+    clones,
     disk,
     membership,
     mesh,
@@ -19,6 +21,9 @@ from jepsen_like.nemeses.base import Fault
 #: All faults, by name.
 FAULTS: Final[dict[str, type[Fault]]] = {
     kind.name: kind
-    for module in (network, process, disk, clock, membership, stagger, services, mesh)
+    for module in (
+        *(network, process, disk, clock, membership, stagger),
+        *(addresses, clones, services, mesh),
+    )
     for kind in module.FAULTS
 }

@@ -20,8 +20,8 @@ _PAIR_SHARE: Final = 0.4  #: share of rounds with two faults in the mixture
 _OF_SERVERS: Final = frozenset({"process", "disk", "membership", "stagger"})
 #: The same for services: a stopped instance can't misbehave.
 _OF_SERVICES: Final = frozenset({"services", "mesh"})
-#: Families whose faults are combinations already, with faults of the network among them.
-_ALONE: Final = frozenset({"stagger"})
+#: Families whose faults are combinations already, or judge the cluster while they last.
+_ALONE: Final = frozenset({"stagger", "addresses", "clones"})
 
 
 class UnknownName(Exception):

@@ -33,6 +33,8 @@ WITH_NAMESPACES = [
     ("watch", "partition-flapping"),
     ("once", "kill-leader"),
     ("tokens", "partition-leader"),
+    ("set", "replace-servers"),
+    ("unique", "clone-server"),
 ]
 WITH_PROCESSES = [
     ("register", "kill-leader"),
