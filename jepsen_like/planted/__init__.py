@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from jepsen_like.planted import consensus, mesh, registry
+from jepsen_like.planted import consensus, hosts, mesh, registry
 from jepsen_like.planted.bug import Bug
 
 _LOST: Final = frozenset({"lost-element", "stale-read"})
@@ -194,6 +194,42 @@ _ALL: Final[tuple[Bug, ...]] = (
         workload="tokens",
         nemesis="none",
         kinds=frozenset({"not-linearizable"}),
+        time_limit_s=4.0,
+    ),
+    Bug(
+        name="forgotten-servers",
+        what="a restarted agent knows only the servers of its settings",
+        patch=hosts.forgotten_servers,
+        workload="register",
+        nemesis="replace-servers",
+        kinds=frozenset({"no-recovery"}),
+        time_limit_s=4.0,
+    ),
+    Bug(
+        name="resolved-once",
+        what="a server never resolves a name again",
+        patch=hosts.resolved_once,
+        workload="register",
+        nemesis="move-servers",
+        kinds=frozenset({"move-servers"}),
+        time_limit_s=4.0,
+    ),
+    Bug(
+        name="unnoticed-copy",
+        what="the copy of a server is not refused",
+        patch=hosts.unnoticed_copy,
+        workload="register",
+        nemesis="clone-server",
+        kinds=frozenset({"clone-server"}),
+        time_limit_s=4.0,
+    ),
+    Bug(
+        name="unnoticed-twin",
+        what="the copy of an agent is not refused",
+        patch=hosts.unnoticed_twin,
+        workload="register",
+        nemesis="clone-agent",
+        kinds=frozenset({"clone-agent"}),
         time_limit_s=4.0,
     ),
     Bug(

@@ -1,0 +1,36 @@
+"""Bugs of hosts: how they find each other, and how they tell a copy from its original."""
+
+from __future__ import annotations
+
+from jepsen_like.planted.bug import replace
+from raftreg.core.twins import TwinWatch
+from raftreg.raft.copies import Copies
+from raftreg.raft.network import names
+from raftreg_agent.servers import ServerFinder
+
+
+def forgotten_servers() -> None:
+    """Let an agent begin with the servers of `join` alone at each start."""
+    replace(ServerFinder, "load", lambda _: None)
+
+
+def resolved_once() -> None:
+    """Let a server keep the first addresses that it gets for a name."""
+    real, known = names.look_up, dict[str, list[str]]()
+
+    async def look_up(host: str) -> list[str]:
+        if host not in known:
+            known[host] = await real(host)
+        return known[host]
+
+    replace(names, "look_up", look_up)
+
+
+def unnoticed_copy() -> None:
+    """Let servers accept every process that has the id of a member."""
+    replace(Copies, "refusal", lambda *_: None)
+
+
+def unnoticed_twin() -> None:
+    """Let every agent that has the name and the id of a node renew its lease."""
+    replace(TwinWatch, "observe", lambda *_: None)
