@@ -154,7 +154,7 @@ def _check_server(settings: ServerSettings) -> None:
 
 def _check_raft_port(settings: ServerSettings, consuls: set[str]) -> None:
     """Refuse to open the Raft port to everybody if Consul's files ask for TLS between servers."""
-    asks = any(f"{block}ca_file" in consuls for block in ("", "tls.defaults.", "tls.internal_rpc."))
+    asks = any(name.removeprefix("tls.defaults.") in consul.CERTIFICATES for name in consuls)
     if asks and not (settings.raft_is_protected or is_loopback(settings.bind)):
         raise ConfigurationError(
             "Consul's ca_file does not protect the Raft port, since agents have certificates of "
