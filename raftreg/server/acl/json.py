@@ -234,7 +234,7 @@ def policy_of(fields: Fields, policy_id: str, level: int = levels.NEWEST) -> Acl
     """
     fields.refuse_unknown(_POLICY_FIELDS)
     rules = fields.text("Rules")
-    if not parse_rules(rules).is_strict and level < levels.NEWEST:
+    if not parse_rules(rules).is_strict and level < levels.LENIENT_RULES:
         raise InvalidRequest(
             "Invalid rules: until all servers are upgraded, they must have no capitals, no empty "
             "levels and no unknown names"
