@@ -20,7 +20,7 @@ from raftreg.client.http import FILTERED_HEADER, Response
 from raftreg.client.records import duration_text
 from raftreg.errors import ConfigurationError, Forbidden, NoLeader, RaftregError, Unreachable
 from raftreg.model import BRIDGE_TIMES
-from raftreg_agent.coordinates import HTTP_META
+from raftreg.schema.servers import HTTP_META
 from raftreg_cli.bridge.hosts import SERVER_SERVICE, Hosts, Row, hosts_of
 from raftreg_cli.bridge.permissions import Named, denied, listed
 from raftreg_cli.bridge.plan import Side

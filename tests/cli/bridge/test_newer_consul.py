@@ -17,7 +17,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.http import FILTERED_HEADER
 from raftreg.client.retry import Backoff
 from raftreg.clock import SystemClock
-from raftreg_agent.coordinates import HTTP_META
+from raftreg.schema.servers import HTTP_META
 from raftreg_cli.bridge.hosts import HELD_META, VERSION_META
 from raftreg_cli.bridge.loop import Bridge
 from raftreg_cli.bridge.plan import Side
