@@ -32,7 +32,7 @@ from raftreg_cli.bridge.registry import Registry
 from raftreg_cli.bridge.report import Report, report, text
 from raftreg_cli.bridge.switch import Switch
 from raftreg_cli.bridge.transactions import change, deletion
-from raftreg_cli.call import Call, with_client
+from raftreg_cli.call import Call, with_client, with_patient_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import counted
@@ -131,9 +131,14 @@ def _option(name: str, text: str) -> Callable[[Callable[..., Any]], Callable[...
 
 
 def with_both(
-    command: Callable[Concatenate[Sides, P], Any],
+    command: Callable[Concatenate[Sides, P], Any], *, patient: bool = False
 ) -> Callable[..., None]:
-    """Add the options of both registries to a command, and run it with `Sides`."""
+    """Add the options of both registries to a command, and run it with `Sides`.
+
+    Args:
+        command: The command.
+        patient: It also starts while no server of raftreg is reachable.
+    """
 
     @click.option(
         "--consul",
@@ -162,7 +167,7 @@ def with_both(
         callback=_name,
         help="Name of the bridge. It changes only copies with this name.",
     )
-    @with_client
+    @(with_patient_client if patient else with_client)
     @functools.wraps(command)
     async def run(
         call: Call,
@@ -219,7 +224,7 @@ def bridge() -> None:
     show_default=True,
     help="Lowest level of log lines on stderr.",
 )
-@with_both
+@functools.partial(with_both, patient=True)
 async def run(sides: Sides, /, log_level: str) -> None:
     """Copy hosts, services and health between Consul and raftreg until SIGTERM.
 
