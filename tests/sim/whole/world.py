@@ -40,6 +40,7 @@ _TOLD = frozenset(
 #: Log lines that are a fault of ours wherever they come from.
 _BROKEN = frozenset(
     {
+        "server_copied",
         "request_failed",
         "task_failed",
         "transport_fault",
