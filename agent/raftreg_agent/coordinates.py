@@ -27,10 +27,10 @@ from raftreg.clock import Clock
 from raftreg.core.catalog import Catalog
 from raftreg.core.vivaldi import Position
 from raftreg.errors import RaftregError
-from raftreg.model import SERVER_SERVICE as SERVER_SERVICE  # noqa: PLC0414
+from raftreg.model import SERVER_SERVICE
 from raftreg.model import Coordinate
 from raftreg.schema.coordinate_json import coord_json
-from raftreg.schema.servers import HTTP_META as HTTP_META  # noqa: PLC0414
+from raftreg.schema.servers import HTTP_META
 
 PING_PATH = "/v1/internal/ping"
 UPDATE_PATH = "/v1/coordinate/update"

@@ -6,6 +6,8 @@ deregisters the hosts of removed servers.
 
 from __future__ import annotations
 
+from raftreg.schema.servers import HTTP_META
+
 import asyncio
 from collections import deque
 from collections.abc import Callable
@@ -105,7 +107,7 @@ class Maintenance:
         catalog = self._machine.state.catalog
         for row in catalog.instances(SERVER_SERVICE):
             lease = catalog.check(row.node, SERF_HEALTH)
-            if lease is None or lease.status is not Status.CRITICAL:
+            if HTTP_META not in row.meta or lease is None or lease.status is not Status.CRITICAL:
                 continue
             if fold(row.node) not in {fold(each.name) for each in self._replica.status().servers}:
                 return row.node
