@@ -32,7 +32,7 @@ from raftreg_cli.bridge.registry import Registry
 from raftreg_cli.bridge.report import Report, report, text
 from raftreg_cli.bridge.switch import Switch
 from raftreg_cli.bridge.transactions import change, deletion
-from raftreg_cli.call import Call, with_client, with_patient_client
+from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import counted
@@ -131,14 +131,9 @@ def _option(name: str, text: str) -> Callable[[Callable[..., Any]], Callable[...
 
 
 def with_both(
-    command: Callable[Concatenate[Sides, P], Any], *, patient: bool = False
+    command: Callable[Concatenate[Sides, P], Any],
 ) -> Callable[..., None]:
-    """Add the options of both registries to a command, and run it with `Sides`.
-
-    Args:
-        command: The command.
-        patient: It also starts while no server of raftreg is reachable.
-    """
+    """Add the options of both registries to a command, and run it with `Sides`."""
 
     @click.option(
         "--consul",
@@ -167,7 +162,7 @@ def with_both(
         callback=_name,
         help="Name of the bridge. It changes only copies with this name.",
     )
-    @(with_patient_client if patient else with_client)
+    @with_client
     @functools.wraps(command)
     async def run(
         call: Call,
@@ -224,7 +219,7 @@ def bridge() -> None:
     show_default=True,
     help="Lowest level of log lines on stderr.",
 )
-@functools.partial(with_both, patient=True)
+@with_both
 async def run(sides: Sides, /, log_level: str) -> None:
     """Copy hosts, services and health between Consul and raftreg until SIGTERM.
 
@@ -232,7 +227,7 @@ async def run(sides: Sides, /, log_level: str) -> None:
     raftreg bridge run --consul 10.0.0.5:8500,10.0.0.6:8500
 
     Run it on two hosts: when one dies, the other goes on. Copies stay when it ends; `raftreg bridge
-    end` deletes them. It waits for a registry that is down.
+    end` deletes them.
     """  # noqa: D301  # click reads the \b
     logs.configure("text", log_level)
     async with asyncio.TaskGroup() as group:

@@ -18,15 +18,13 @@ import msgspec
 import structlog
 
 from raftreg.client.api import RegistryClient
-from raftreg.client.failures import transient
-from raftreg.client.tls import TlsFailed
 from raftreg.errors import RaftregError
 from raftreg.model import BRIDGE_TIMES
 from raftreg_cli.bridge.held import Gaps, missing
 from raftreg_cli.bridge.hosts import Hosts
 from raftreg_cli.bridge.plan import Plan, Side, compare
 from raftreg_cli.bridge.ports import Ports
-from raftreg_cli.bridge.registry import ConsulUnreachable, Registry
+from raftreg_cli.bridge.registry import Registry
 from raftreg_cli.bridge.transactions import Transaction
 
 #: Each running bridge has a key below this one and its name.
@@ -40,7 +38,6 @@ _WRITES_MAX: Final = 8  # at once, to one registry
 #: transaction without an effect changes no list.
 _NEW_LIST_S_MAX: Final = 1.0
 _EQUAL_WRITES_MAX: Final = 5
-_ROUND: Final = 3  #: of the backoff while a registry is down at the start
 _COMPARED_AFTER_S: Final = 10.0  # without a change, for instances that are held
 
 _log = structlog.get_logger(__name__)
@@ -120,14 +117,16 @@ class Bridge:
         self._equal_at = 0
 
     async def run(self) -> None:
-        """Copy until the task is cancelled. At the start, wait for a registry that is down.
+        """Copy until the task is cancelled.
 
         Raises:
-            RaftregError: An address, a token or a certificate is wrong at the start.
+            RaftregError: A registry can't be used at the start.
         """
+        for registry in self.sides.values():
+            await registry.check("write")
         key = f"{KEYS}{self.name}/{platform.node()}-{os.getpid()}"
         kv = self.sides[Side.RAFTREG].client.kv
-        await self._begin(key)
+        await kv.put(key, b"", ttl_s=_KEY_TTL_S)
         _log.info("bridge_runs", name=self.name)
         try:
             async with asyncio.TaskGroup() as group:
@@ -139,22 +138,6 @@ class Bridge:
         finally:
             with suppress(RaftregError):
                 await kv.delete(key)
-
-    async def _begin(self, key: str) -> None:
-        """Check both registries, and write the key that shows that this bridge runs; see `run`."""
-        client = self.sides[Side.RAFTREG].client
-        while True:
-            try:
-                for registry in self.sides.values():
-                    await registry.check("write")
-                await client.kv.put(key, b"", ttl_s=_KEY_TTL_S)
-                return
-            except RaftregError as error:
-                is_down = transient(error) or isinstance(error, ConsulUnreachable)
-                if not is_down or isinstance(error, TlsFailed):
-                    raise
-                _log.warning("bridge_waits", reason=error.message)
-                await client.pause(_ROUND)
 
     async def _announce(self, key: str) -> None:
         """Renew the key that shows that this bridge runs, and store when it has last been done.

@@ -23,12 +23,12 @@ from raftreg_cli.bridge.plan import Side as BridgeSide
 from raftreg_cli.bridge.registry import Registry
 from raftreg_cli.bridge.transactions import change
 from raftreg_cli.main import cli
-from tests.cli.conftest import Ran, command_line, free_address
+from tests.cli.conftest import Ran, command_line
 from tests.compat.sides import HTTP_PORT, Side, both
 from tests.e2e.addresses import AddressBlock
 from tests.examples.programs import Program, Programs
 from tests.support.tools import find
-from tests.support.waiting import eventually, until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -143,20 +143,6 @@ async def test_services_and_health_are_copied_both_ways_while_bridges_die(
     ended = await asyncio.to_thread(run, "end")
     assert ended.out == "Deleted the copies of 0 hosts in Consul and 1 host in raftreg.\n", ended
     assert not instances(raftreg, "web")
-
-
-async def test_a_bridge_waits_while_both_registries_refuse_connections(tmp_path: Path) -> None:
-    """As while their hosts boot. systemd gives up on a unit that ends at once several times."""
-    options = ["--consul", free_address(), "--http-addr", free_address(), "--timeout", "0.1s"]
-    programs = Programs(tmp_path)
-    try:
-        bridge = programs.start("bridge", command_line("bridge", "run", *options))
-        await eventually(lambda: bridge.text().count("bridge_waits") > 1 or not bridge.running)
-        bridge.send(signal.SIGTERM)
-        assert bridge.ended_within(20)
-        assert bridge.code == 0, bridge.text()
-    finally:
-        programs.stop_all()
 
 
 def test_addresses_that_are_swapped_are_refused(sides: Sides, run: Callable[..., Ran]) -> None:

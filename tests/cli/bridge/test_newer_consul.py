@@ -11,7 +11,6 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 from click.testing import CliRunner
-from structlog.testing import capture_logs
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import FILTERED_HEADER
@@ -154,14 +153,10 @@ async def test_a_loss_by_a_restore_keeps_its_copy(both: Both) -> None:
         await both.has_copies("db", "web", "api")
 
 
-async def test_the_bridge_waits_for_a_registry_and_sends_a_version(both: Both) -> None:
-    """Both may start after the bridge, when their hosts boot."""
-    both.consul.is_down = True
-    with capture_logs() as lines:
-        async with both.bridge():
-            await eventually(lambda: any(line["event"] == "bridge_waits" for line in lines))
-            both.consul.is_down = False
-            await eventually(lambda: "s1-raftreg" in both.consul.catalog.nodes)
+async def test_copies_in_consul_have_a_version(both: Both) -> None:
+    """Consul would otherwise add it to the stored node while it lists nodes."""
+    async with both.bridge():
+        await eventually(lambda: "s1-raftreg" in both.consul.catalog.nodes)
     assert VERSION_META in both.consul.catalog.nodes["s1-raftreg"]["Meta"]
 
 
