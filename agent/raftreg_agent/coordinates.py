@@ -27,8 +27,7 @@ from raftreg.clock import Clock
 from raftreg.core.catalog import Catalog
 from raftreg.core.vivaldi import Position
 from raftreg.errors import RaftregError
-from raftreg.model import SERVER_SERVICE
-from raftreg.model import Coordinate
+from raftreg.model import SERVER_SERVICE, Coordinate
 from raftreg.schema.coordinate_json import coord_json
 from raftreg.schema.servers import HTTP_META
 

@@ -83,6 +83,7 @@ class LeaseKeeper:
         self._ttl_s = ttl_s
         self.chaos: HostChaos | None = None
         self.renewed_at_s: float | None = None
+        self._due_revision = 0  # of the ledger, when the lease was last seen to have ended
         self.renewals_total = 0
         self.failures_total = 0
         self._clock_watch = ClockWatch(clock)
@@ -119,20 +120,33 @@ class LeaseKeeper:
             started_s = self._clock.monotonic()
             try:
                 if self.admission.granted.is_set() or await self.admission.ask(self._host.node):
-                    if not self.held:
-                        # A renewal brings the host back into discovery, with the statuses that the
-                        # registry has. So send the present ones first.
-                        await self._registrar.synced(self._ledger.revision, self._renew_s / 2)
-                    await self.renew()
+                    await self._renew_when_synced()
             except RaftregError as error:
                 self._failed(error)
             spent_s = self._clock.monotonic() - started_s
             await asyncio.sleep(max(self._renew_s - spent_s, 0.05 * self._renew_s))
 
-    async def renew(self) -> str:
+    async def _renew_when_synced(self) -> None:
+        """Renew; a lease that has ended begins again only once the registry has the statuses.
+
+        Otherwise the host would return into discovery with those from before its absence.
+        """
+        if not self.held:
+            self._due_revision = self._ledger.revision
+        is_synced = self._ledger.synced >= self._due_revision or await self._registrar.synced(
+            self._due_revision, self._renew_s / 2
+        )
+        await self.renew(revives=is_synced)
+        if not is_synced:
+            self._registrar.retry_now()
+
+    async def renew(self, *, revives: bool = True) -> str:
         """Renew once.
 
         If the registry's digest differs although nothing is in flight, a full sync is started.
+
+        Args:
+            revives: False leaves a lease that has ended as it is.
 
         Returns:
             Response of the registry: "ok", "sync" (it holds something else) or "unknown" (no such
@@ -146,6 +160,8 @@ class LeaseKeeper:
         revision, syncs = self._ledger.revision, self._registrar.syncs_total
         # While a sync is in flight the digests differ anyway, so it is not worth computing.
         claim: dict[str, object] = {"digest": (self._ledger.digest() or "") if quiet else ""}
+        if not revives:
+            claim["revives"] = False
         if self.chaos is not None and (report := self.chaos.report()) is not None:
             claim["chaos"] = report
         asked_s = self._clock.monotonic()

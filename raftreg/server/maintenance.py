@@ -6,8 +6,6 @@ deregisters the hosts of removed servers.
 
 from __future__ import annotations
 
-from raftreg.schema.servers import HTTP_META
-
 import asyncio
 from collections import deque
 from collections.abc import Callable
@@ -30,6 +28,7 @@ from raftreg.model import SERF_HEALTH, SERVER_SERVICE, ConfigEntry, Status
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.schema.config_body import config_entry
 from raftreg.schema.config_files import FiledEntry, read_entries
+from raftreg.schema.servers import HTTP_META
 from raftreg.server.acl.upkeep import AccessUpkeep
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term

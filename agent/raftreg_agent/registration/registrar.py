@@ -8,6 +8,7 @@ the refused row is found. That row is left out, and the others are sent.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from random import Random
 
@@ -79,6 +80,7 @@ class Registrar:
         self._rows_max = ROWS_MAX
         self._rows_last = 0
         self._wake = asyncio.Event()
+        self._retry = asyncio.Event()
         self._soon = False
         self.may_send = asyncio.Event()
         self.may_send.set()
@@ -106,6 +108,10 @@ class Registrar:
     def kick(self) -> None:
         """Start a sync now."""
         self._wake.set()
+
+    def retry_now(self) -> None:
+        """End the wait after a failed sync: the servers answer again."""
+        self._retry.set()
 
     def kick_soon(self) -> None:
         """Start a sync within a second. Outputs that change in that time are sent together."""
@@ -292,7 +298,10 @@ class Registrar:
             self.outage.begins(error.message)
         delay_s = BACKOFF.delay_s(self._failures, self._rng)
         self._failures += 1
-        await asyncio.sleep(delay_s)
+        self._retry.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(delay_s):
+                await self._retry.wait()
 
     def _wake_waiters(self) -> None:
         for waiter, revision in self._waiters.items():

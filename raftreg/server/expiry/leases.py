@@ -253,7 +253,9 @@ class Leases:
         back = [
             node.name
             for node in renewal.nodes
-            if _liveness(state, node.name) is Status.CRITICAL and _is_owner(state, node)
+            if node.revives
+            and _liveness(state, node.name) is Status.CRITICAL
+            and _is_owner(state, node)
         ]
         if not back:
             return

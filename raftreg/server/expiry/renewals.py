@@ -38,6 +38,7 @@ class NodeRenewal(msgspec.Struct, frozen=True):
         ttl_s: Requested term of the lease, in seconds.
         chaos: What the host agrees to; None: to no chaos experiments.
         address: Address of the host; "" from an earlier version.
+        revives: False leaves a critical node as it is: the agent has changes to send first.
     """
 
     name: str
@@ -46,6 +47,7 @@ class NodeRenewal(msgspec.Struct, frozen=True):
     ttl_s: float = 3.0
     chaos: HostReport | None = None
     address: Annotated[str, msgspec.Meta(max_length=ADDRESS_CHARS_MAX)] = ""
+    revives: bool = True
 
 
 class Renewal(msgspec.Struct, frozen=True):

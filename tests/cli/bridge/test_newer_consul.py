@@ -38,7 +38,6 @@ class Consul:
     Attributes:
         hidden: Services that the token may not read.
         says_so: Filtered lists have the header, as since 1.11.
-        is_down: It has no leader.
     """
 
     def __init__(self) -> None:
@@ -48,12 +47,9 @@ class Consul:
         self.index = 100
         self.hidden: set[str] = set()
         self.says_so = True
-        self.is_down = False
 
     async def answer(self, request: web.Request) -> web.Response:
         """Answer any request."""
-        if self.is_down:
-            return web.Response(status=500, text="No cluster leader")
         if request.path == PATH:
             nodes = self.catalog.listed()
             for node in nodes:
