@@ -33,7 +33,7 @@ _ALL: Final[tuple[Bug, ...]] = (
         patch=consensus.forgotten_vote,
         workload="set-keys",
         nemesis="late-starter",
-        kinds=_LOST,
+        kinds=_LOST | {"no-recovery"},
         time_limit_s=25.0,
     ),
     Bug(

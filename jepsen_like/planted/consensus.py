@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
+from itertools import count
 from typing import Any, Final
 
 from pysyncobj.node import Node
@@ -33,6 +34,7 @@ from raftreg.raft.storage.journal import DurableJournal, RecordKind
 #: Number by which the index of a restarted server goes back.
 _BACK: Final = 7
 _HELD_S: Final = 1.0
+_APPENDS_AT_START: Final = 200
 _REPEATED_EVERY: Final = 4
 
 
@@ -42,7 +44,7 @@ def truncation() -> None:
 
     An old append that arrives again then removes acknowledged entries. PySyncObj repeats appends
     under load. Here the leader repeats every fourth append, four appends later, and sends many
-    small ones at a time.
+    small ones at a time. It begins when the cluster has started, so that clients see the effect.
     """
     append_bytes_max, proposals_max, in_flight_max = 2048, 4, 64
 
@@ -51,13 +53,14 @@ def truncation() -> None:
 
     built, sent = ProposalQueue.__init__, EnginePort.send
     recent: dict[str, deque[Message]] = {}
+    appends = count()
 
     def init(self: ProposalQueue, proposer: str, retry_s: float) -> None:
         built(self, proposer, retry_s, in_flight_max)
 
     def send(self: EnginePort, node: Node, message: Message) -> bool:
         done = sent(self, node, message)
-        if message.get("entries"):
+        if message.get("entries") and next(appends) > _APPENDS_AT_START:
             before = recent.setdefault(node.id, deque())
             before.append(dict(message))
             if len(before) > _REPEATED_EVERY:
