@@ -22,7 +22,8 @@ def test_requests_have_the_bytes_of_version_0_2() -> None:
     """A prefix, except for renewals, and maps with these fields. Newer fields are ignored there."""
     renewal = Renewal(nodes=(NodeRenewal("n1"),), sessions=("s",))
     sent = msgspec.msgpack.decode(RENEW.encode(renewal))
-    assert sent == {"nodes": [NODE | {"chaos": None}], "sessions": ["s"]}
+    newer = {"chaos": None, "address": "", "revives": True}
+    assert sent == {"nodes": [NODE | newer], "sessions": ["s"]}
     assert STATUS.encode(None) == b"\xa6status"
     beat = Heartbeat("n1", "c", Status.PASSING)
     assert _HEARTBEAT.encode(beat) == b"external-ttl\n" + _encode(BEAT)
