@@ -147,18 +147,24 @@ class Api:
         return str(body["ID"])
 
     async def dns(
-        self, member: Member, name: str, kind: str = "A", *, tcp: bool = False
+        self,
+        member: Member,
+        name: str,
+        kind: str = "A",
+        *,
+        tcp: bool = False,
+        limit_s: float = _DNS_S_MAX,
     ) -> dns.message.Message:
         """Send a DNS query to a member.
 
         Raises:
-            OSError: There was no response in 2 s.
+            OSError: There was no response in time.
         """
         query = dns.message.make_query(name, kind, use_edns=True)
         api = dns.asyncquery.tcp if tcp else dns.asyncquery.udp
         try:
             # dnspython's own timeout can lose a cancellation on Python 3.11.
-            async with asyncio.timeout(_DNS_S_MAX):
+            async with asyncio.timeout(limit_s):
                 return await api(query, member.address, port=DNS_PORT)
         except dns.exception.DNSException as error:
             raise ConnectionError(f"{member.name}: {error!r}") from error

@@ -36,7 +36,8 @@ class Resolver:
         while self.going_on:
             tcp = not tcp
             try:
-                answer = await self._api.dns(self._agent, name, tcp=tcp)
+                # A missing answer counts, a slow one does not: this process may be the slow one.
+                answer = await self._api.dns(self._agent, name, tcp=tcp, limit_s=30.0)
             except OSError as error:
                 self.wrong.append(repr(error))
                 continue
