@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from raftreg.config import is_loopback
 from raftreg.core.catalog import Catalog
 from raftreg.model import SERVER_SERVICE
 from raftreg.raft.api import ReplicaStatus, Server
@@ -20,7 +21,9 @@ def _listed(server: Server, catalog: Catalog) -> ListedServer:
     row = catalog.service(server.name, SERVER_SERVICE)
     if row is None:
         return ListedServer(server.id)
-    registered = catalog.nodes[row.node].address
+    registered, raft_host = catalog.nodes[row.node].address, server.address.rpartition(":")[0]
+    # The Raft port of a single server may be on loopback while its API is not.
+    is_comparable = is_loopback(raft_host.strip("[]")) == is_loopback(registered)
 
     def present(address: str) -> str:
         """Replace the node's address by the one in the Raft configuration.
@@ -30,9 +33,9 @@ def _listed(server: Server, catalog: Catalog) -> ListedServer:
         """
         scheme, separator, rest = address.rpartition("://")
         host, _, port = rest.rpartition(":")
-        if host.strip("[]") != registered:
+        if host.strip("[]") != registered or not is_comparable:
             return address
-        return f"{scheme}{separator}{server.address.rpartition(':')[0]}:{port}"
+        return f"{scheme}{separator}{raft_host}:{port}"
 
     http, https = (present(row.meta.get(name, "")) for name in (HTTP_META, HTTPS_META))
     return ListedServer(server.id, http, https)

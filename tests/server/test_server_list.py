@@ -19,6 +19,7 @@ from raftreg.server.server_list import listed_servers
         ("10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.2"),  # moved, and not registered anew yet
         ("fd00::1", "[fd00::1]", "[fd00::2]", "[fd00::2]"),
         ("10.0.0.1", "10.0.0.11", "10.0.0.1", "10.0.0.11"),  # its API is on another interface
+        ("10.0.0.1", "10.0.0.1", "127.0.0.1", "10.0.0.1"),
     ],
 )
 def test_a_server_is_listed_at_its_present_address(node, registered, raft, listed):
