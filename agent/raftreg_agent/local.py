@@ -27,20 +27,15 @@ from raftreg.core.catalog import Catalog
 from raftreg.core.results import quoted
 from raftreg.errors import ConfigurationError, NotFound, NotProposed, RaftregError, Rejected
 from raftreg.model import (
-    FORGET_AFTER_META,
-    NODE_MAINTENANCE,
     SERVER_SERVICE,
-    SERVICE_MAINTENANCE_PREFIX,
     Node,
     ServiceInstance,
     Status,
 )
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.node_sync import check_key, service_key
-from raftreg.schema.servers import HTTP_META, HTTPS_META
 from raftreg.schema.service_definition import ServiceDefinition
 from raftreg.tls.reloading import certificate_files
-from raftreg.version import CONSUL_API_VERSION
 from raftreg_agent.alias_checks import AliasChecks
 from raftreg_agent.background_tasks import BackgroundTasks
 from raftreg_agent.certificates import MeshCertificates
@@ -62,6 +57,7 @@ from raftreg_agent.coordinates import (
 )
 from raftreg_agent.lease import LeaseKeeper
 from raftreg_agent.mesh.reports import ReportForwarder
+from raftreg_agent.own_rows import maintenance_check, node_row, server_meta
 from raftreg_agent.problems import Problems
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.persistence import RegistrationPersistence
@@ -75,9 +71,6 @@ from raftreg_agent.server_tls import server_tls
 from raftreg_agent.stopping import begin_stop
 from raftreg_agent.tokens import ProcessTokens
 
-#: Node metadata of an agent that replaces Consul's. A bridge then copies its services to Consul,
-#: although Consul's agent has them, too.
-REPLACES_META = "raftreg-replaces"
 REAP_EVERY_S = 30.0
 #: Longest time that a registration request waits until the catalog has it. Then it succeeds anyway.
 SYNC_WAIT_S = 5.0
@@ -610,43 +603,4 @@ def unknown_id(what: str, asked: str, known: Mapping[str, str]) -> NotFound:
     return NotFound(
         f"Unknown {what} ID {quoted(asked)}. Ensure that the {what} ID is passed, not the {what} "
         f"name.{hint}"
-    )
-
-
-def node_row(settings: AgentSettings, node_id: str) -> Node:
-    """Build the catalog entry of this host."""
-    address = settings.address
-    kind = "ipv6" if ":" in address else "ipv4"
-    places = dict.fromkeys(("lan", "wan"), address)
-    own = {REPLACES_META: "consul"} if settings.replace_consul else {}
-    if settings.forget_after_s is not None:
-        own[FORGET_AFTER_META] = f"{settings.forget_after_s:g}"
-    return Node(
-        name=settings.node,
-        id=node_id,
-        address=address,
-        datacenter=settings.datacenter,
-        tagged_addresses=places | {f"{place}_{kind}": address for place in places},
-        meta={**settings.node_meta, **own, "consul-network-segment": ""},
-    )
-
-
-def server_meta(settings: AgentSettings) -> dict[str, str]:
-    """Build the metadata of the instance that represents this server."""
-    https = {HTTPS_META: settings.public_https} if settings.public_https else {}
-    return {HTTP_META: settings.public_http, **https, "version": CONSUL_API_VERSION}
-
-
-def maintenance_check(service_id: str, reason: str) -> CheckDefinition:
-    """Build the critical check that marks maintenance. No runner probes it."""
-    what = "service" if service_id else "node"
-    return CheckDefinition(
-        check_id=SERVICE_MAINTENANCE_PREFIX + service_id if service_id else NODE_MAINTENANCE,
-        name=f"{what.title()} Maintenance Mode",
-        kind=CheckKind.TTL,
-        service_id=service_id,
-        notes=reason
-        or f"Maintenance mode is enabled for this {what}, but no reason was provided. "
-        "This is a default message.",
-        status=Status.CRITICAL,
     )

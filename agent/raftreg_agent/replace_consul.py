@@ -35,7 +35,8 @@ from raftreg.model import Status
 from raftreg.schema.checks import CheckDefinition, CheckKind, check_definition
 from raftreg.schema.node_sync import check_key, service_key
 from raftreg.schema.service_definition import ServiceDefinition, service_definition
-from raftreg_agent.local import LocalAgent, maintenance_check
+from raftreg_agent.local import LocalAgent
+from raftreg_agent.own_rows import maintenance_check
 from raftreg_agent.registration.state import KnownStatus, LocalService, Source
 from raftreg_agent.registration.store import RowToken, StoredRegistrations
 

@@ -7,7 +7,7 @@ import pytest
 from raftreg.config import AgentSettings
 from raftreg.core.lease import forget_after_s
 from raftreg.model import FORGET_AFTER_META, SERF_HEALTH, Node
-from raftreg_agent.local import node_row
+from raftreg_agent.own_rows import node_row
 from tests.server.conftest import Running
 
 
