@@ -73,9 +73,7 @@ class ReplaceServers(AddressFault):
     hold_s = (0.5, 2.0)
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """Replace each server when the one before votes and is registered, so that agents can
-        learn of it. An operator may remove the old member first.
-        """
+        """Replace each server when the one before votes. An operator may remove it first."""
         if not await self.begin(environment, environment.servers):
             return _SKIPPED
         addresses = _unused(environment, rng)
@@ -88,8 +86,8 @@ class ReplaceServers(AddressFault):
             await environment.move({name: address})
             environment.publish(environment.servers, own_names=False)
             await host.start()
-            registered = await operators.until(partial(_is_registered, environment, host))
-            if not (registered and await operators.whole(environment, [host])):
+            listed = await operators.until(partial(_listed_at, environment, {name: address}))
+            if not (listed and await operators.whole(environment, [host])):
                 break
         agent = environment.agents[0]
         await agent.stop()
@@ -148,10 +146,11 @@ class SwapServers(AddressFault):
             return _SKIPPED
         environment.publish([host for host in environment.servers if host not in pair])
         await _restart(environment, pair, {}, named=True)
-        await operators.until(partial(_listed_by_name, environment, pair))
+        own = {host.name: names.of(host.name) for host in pair}
+        named = await operators.until(partial(_listed_at, environment, own))
         addresses = {pair[0].name: pair[1].address, pair[1].name: pair[0].address}
         await _restart(environment, pair, addresses, named=True)
-        return {"moved": addresses}
+        return {"moved": addresses, "listed_by_name": named}
 
     async def heal(self, environment: Environment) -> Evidence:
         """Bring DNS up to date, and see whether the two find each other. Then they advertise
@@ -202,15 +201,12 @@ async def _responds(environment: Environment, host: Host) -> bool:
     return await environment.ask(host, "/v1/agent/self") is not None
 
 
-async def _is_registered(environment: Environment, host: Host) -> bool:
-    return await operators.registered_at(environment, host.name) == host.address
-
-
-async def _listed_by_name(environment: Environment, hosts: Sequence[Host]) -> bool:
+async def _listed_at(environment: Environment, places: dict[str, str]) -> bool:
+    """Return whether the members, by name, have these addresses or host names."""
     known = await operators.members(environment)
     return all(
-        known.get(host.name, {}).get("Address", "").startswith(names.of(host.name))
-        for host in hosts
+        known.get(name, {}).get("Address", "").startswith(f"{place}:")
+        for name, place in places.items()
     )
 
 

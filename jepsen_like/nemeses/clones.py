@@ -133,7 +133,8 @@ class CloneAgent(Cloning):
 
     async def place(self, environment: Environment, name: str) -> str | None:
         """Return the address of a node in the catalog."""
-        return await operators.registered_at(environment, name)
+        entry = await environment.ask(environment.servers[0], f"/v1/catalog/node/{name}")
+        return entry.get("Node", {}).get("Address") if isinstance(entry, dict) else None
 
 
 class CloneAgentRenamed(CloneAgent):

@@ -58,13 +58,6 @@ async def members(environment: Environment) -> dict[str, dict[str, Any]]:
     return {str(entry["Name"]): entry for entry in servers}
 
 
-async def registered_at(environment: Environment, name: str) -> str | None:
-    """Return the address of a node in the leader's catalog; None without node or leader."""
-    leader = await environment.leader()
-    entry = leader and await environment.ask(leader, f"/v1/catalog/node/{quote(name)}")
-    return entry.get("Node", {}).get("Address") if isinstance(entry, dict) else None
-
-
 async def whole(
     environment: Environment, hosts: Iterable[Host], timeout_s: float = TIMEOUT_S
 ) -> bool:
