@@ -76,9 +76,11 @@ _ALL: Final[tuple[Bug, ...]] = (
         what="a retry takes effect again",
         patch=consensus.repeated_request,
         workload="once",
-        nemesis="loss",
-        kinds=frozenset({"applied-twice", "forked"}),
+        nemesis="kill-leader",
+        kinds=frozenset({"applied-twice", "forked", "phantom"}),
         time_limit_s=22.0,
+        rate=300.0,
+        concurrency=40,
     ),
     Bug(
         name="repeated-entry",
