@@ -61,7 +61,7 @@ async def test_a_host_has_recovered_only_if_it_serves_and_is_found(
 async def test_a_process_that_ignores_sigterm_is_an_anomaly(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is killed, and its log tells the verdict."""
+    """The harness kills the process, and finds the verdict in its log."""
     monkeypatch.setattr(hosts, "STOP_S_MAX", 0.05)
     log = tmp_path / "n1.log"
     command = (sys.executable, "-c", DEAF)
