@@ -66,8 +66,8 @@ def installed(world: WholeWorld) -> Iterator[None]:
 
     real_renew = LeaseKeeper.renew
 
-    async def renew(keeper: LeaseKeeper) -> str:
-        sent_at, word = world.timeline.now, await real_renew(keeper)
+    async def renew(keeper: LeaseKeeper, *, revives: bool = True) -> str:
+        sent_at, word = world.timeline.now, await real_renew(keeper, revives=revives)
         if word != "unknown":  # there is no such host yet, and no lease
             world.witness.invariants.leases.renewed(world.process().name, sent_at, keeper._ttl_s)
         return word

@@ -41,6 +41,7 @@ _TOLD = frozenset(
 _BROKEN = frozenset(
     {
         "server_copied",
+        "background_loop_failed",
         "request_failed",
         "task_failed",
         "transport_fault",
