@@ -10,12 +10,15 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from raftreg.client.api import RegistryClient
 from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
 from raftreg.core import levels
+from raftreg.core.access.records import Mode
 from raftreg.model import ServiceInstance
 from raftreg.schema.service_definition import ServiceDefinition
 from raftreg_agent.admission import NotAdmitted
+from raftreg_agent.lease import RENEW_PATH
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
 from tests.server.access_rig import token, turn_on
@@ -175,3 +178,17 @@ async def test_an_id_from_the_settings_is_never_replaced(eventually: Any) -> Non
             async with running(agent_of(found, node="n2", node_id=node_id)):
                 await eventually(lambda: False)
         assert {name: nodes[name].id for name in nodes.keys() - {"s1"}} == {"n1": node_id}
+
+
+async def test_a_renamed_host_keeps_its_id_in_audit_mode() -> None:
+    """Audit mode refuses nothing, so an agent without a token may replace its former node."""
+    async with (
+        registry(acl=AccessSettings(enabled=True)) as found,
+        RegistryClient([found.address], token="") as client,
+    ):
+        await turn_on(found, Mode.AUDIT)
+        node_id = "11111111-2222-4333-8444-555555555555"
+        former = {"Node": "former", "ID": node_id, "Address": "10.0.0.1"}
+        await client.request("PUT", "/v1/catalog/register", json=former)
+        claim = {"nodes": [{"name": "renamed", "id": node_id}]}
+        assert "id_taken" not in (await client.request("PUT", RENEW_PATH, json=claim)).json()

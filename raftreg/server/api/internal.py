@@ -113,7 +113,7 @@ class Internal(Endpoints):
     def _is_id_taken(self, request: web.Request, claim: NodeRenewal) -> bool:
         """Return whether the id in a renewal is that of a node which the caller may not replace."""
         holder = self._context.machine.state.catalog.node_by_id(claim.id) if claim.id else None
-        return holder is not None and not authorization_of(request).has(
+        return holder is not None and not authorization_of(request).allows(
             Resource.NODE, holder.name, Level.WRITE
         )
 
