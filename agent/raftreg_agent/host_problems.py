@@ -13,14 +13,13 @@ from raftreg.model import SERVER_SERVICE
 from raftreg_agent.host_rights import agent_token_remedy, service_token_remedy
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.problems import Problem
+from raftreg_agent.tokens import DENIALS
 from raftreg_agent.view import CatalogView
 
 #: Age from which a view counts as frozen, and changes as not sent. An election is over sooner.
 LASTING_S: Final = 5.0
 #: Refused rows that are listed; more of them have the same cause.
 ROWS_SHOWN_MAX: Final = 10
-#: How errors of access control begin.
-_DENIALS: Final = ("ACL not found", "Permission denied")
 _NOT_FOUND: Final = "its services are not found"
 _READ_THE_LOG: Final = "The logs of this process and of the servers tell more."
 
@@ -79,13 +78,13 @@ def _not_admitted(local: LocalAgent) -> Problem | None:
 
 def _token_refused(local: LocalAgent, view: CatalogView | None) -> Problem | None:
     reasons = (local.lease.outage.reason, local.registrar.outage.reason, view and view.refusal)
-    reason = next((each for each in reasons if each and each.startswith(_DENIALS)), "")
+    reason = next((each for each in reasons if each and each.startswith(DENIALS)), "")
     if not reason:
         return None
     node = local.node.name
     if not local.tokens.agent:
         fact = f"The agent of {node} has no token, and access control is enforced"
-    elif reason.startswith(_DENIALS[0]):
+    elif reason.startswith(DENIALS[0]):
         fact = f"The token of the agent of {node} does not exist, or has expired"
     else:
         fact = f"The token of the agent of {node} lacks a permission ({_short(reason)})"
@@ -148,7 +147,7 @@ def _refused_rows(local: LocalAgent) -> Iterator[Problem]:
             rows.append((key, reason, state.services.get(service_id)))
     for key, reason, service in rows[:ROWS_SHOWN_MAX]:
         remedy = "Correct its definition, and register it again."
-        if service is not None and reason.startswith(_DENIALS):
+        if service is not None and reason.startswith(DENIALS):
             owner = state.services.get(service.sidecar_of, service)
             remedy = service_token_remedy(owner.row.name)
         fact = f"The registry refuses the {key} ({_short(reason)})."
@@ -177,7 +176,7 @@ def _loopback(local: LocalAgent, view: CatalogView | None) -> Iterator[Problem]:
 
 def _short(reason: str) -> str:
     """Return an error without the words that all denials have."""
-    return reason.removeprefix(f"{_DENIALS[1]}: ").partition(". The anonymous token")[0]
+    return reason.removeprefix(f"{DENIALS[1]}: ").partition(". The anonymous token")[0]
 
 
 def _is_on_network(host: str) -> bool:

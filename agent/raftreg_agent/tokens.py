@@ -28,7 +28,7 @@ POLL_S: Final = 5.0
 #: What can be sent in a header field.
 _SECRET: Final = re.compile(r"[!-~]{1,256}")
 #: How errors of access control begin.
-_DENIALS: Final = ("ACL not found", "Permission denied")
+DENIALS: Final = ("ACL not found", "Permission denied")
 
 log = structlog.get_logger(__name__)
 
@@ -226,7 +226,7 @@ def lacks_permission(error: RaftregError) -> bool:
 
     The check of `Host` refuses requests with the same status.
     """
-    return isinstance(error, Forbidden) and error.message.startswith(_DENIALS)
+    return isinstance(error, Forbidden) and error.message.startswith(DENIALS)
 
 
 def _reason(error: Exception) -> str:
