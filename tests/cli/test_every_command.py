@@ -109,8 +109,12 @@ def test_reading_commands_print_json(raftreg_here: Callable[..., Ran], words: st
 
 
 @pytest.mark.parametrize("name", sorted(set(ASKING) - PATIENT - WITHOUT_DATA))
-def test_without_a_server_every_command_exits_with_8(name: str, tmp_path: Path) -> None:
+def test_without_a_server_every_command_exits_with_8(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The error names the address, and a hint says what to do."""
+    # A pause of this process must not turn the refusal into a timeout.
+    monkeypatch.setattr("raftreg_cli.call.CONNECT_S_MAX", 60.0)
     file = tmp_path / "file.json"
     file.write_text("{}")
     words = name.split()
