@@ -11,11 +11,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, TypeVar
 
 import structlog
 
 RESTART_AFTER_S: Final = 1.0
+
+_T = TypeVar("_T")
 
 _log = structlog.get_logger(__name__)
 
@@ -50,3 +52,16 @@ def logged_errors(name: str, *passed_on: type[Exception]) -> Iterator[None]:
         raise
     except Exception:  # noqa: BLE001 - see the module's docstring
         _log.exception("background_loop_failed", loop=name)
+
+
+async def finish_in_thread(work: Callable[..., _T], *args: object) -> _T:
+    """Call a function in a thread. A cancellation waits until it has returned.
+
+    Use it to write files. With `asyncio.to_thread` the thread would go on beside the next write.
+    """
+    running = asyncio.get_running_loop().run_in_executor(None, work, *args)
+    try:
+        return await asyncio.shield(running)
+    except asyncio.CancelledError:
+        await asyncio.gather(running, return_exceptions=True)
+        raise

@@ -24,7 +24,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from raftreg.background import keep_running
+from raftreg.background import finish_in_thread, keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
@@ -141,7 +141,7 @@ class ConsulAgent:
         for check in self._found.checks:
             token = tokens.get(check_key(check.check_id), "")
             await _logged(self._local.register_check(check, token=token))
-        await asyncio.to_thread(write_durably, self._done, b"")
+        await finish_in_thread(write_durably, self._done, b"")
         log.info("consul_replaced")
 
     async def close(self) -> None:

@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from raftreg.background import finish_in_thread
 from raftreg.clock import Clock
 from raftreg.durable import replacing
 from raftreg.schema.view_frames import content_frames, reset_frame
@@ -101,13 +102,13 @@ class SavedView:
         version = view.version
         try:
             if version == self._saved:
-                await asyncio.to_thread(_write_time, self._path, time)
+                await finish_in_thread(_write_time, self._path, time)
                 self._problem = ""
                 return
             index = view.catalog.index
             frames = content_frames(index, view.catalog, view.config, view.acl)
             parts = chain([reset_frame(index, view.epoch)], frames)
-            self._size_bytes = await asyncio.to_thread(write_file, self._path, time, parts)
+            self._size_bytes = await finish_in_thread(write_file, self._path, time, parts)
             self._saved, self._problem = version, ""
         except (OSError, ValueError) as error:
             if self._problem != str(error):

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from raftreg.background import finish_in_thread
 from raftreg.config.acl import AccessSettings, TokenName
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import hash_secret
@@ -195,7 +196,7 @@ class ProcessTokens:
             if self._kept_in is not None:
                 data = msgspec.json.encode({each.value: value for each, value in tokens.items()})
                 try:
-                    await asyncio.to_thread(write_durably, self._kept_in, data)
+                    await finish_in_thread(write_durably, self._kept_in, data)
                 except OSError as error:
                     raise Rejected(f"token not set: {self._kept_in}: {_reason(error)}") from error
             self._from_api = tokens

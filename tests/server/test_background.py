@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import pkgutil
+import threading
 
 import aiohttp
 import pytest
 
 from raftreg import background
+from raftreg.background import finish_in_thread
 from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings
 from raftreg.config.processes import ExternalCheckSettings
@@ -219,3 +221,24 @@ async def test_a_server_that_can_not_end_leases_stops(loop, monkeypatch):
         monkeypatch.setattr(f"raftreg.server.expiry.{loop}.run", run)
         with pytest.raises(ExceptionGroup, match="TaskGroup"):
             await api.server._run()
+
+
+async def test_a_cancelled_write_ends_before_the_next_one_begins():
+    began, may_end, ended = threading.Event(), threading.Event(), []
+
+    def write():
+        began.set()
+        may_end.wait()
+        ended.append(True)
+
+    async with asyncio.TaskGroup() as tasks:
+        writing = tasks.create_task(finish_in_thread(write))
+        await eventually(began.is_set)
+        writing.cancel()
+        for _ in range(10):
+            await asyncio.sleep(0)
+        still_waits = not writing.done()
+        may_end.set()
+    assert still_waits
+    assert ended
+    assert writing.cancelled()
