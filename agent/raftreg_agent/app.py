@@ -43,6 +43,7 @@ from raftreg_agent.fastpath import agent_router
 from raftreg_agent.host_problems import host_problems
 from raftreg_agent.host_rights import HostRights
 from raftreg_agent.joining import check_server, http_address
+from raftreg_agent.links import Links
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
 from raftreg_agent.metrics import AgentCollector
@@ -72,6 +73,7 @@ class AgentApp:
     Attributes:
         view: Copy of the catalog; discovery and DNS read it.
         local: Services and checks of this host.
+        links: Connections to the servers.
         servers: Finds the servers.
         access: Decides what callers may do.
         proxy: Forwards all other requests to servers.
@@ -83,9 +85,10 @@ class AgentApp:
 
     def __init__(self, settings: AgentSettings, clock: Clock, rng: Random) -> None:
         self.settings = settings
-        # Each kind of request has its own connections: forwarded requests and blocking queries must
-        # not delay syncs and renewals of the lease.
         self._tls = server_tls(settings)
+        self.links = Links(self._tls, clock, rng)
+        # Each kind of request has its own connections within the links: forwarded requests and
+        # blocking queries must not delay syncs and renewals of the lease.
         client = partial(
             RegistryClient,
             settings.join,
@@ -93,6 +96,7 @@ class AgentApp:
             clock=clock,
             rng=rng,
             tls=self._tls,
+            tunnel=self.links,
             may_be_empty=True,
         )
         self._sync_client = client(attempt_timeout_s=ATTEMPT_S)
@@ -113,19 +117,21 @@ class AgentApp:
             rng,
             lease_client=self._lease_client,
             catalog=lambda: self.view.catalog,
+            tunnel=self.links,
         )
         data_dir = Path(settings.data_dir) if settings.data_dir else None
         self.servers = ServerFinder(
             settings.join,
             self._clients,
             self.view,
+            self.links,
             in_contact=lambda: self.view.leader_known and not self.local.lease.failing,
             tls=self._tls,
             data_dir=data_dir,
             clock=clock,
             rng=rng,
         )
-        self.local.servers = lambda: self.servers.urls
+        self.local.servers = lambda: self.servers.ping_targets
         self.proxy_configs = ProxyConfigService(
             self.local,
             Registry(
@@ -262,6 +268,7 @@ class AgentApp:
         Raises:
             ConfigurationError: A definition file can't be used, or the HTTP address is taken.
         """
+        self.links.start(tasks)
         self.servers.load()
         if self._saved is not None:
             self._saved.load()
@@ -359,6 +366,7 @@ class AgentApp:
             await self._saved.save()
         for client in self._clients:
             await client.close()
+        await self.links.close()
         if self._consul is not None:
             await self._consul.close()
 

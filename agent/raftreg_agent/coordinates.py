@@ -22,6 +22,7 @@ import structlog
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer
+from raftreg.client.http import Tunnel
 from raftreg.client.tls import ClientTls
 from raftreg.clock import Clock
 from raftreg.core.catalog import Catalog
@@ -105,9 +106,18 @@ class HttpProber:
         clock: Source of time.
         rng: Source of ids.
         tls: TLS of the connections.
+        tunnel: Carries the connections.
     """
 
-    def __init__(self, node: str, clock: Clock, rng: Random, tls: ClientTls | None = None) -> None:
+    def __init__(
+        self,
+        node: str,
+        clock: Clock,
+        rng: Random,
+        tls: ClientTls | None = None,
+        tunnel: Tunnel | None = None,
+    ) -> None:
+        self._tunnel = tunnel
         self._node = node
         self._tls = tls
         self._clock = clock
@@ -139,6 +149,7 @@ class HttpProber:
                 token="",
                 connections_max=1,
                 tls=self._tls,
+                tunnel=self._tunnel,
                 clock=self._clock,
                 rng=Random(self._rng.random()),
             )

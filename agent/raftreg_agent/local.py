@@ -17,8 +17,9 @@ from typing import Any
 import msgspec
 import structlog
 
-from raftreg.background import keep_running
+from raftreg.background import finish_in_thread, keep_running
 from raftreg.client.api import RegistryClient
+from raftreg.client.http import Tunnel
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
 from raftreg.config.processes import ProcessSettings
@@ -118,6 +119,7 @@ class LocalAgent:
             unknown.
         runners: Runner for each kind of check; None: `default_runners`.
         damping: Settings of flap damping; None: the defaults.
+        tunnel: Carries the pings of servers.
 
     Attributes:
         catalog: See the argument.
@@ -127,7 +129,7 @@ class LocalAgent:
         left: Set when the agent has deregistered this host.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the parts of a process, by name
         self,
         settings: AgentSettings,
         client: RegistryClient,
@@ -138,6 +140,7 @@ class LocalAgent:
         catalog: Callable[[], Catalog] | None = None,
         runners: Mapping[CheckKind, Runner] | None = None,
         damping: Damping | None = None,
+        tunnel: Tunnel | None = None,
     ) -> None:
         self.problems = Problems()
         self.settings = settings
@@ -211,7 +214,7 @@ class LocalAgent:
             settings.node,
             client,
             lambda: self.servers(),  # noqa: PLW0108 (it may be replaced)
-            HttpProber(settings.node, clock, rng, server_tls(settings)),
+            HttpProber(settings.node, clock, rng, server_tls(settings), tunnel),
             clock,
             rng,
         )
@@ -298,7 +301,7 @@ class LocalAgent:
 
     async def _replace_id(self) -> None:
         """Give this host a new id, and register it anew."""
-        node_id = await asyncio.to_thread(self._store.new_node_id, self._rng)
+        node_id = await finish_in_thread(self._store.new_node_id, self._rng)
         self.state.node = msgspec.structs.replace(self.state.node, id=node_id)
         self.registrar.require_full()
 

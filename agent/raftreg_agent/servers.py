@@ -7,6 +7,9 @@ that has got the address, and behind NAT or a load balancer it stays with `join`
 The addresses of `join` are used until all listed servers have answered. While the agent has no
 contact with a leader, it asks all servers again, and then every address of the names in `join`.
 Requests therefore wait neither for DNS nor for servers that have left the cluster.
+
+Each agent has the members in a random order of its own. It uses the first one, its home, keeps a
+link to a second one in reserve, and returns home within minutes after a failure.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from urllib.parse import urlsplit
 import msgspec
 import structlog
 
+from raftreg.background import finish_in_thread
 from raftreg.client.api import RegistryClient
 from raftreg.client.retry import ADDRESSES_MAX, Backoff, base_url
 from raftreg.client.tls import ClientTls
@@ -31,6 +35,7 @@ from raftreg.config import join_host_port
 from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
+from raftreg_agent.links import Links, spread_s
 from raftreg_agent.view import CatalogView
 
 FILE_NAME: Final = "servers.json"
@@ -38,6 +43,10 @@ FILE_NAME: Final = "servers.json"
 LOOK_EVERY_S: Final = 0.5
 #: Time limit for the response of a server, and for that of DNS.
 ASK_S: Final = 2.0
+#: Mean time between two attempts to return to the first member.
+RETURN_EVERY_S: Final = 300.0
+#: Links that stay open when they are idle: the one in use, and one in reserve.
+LINKS_KEPT: Final = 2
 #: Waits between searches without contact, and between questions to servers that have not answered.
 SEARCH_BACKOFF: Final = Backoff(first_s=1.0, max_s=5.0)
 CONFIRM_BACKOFF: Final = Backoff(first_s=1.0, max_s=60.0)
@@ -53,10 +62,11 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class _Saved(msgspec.Struct, frozen=True):
-    """Content of the file: the members, and the `join` under which they were learned."""
+    """Content of the file: the members, the `join` under which they were learned, `spread_s`."""
 
     join: frozenset[str]
     members: tuple[Member, ...]
+    spread_s: int = 0
 
 
 class KnownServers:
@@ -107,6 +117,7 @@ class ServerFinder:
         join: The setting.
         clients: The agent's clients; they were made with `join`.
         view: Has the registry's list.
+        links: Carry the connections of the clients.
         in_contact: Returns whether the agent reaches a cluster with a leader.
         tls: TLS of connections to servers.
         data_dir: Directory for the list; None keeps it in memory only.
@@ -114,11 +125,12 @@ class ServerFinder:
         rng: Source of jitter, and of the order of servers.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the parts of a process, by name
         self,
         join: Sequence[str],
         clients: Sequence[RegistryClient],
         view: CatalogView,
+        links: Links,
         *,
         in_contact: Callable[[], bool],
         tls: ClientTls,
@@ -128,6 +140,9 @@ class ServerFinder:
     ) -> None:
         self._clients = clients
         self._view = view
+        self._links = links
+        self._links_changed = False
+        links.on_change = self._follow_links
         self._in_contact = in_contact
         self._tls = tls
         self._path = None if data_dir is None else data_dir / FILE_NAME
@@ -141,8 +156,15 @@ class ServerFinder:
 
     @property
     def urls(self) -> list[str]:
-        """URLs of the servers that the agent calls."""
-        return self._known.urls()
+        """URLs of the servers that the agent calls, those with a link first."""
+        return sorted(self._known.urls(), key=lambda url: url not in self._links)
+
+    @property
+    def ping_targets(self) -> list[str]:
+        """URLs of the servers to ping. In a large fleet no link is opened for that."""
+        urls = self._known.urls()
+        linked = [url for url in urls if url in self._links]
+        return linked if linked and self._links.pacer.spread_s else urls
 
     @property
     def knows_any(self) -> bool:
@@ -162,6 +184,7 @@ class ServerFinder:
             log.info("saved_servers_ignored", path=str(self._path), reason="join has changed")
             return
         self._saved = saved
+        self._links.pacer.spread_s = saved.spread_s
         # The list may be older than the setting that demands HTTPS.
         members = (Member(each.id, self._usable(each.url, secure=False)) for each in saved.members)
         self._known.learn(members)
@@ -188,21 +211,59 @@ class ServerFinder:
         self._apply()
 
     async def run(self) -> None:
-        """Follow the list, and search for servers while there is no contact, until cancelled."""
+        """Follow the list, keep the links, and search while out of contact, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._return_home())
+            await self._follow()
+
+    async def _follow(self) -> None:
         rounds, due_s, was_in_contact = 0, 0.0, False
         if not self._known.members:  # give the requests to `join` their time first
             due_s = self._clock.monotonic() + ASK_S
         while True:
             in_contact = self._in_contact()
-            if self._learn() or in_contact != was_in_contact:
+            relinked, self._links_changed = self._links_changed and bool(self._known.members), False
+            if self._learn() or relinked or in_contact != was_in_contact:
                 rounds, due_s, was_in_contact = 0, 0.0, in_contact
+            self._tend_links()
             if self._clock.monotonic() >= due_s:
-                await (self._confirm(self._known.unconfirmed) if in_contact else self._search())
+                await (self._confirm(self._to_ask()) if in_contact else self._search())
                 await self._save()
                 backoff = CONFIRM_BACKOFF if in_contact else SEARCH_BACKOFF
                 due_s = self._clock.monotonic() + backoff.delay_s(rounds, self._rng)
                 rounds += 1
             await asyncio.sleep(LOOK_EVERY_S)
+
+    def _tend_links(self) -> None:
+        if hosts := len(self._view.catalog.nodes):
+            self._links.pacer.spread_s = spread_s(hosts)
+        self._links.tend(self.urls[:LINKS_KEPT])
+
+    def _follow_links(self) -> None:
+        self._links_changed = True
+        self._apply()
+
+    def _to_ask(self) -> list[Member]:
+        """Return the members that have not answered yet, and others while a reserve is missing."""
+        known, links = self._known, self._links
+        lacks_reserve = sum(url in links for url in known.urls()) < LINKS_KEPT
+        return [
+            member
+            for member in known.members
+            if member not in known.confirmed or (lacks_reserve and member.url not in links)
+        ]
+
+    async def _return_home(self) -> None:
+        """Prefer the first member now and then, so that a server that is back gets its share."""
+        while True:
+            await asyncio.sleep(RETURN_EVERY_S * (0.5 + self._rng.random()))
+            home = next((each for each in self._known.members if each.url), None)
+            if home is None or not self._in_contact() or not await self._confirm([home]):
+                continue
+            for client in self._clients:
+                client.prefer(home.url)
+            if self._view.address != home.url:
+                self._view.move()
 
     def _learn(self) -> bool:
         """Take the list of the server that feeds the view; return whether it has changed."""
@@ -297,7 +358,7 @@ class ServerFinder:
         """Return the server at a URL; None if nothing answers, or an agent, or an older version."""
         try:
             async with RegistryClient(
-                [url], token="", tls=self._tls, clock=self._clock, rng=self._rng
+                [url], token="", tls=self._tls, tunnel=self._links, clock=self._clock, rng=self._rng
             ) as client:
                 response = await client.request("GET", IDENTITY_PATH, deadline_s=ASK_S, repeat_s=0)
             identity: Identity = response.json(Identity)
@@ -313,16 +374,17 @@ class ServerFinder:
 
     def _apply(self) -> None:
         """Hand the present URLs to the clients."""
+        urls = self.urls
         for client in self._clients:
-            client.use(self._known.urls())
+            client.use(urls)
 
     async def _save(self) -> None:
         """Write the list to disk if it has changed. An error is logged once."""
-        saved = _Saved(self._join, self._known.members)
+        saved = _Saved(self._join, self._known.members, self._links.pacer.spread_s)
         if self._path is None or not saved.members or saved == self._saved:
             return
         try:
-            await asyncio.to_thread(write_durably, self._path, msgspec.json.encode(saved))
+            await finish_in_thread(write_durably, self._path, msgspec.json.encode(saved))
         except OSError as error:
             if not self._save_failed:
                 log.warning("servers_not_saved", path=str(self._path), error=error.strerror)

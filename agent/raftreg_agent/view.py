@@ -134,10 +134,15 @@ class CatalogView:
         self._behind_since_s: float | None = None
         self._probed_at_s = float("-inf")
         self._leader_known = False
+        self._moves = False
 
     def on_access(self, callback: Callable[[], None]) -> None:
         """Add a callback that runs after each change of `acl` or `refusal`."""
         self._on_access.append(callback)
+
+    def move(self) -> None:
+        """Leave the present server at its next beat, for the one that the client prefers."""
+        self._moves = True
 
     def _access_changed(self) -> None:
         for callback in self._on_access:
@@ -198,12 +203,12 @@ class CatalogView:
             self._access_changed()
 
     async def _follow(self) -> None:
-        """Apply the frames of one stream; return when the client no longer has its server.
+        """Apply the frames of one stream; return after `move`, or if its server has gone.
 
         Raises:
             RaftregError: The stream ends or fails.
         """
-        self.servers = ()
+        self.servers, self._moves = (), False
         params: dict[str, ParamValue] = {DECIDES: ""}
         # Earlier versions send no configuration entries or no rows of access control. Then ask the
         # next server for the whole content, with them.
@@ -221,7 +226,7 @@ class CatalogView:
                         f"{stream.address}: invalid frame in the view stream: {error}"
                     ) from error
                 if frame.kind == "beat":
-                    if not self._client.uses(stream.address):
+                    if self._moves or not self._client.uses(stream.address):
                         return
                     await self._leave_if_lagging(frame, stream)
             raise ConnectionLost(f"{stream.address}: the view stream ended")

@@ -15,7 +15,7 @@ from raftreg.client.acl import AclAPI
 from raftreg.client.agent import AgentAPI
 from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
-from raftreg.client.http import TOKEN_HEADER, Dial, HttpTransport
+from raftreg.client.http import TOKEN_HEADER, Dial, HttpTransport, Tunnel
 from raftreg.client.kv import KVAPI
 from raftreg.client.lock import Lock, LockOptions
 from raftreg.client.prepared_queries import QueryAPI
@@ -52,6 +52,7 @@ class RegistryClient(Requester):
         session: An aiohttp session to use; it is not closed.
         dial: Returns a connected socket, for a server in this process. None: connect to the
             addresses.
+        tunnel: Carries the connections, for an agent. None: each is a TCP connection.
         may_be_empty: Accept an empty list of addresses. Requests wait until `add` is called.
 
     Raises:
@@ -73,6 +74,7 @@ class RegistryClient(Requester):
         rng: Random | None = None,
         session: aiohttp.ClientSession | None = None,
         dial: Dial | None = None,
+        tunnel: Tunnel | None = None,
         may_be_empty: bool = False,
     ) -> None:
         rng = rng or SystemRandom()
@@ -86,6 +88,7 @@ class RegistryClient(Requester):
                 tls=secured,
                 session=session,
                 dial=dial,
+                tunnel=tunnel,
             ),
             pool=AddressPool(
                 addresses,

@@ -14,8 +14,9 @@ import os
 import socket
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from functools import partial
 from ssl import SSLContext
-from typing import Any
+from typing import Any, Protocol
 
 import aiohttp
 import msgspec
@@ -105,7 +106,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         return URL(f"{target}?{self.query}" if self.query else target, encoded=True)
 
 
-def _keepalive_socket(info: tuple[Any, ...]) -> socket.socket:
+def keepalive_socket(info: tuple[Any, ...]) -> socket.socket:
     """Create a socket that detects a dead host within seconds, also while a query blocks."""
     family, kind, protocol, *_ = info
     sock = socket.socket(family, kind, protocol)
@@ -176,6 +177,60 @@ class DialConnector(aiohttp.BaseConnector):
         return protocol
 
 
+class Tunnel(Protocol):
+    """Carries the connections of several clients over few TCP connections."""
+
+    async def open(
+        self, url: str, factory: Callable[[], asyncio.Protocol]
+    ) -> asyncio.Protocol | None:
+        """Open a connection to a server, and return its protocol.
+
+        Returns:
+            None if the client has to connect to this server itself.
+
+        Raises:
+            OSError: The server can't be reached.
+        """
+        ...
+
+    def failed(self, url: str) -> None:
+        """Note that the client could not connect to a server itself."""
+        ...
+
+
+class _TunnelConnector(aiohttp.TCPConnector):
+    """Connector of aiohttp that prefers a tunnel.
+
+    Args:
+        tunnel: The tunnel.
+        options: Arguments of `aiohttp.TCPConnector`.
+    """
+
+    def __init__(self, tunnel: Tunnel, **options: Any) -> None:
+        super().__init__(**options)
+        self._tunnel = tunnel
+
+    async def _create_connection(
+        self,
+        req: aiohttp.ClientRequest,
+        traces: list[Any],
+        timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109 - aiohttp's signature
+    ) -> Any:
+        url = f"{req.url.scheme}://{req.url.raw_authority}"
+        try:
+            async with asyncio.timeout(timeout.sock_connect):
+                protocol = await self._tunnel.open(url, self._factory)
+        except TimeoutError:
+            raise
+        except OSError as error:
+            raise aiohttp.ClientConnectorError(req.connection_key, error) from error
+        try:
+            return protocol or await super()._create_connection(req, traces, timeout)
+        except OSError:
+            self._tunnel.failed(url)
+            raise
+
+
 class HttpTransport:
     """Connections of a client to its servers.
 
@@ -185,6 +240,7 @@ class HttpTransport:
         tls: Certificates for https addresses.
         session: A session to use for TCP; `close` leaves it open. None: create sessions.
         dial: Opens all connections; None: they go to the address in the URL.
+        tunnel: Carries the TCP connections, where it can.
     """
 
     def __init__(
@@ -195,12 +251,14 @@ class HttpTransport:
         tls: ClientTls,
         session: aiohttp.ClientSession | None,
         dial: Dial | None = None,
+        tunnel: Tunnel | None = None,
     ) -> None:
         self._connect_timeout_s = connect_timeout_s
         self._connections_max = connections_max
         self._tls = tls
         self._given = session
         self._dial = dial
+        self._tunnel = tunnel
         #: By path of the Unix socket (None: TCP), and whether connections are reused.
         self._sessions: dict[tuple[str | None, bool], aiohttp.ClientSession] = {}
         self._forks = forks()
@@ -252,10 +310,12 @@ class HttpTransport:
                 self._dial, limit=self._connections_max, force_close=force_close
             )
         elif path is None:
-            connector = aiohttp.TCPConnector(
+            tunnel = self._tunnel
+            new = aiohttp.TCPConnector if tunnel is None else partial(_TunnelConnector, tunnel)
+            connector = new(
                 limit=self._connections_max,
                 force_close=force_close,
-                socket_factory=_keepalive_socket,
+                socket_factory=keepalive_socket,
             )
         else:
             connector = aiohttp.UnixConnector(

@@ -257,6 +257,10 @@ class Requester:
         """Replace the headers, with the token, that all later requests have."""
         self._headers = headers
 
+    def prefer(self, address: str) -> None:
+        """Try this server (a URL as in `Response.address`) first, until it fails."""
+        self._pool.succeeded(address)
+
     def distrust(self, address: str) -> None:
         """Try this server (a URL as in `Response.address`) after the others for a while."""
         self._pool.failed(address, self.clock.monotonic())

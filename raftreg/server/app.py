@@ -26,6 +26,7 @@ from raftreg.http.fastpath.listener import HttpListener, http_listener
 from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.http.middleware import answer_errors
+from raftreg.http.overload import OverloadSigns
 from raftreg.http.reads.delta_queries import catalog_follower
 from raftreg.http.reads.delta_streams import DeltaStreams, Followed
 from raftreg.http.reads.discovery import discovery_routes
@@ -117,6 +118,7 @@ class RegistryServer:
         access_reports: Denials of the cluster, and agents without access control.
         hub: Wakes blocking queries.
         metrics: Registry for the metrics of the whole process.
+        overload: Signs that this server is overloaded.
         queries: Executes prepared queries.
         quota: Quota of the store.
         port: The HTTP port, once started. The settings may ask for any free port.
@@ -142,6 +144,7 @@ class RegistryServer:
         self.metrics = CollectorRegistry()
         self.port = settings.http_port
         self.meter = HttpMeter()
+        self.overload = OverloadSigns(clock.monotonic)
         leader = LeaderChannel(replica)
         self.leases = Leases(
             replica,
@@ -245,6 +248,7 @@ class RegistryServer:
                 settings.http.write_timeout_s,
             ),
             leader=leader,
+            overload=self.overload,
             renewals=RenewalQueue(leader),
             feed=ViewFeed(machine, self.hub, self._maintenance.epoch),
             streams=DeltaStreams(
@@ -297,7 +301,7 @@ class RegistryServer:
             self._extra_endpoints,
         )
         self._http = http_listener(
-            settings, self.application(), router, self.meter, self._clock.monotonic
+            settings, self.application(), router, self.meter, self._clock.monotonic, self.overload
         )
         await self._http.setup()
         try:

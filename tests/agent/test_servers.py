@@ -16,9 +16,11 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.retry import Backoff
 from raftreg.client.tls import TlsOptions, client_tls
 from raftreg.clock import SystemClock
+from raftreg.core.catalog import Catalog
 from raftreg.model import Status
 from raftreg.schema.servers import HTTP_META, IDENTITY_PATH, ListedServer
 from raftreg_agent import servers
+from raftreg_agent.links import Links
 from raftreg_agent.servers import FILE_NAME, ServerFinder
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
@@ -91,11 +93,12 @@ async def finding(join, data_dir=None, *, tls=False):
         RegistryClient(join, tls=secured, may_be_empty=True) as client,
         asyncio.TaskGroup() as tasks,
     ):
-        rig = SimpleNamespace(address="", servers=(), client=client)
+        rig = SimpleNamespace(address="", servers=(), catalog=Catalog(), client=client)
         rig.finder = ServerFinder(
             join,
             [client],
             rig,
+            Links(secured, SystemClock(), Random(1)),
             in_contact=lambda: bool(rig.address),
             tls=secured,
             data_dir=data_dir,

@@ -31,6 +31,7 @@ from raftreg.http.fastpath.head import (
     read_line,
 )
 from raftreg.http.fastpath.router import BODY_BYTES_MAX, FastRoute, FastRouter, HeaderCache
+from raftreg.http.link import asks_for_link
 
 #: Bytes that may wait behind a request in progress before reading pauses. The largest request that
 #: must be complete before it is answered has to fit.
@@ -75,6 +76,10 @@ class ConnectionOwner(Protocol):
         """Remove a connection that was closed."""
         ...
 
+    def upgrade(self, connection: Connection, transport: asyncio.Transport) -> bool:
+        """Turn a connection into a link (`raftreg.http.link`); return False if it can't be one."""
+        ...
+
 
 class Connection(asyncio.Protocol):
     """A connection of a client, and the `Caller` of fast routes.
@@ -108,6 +113,7 @@ class Connection(asyncio.Protocol):
         "client",
         "gzip",
         "idle_since_s",
+        "is_stream",
         "on_gone",
         "progressed",
         "token",
@@ -133,6 +139,7 @@ class Connection(asyncio.Protocol):
         self._closing = False
         self.busy = False
         self.client = ""  # address; set by the owner
+        self.is_stream = False  # of a link; set by the owner
         self.gzip = False
         self.token = _NO_TOKEN
         self.body = b""
@@ -386,7 +393,8 @@ class Connection(asyncio.Protocol):
         assert self._headers is not None
         fields = self._headers.read(data[line_end:size])
         if fields is None:
-            self._hand_over()
+            if size < len(data) or not self._upgrade(data):
+                self._hand_over()
             return False
         route = self._owner.router.route(line) if self._may_use_fast_path(fields) else None
         if route is not None:
@@ -402,6 +410,16 @@ class Connection(asyncio.Protocol):
             return False
         self._body_left_bytes = fields.length_bytes
         self._aiohttp_protocol().data_received(self._take(size))
+        return True
+
+    def _upgrade(self, head: bytes) -> bool:
+        """Give the transport to a link if the request asks for one; return whether it was done."""
+        transport = self._transport
+        if transport is None or self._aiohttp is not None or not asks_for_link(head):
+            return False
+        if not self._owner.upgrade(self, transport):
+            return False
+        self._transport, self._buffer = None, b""
         return True
 
     def _may_use_fast_path(self, fields: HeaderFields) -> bool:

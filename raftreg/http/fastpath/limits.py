@@ -11,6 +11,8 @@ from raftreg.http.reply import TEXT, head_bytes
 
 #: Lower bound of the default limit, for processes that may open very few files.
 _DESCRIPTORS_MIN: Final = 32
+#: The limit for the streams of all links is this multiple of the limit for connections.
+STREAMS_PER_CONNECTION: Final = 8
 #: Time for the client to read the response. Closing a socket with unread data resets the
 #: connection, and the client would lose the response.
 LINGER_S: Final = 1.0
@@ -22,11 +24,14 @@ class ConnectionLimits:
     Args:
         settings: The limits. Those that are 0 follow from `descriptors`.
         descriptors: Number of files that the process may have open.
+        streams: Count the streams of links, which need no descriptor.
     """
 
-    def __init__(self, settings: HttpLimits, descriptors: int) -> None:
+    def __init__(self, settings: HttpLimits, descriptors: int, *, streams: bool = False) -> None:
         self.total_max = settings.connections_max or max(descriptors // 2, _DESCRIPTORS_MIN)
         self.client_max = settings.connections_per_client_max or max(self.total_max * 3 // 4, 1)
+        if streams:
+            self.total_max *= STREAMS_PER_CONNECTION
         self._total = 0
         self._by_client: dict[str, int] = {}
 

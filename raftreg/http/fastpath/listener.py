@@ -26,9 +26,11 @@ from raftreg.http.edge import ConnectionKind, Edge, connection_kind, edge_of
 from raftreg.http.fastpath.connection import Connection
 from raftreg.http.fastpath.https import HttpsConnection
 from raftreg.http.fastpath.limits import ConnectionLimits, RefusedConnection, last_response
+from raftreg.http.fastpath.links import AcceptedLinks
 from raftreg.http.fastpath.router import FastRouter, HeaderCache
 from raftreg.http.fastpath.unix_socket import open_unix_socket, remove_unix_socket
 from raftreg.http.middleware import RequestMeter
+from raftreg.http.overload import OverloadSigns
 from raftreg.listening import AppRunner, stop_accepting
 from raftreg.tls.reloading import certificate_files
 
@@ -67,6 +69,7 @@ def http_listener(
     router: FastRouter,
     meter: RequestMeter,
     now: Callable[[], float],
+    overload: OverloadSigns | None = None,
 ) -> HttpListener:
     """Make the listener of a process.
 
@@ -76,6 +79,7 @@ def http_listener(
         router: Router of the fast path; not used if `http.fast_path` is off.
         meter: Counts responses that no route gives.
         now: Returns monotonic seconds.
+        overload: See `HttpListener`.
 
     Raises:
         ConfigurationError: A certificate file can't be used.
@@ -91,6 +95,7 @@ def http_listener(
         edge=edge_of(settings, meter, now),
         addresses=settings,
         tls=certificate_files(settings).incoming if secure else None,
+        overload=overload,
     )
 
 
@@ -106,15 +111,17 @@ class HttpListener:
         edge: Checks requests before they are routed. None accepts all of them.
         addresses: Addresses and ports to listen on. A port of 0 takes any free one.
         tls: Returns the TLS context for a new connection. None: no HTTPS.
+        overload: Signs of overload of a server. None on an agent, which accepts no links.
 
     Attributes:
         router: Router of the fast path.
         fast_path: False if all requests are left to aiohttp.
         port, https_port: Ports of the listener once it listens; -1 without one.
+        links: The links of agents.
         server: aiohttp's low-level server; available after `setup`.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the parts of a process, by name
         self,
         app: web.Application,
         router: FastRouter | None,
@@ -125,6 +132,7 @@ class HttpListener:
         edge: Edge | None = None,
         addresses: ProcessSettings | None = None,
         tls: Callable[[], ssl.SSLContext] | None = None,
+        overload: OverloadSigns | None = None,
     ) -> None:
         self.router = router or FastRouter(())
         self.now = now
@@ -137,6 +145,9 @@ class HttpListener:
         self._addresses = addresses or ProcessSettings()
         self._tls = tls
         self._limits = ConnectionLimits(self._settings, descriptor_limit())
+        self._stream_limits = ConnectionLimits(self._settings, descriptor_limit(), streams=True)
+        self._overload = overload
+        self.links = AcceptedLinks(self._new_stream, self._limits.release)
         #: One cache for each kind of connection, since the accepted hosts differ.
         self._heads = {
             kind: HeaderCache(partial(self._accepts_host, kind=kind)) for kind in ConnectionKind
@@ -268,6 +279,7 @@ class HttpListener:
         await self._runner.cleanup()
         for connection in list(self._connections):
             connection.abort()
+        self.links.close()
         for handshake in list(self._handshakes):
             handshake.abort()
         for refused in list(self._refused):
@@ -303,22 +315,40 @@ class HttpListener:
 
     def opened(self, connection: Connection, transport: asyncio.Transport) -> HeaderCache | None:
         """Register a connection, or refuse it above the limits; see `ConnectionOwner.opened`."""
-        client = _client_of(transport)
-        reason = self._limits.admit(client)
-        if reason:
-            self._log_refusal(reason)
-            # `not_proposed` makes clients of raftreg try another server. Consul uses this status.
-            self.dismiss(transport, last_response(429, reason, "not_proposed"))
-            return None
-        connection.client = client
+        if not connection.is_stream:
+            connection.client = _client_of(transport)
+            if reason := self._limits.admit(connection.client):
+                self._log_refusal(reason)
+                # `not_proposed` makes our clients try another server. Consul uses this status.
+                self.dismiss(transport, last_response(429, reason, "not_proposed"))
+                return None
         self._connections.add(connection)
         return self._heads[connection_kind(transport)]
 
     def closed(self, connection: Connection) -> None:
         """Remove a connection that was closed."""
         self._connections.discard(connection)
-        self._limits.release(connection.client)
+        (self._stream_limits if connection.is_stream else self._limits).release(connection.client)
         self._drained.set()
+
+    def upgrade(self, connection: Connection, transport: asyncio.Transport) -> bool:
+        """Turn a connection into a link, which counts as one; see `ConnectionOwner.upgrade`."""
+        if self._overload is None or connection.is_stream:
+            return False
+        self._connections.discard(connection)
+        self.links.add(transport, connection.client, self.now())
+        return True
+
+    def _new_stream(self, client: str) -> Connection | None:
+        """Return the connection for a link's new stream; None above the limits, or at the end."""
+        if not self._listeners:
+            return None
+        if reason := self._stream_limits.admit(client):
+            self._log_refusal(reason)
+            return None
+        connection = Connection(self)
+        connection.client, connection.is_stream = client, True
+        return connection
 
     # -- methods of `HandshakeOwner` -----------------------------------------------------------
 
@@ -363,6 +393,7 @@ class HttpListener:
         now_s = self.now()
         for connection in list(self._connections):
             connection.sweep(now_s, self._keepalive_s)
+        self.links.sweep(now_s, self._keepalive_s)
 
     def _accepts_host(self, host: str, kind: ConnectionKind) -> bool:
         return self._edge is None or self._edge.accepts_host(host, kind)

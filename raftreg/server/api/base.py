@@ -20,6 +20,7 @@ from raftreg.errors import TooLarge
 from raftreg.http.access import UNCHECKED, Authorization, authorization_of
 from raftreg.http.authorizer import Authorizer, WaitingCaller
 from raftreg.http.middleware import UNTIMED
+from raftreg.http.overload import OverloadSigns
 from raftreg.http.params import DEFAULT_READ, Query, ReadOptions, uncached
 from raftreg.http.problems import check_datacenter
 from raftreg.http.reads.delta_streams import DeltaStreams
@@ -57,6 +58,7 @@ class Context:
     writes: Writes
     shared_keys: SharedKeyRequests
     leader: LeaderChannel
+    overload: OverloadSigns
     renewals: RenewalQueue
     feed: ViewFeed
     streams: DeltaStreams

@@ -1,0 +1,64 @@
+"""The links that agents have opened to a server (`raftreg.http.link`)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from raftreg.http.link import SWITCHED, Link
+
+
+@dataclass(slots=True)
+class _Known:
+    """The client of a link, and the link's last progress."""
+
+    client: str
+    idle_since_s: float
+    received_total: int = 0
+
+
+class AcceptedLinks:
+    """Keeps the links of a listener, and closes those that are idle.
+
+    Args:
+        new_stream: Returns the protocol of a client's new stream, or None to refuse it.
+        on_closed: Called with the client's address when a link is closed.
+    """
+
+    def __init__(
+        self,
+        new_stream: Callable[[str], asyncio.Protocol | None],
+        on_closed: Callable[[str], None],
+    ) -> None:
+        self._new_stream = new_stream
+        self._on_closed = on_closed
+        self._links: dict[Link, _Known] = {}
+
+    def __len__(self) -> int:
+        return len(self._links)
+
+    def add(self, transport: asyncio.Transport, client: str, now_s: float) -> None:
+        """Answer the request for a link, and take over its connection."""
+        transport.write(SWITCHED)
+        self._links[Link(transport, self._closed, self._accept)] = _Known(client, now_s)
+
+    def sweep(self, now_s: float, keepalive_s: float) -> None:
+        """Close the links that have had no stream, and have received nothing, for `keepalive_s`."""
+        for link, known in self._links.items():
+            if link.streams or link.received_total != known.received_total:
+                known.received_total, known.idle_since_s = link.received_total, now_s
+            elif now_s - known.idle_since_s >= keepalive_s:
+                link.transport.abort()
+
+    def close(self) -> None:
+        """Close all links at once."""
+        for link in self._links:
+            transport = link.transport
+            (transport.abort if transport.get_write_buffer_size() else transport.close)()
+
+    def _accept(self, link: Link) -> asyncio.Protocol | None:
+        return self._new_stream(self._links[link].client)
+
+    def _closed(self, link: Link) -> None:
+        self._on_closed(self._links.pop(link).client)

@@ -1,0 +1,34 @@
+"""Signs that a server is overloaded, so that it may have missed renewals of healthy hosts."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+#: A sign counts for this time.
+SIGN_S: Final = 3.0
+#: An event loop that is this late, or a connection that waits this long, is a sign.
+LATE_S: Final = 0.25
+
+
+class OverloadSigns:
+    """The last sign of overload of this process.
+
+    Args:
+        now: Returns monotonic seconds.
+    """
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        self._now = now
+        self._reason = ""
+        self._until_s = -math.inf
+
+    def report(self, reason: str) -> None:
+        """Record a sign, such as "its event loop is late"."""
+        self._reason, self._until_s = reason, self._now() + SIGN_S
+
+    @property
+    def reason(self) -> str:
+        """The last sign if it still counts; "" otherwise."""
+        return self._reason if self._now() < self._until_s else ""
