@@ -8,7 +8,7 @@ import pytest
 from raftreg.errors import InvalidRequest, NotFound, NotProposed
 from raftreg.model import Status
 from raftreg.server.expiry.external_ttl import _HEARTBEAT, Heartbeat
-from raftreg.server.expiry.renewals import RENEW, NodeRenewal, Renewal
+from raftreg.server.expiry.renewals import RENEW, Batch, NodeRenewal
 from raftreg.server.leader_channel import STATUS, LeaderRequest, Refusable
 from tests.server.conftest import Running
 from tests.server.test_call_records import NO_TRAFFIC
@@ -20,10 +20,11 @@ BEAT = {"node": "n1", "check_id": "c", "status": "passing", "output": ""}
 
 def test_requests_have_the_bytes_of_version_0_2() -> None:
     """A prefix, except for renewals, and maps with these fields. Newer fields are ignored there."""
-    renewal = Renewal(nodes=(NodeRenewal("n1"),), sessions=("s",))
+    renewal = Batch(nodes=(NodeRenewal("n1"),), sessions=("s",))
     sent = msgspec.msgpack.decode(RENEW.encode(renewal))
     newer = {"chaos": None, "address": "", "revives": True}
-    assert sent == {"nodes": [NODE | newer], "sessions": ["s"]}
+    sender = {"server": "", "overload": "", "repeats": False}
+    assert sent == {"nodes": [NODE | newer], "sessions": ["s"]} | sender
     assert STATUS.encode(None) == b"\xa6status"
     beat = Heartbeat("n1", "c", Status.PASSING)
     assert _HEARTBEAT.encode(beat) == b"external-ttl\n" + _encode(BEAT)

@@ -27,6 +27,7 @@ from raftreg.core.lease import LeaseTable, forget_after_s
 from raftreg.core.state import State
 from raftreg.core.twins import Twins, TwinWatch
 from raftreg.errors import NoLeader, RaftregError, UnknownOutcome
+from raftreg.http.overload import OverloadSigns
 from raftreg.model import SERF_HEALTH, Session, Status
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.expiry.renewals import LeaseStatus, NodeRenewal, Renewal, RenewalResponse
@@ -53,6 +54,7 @@ class Leases:
         reap_after_s: Seconds after which a node that stays critical is deregistered, unless its
             metadata name another time.
         session_ttl_multiplier: Number of TTLs after which a session without renewal ends.
+        overload: Signs that this server is overloaded.
 
     Attributes:
         timer: Sleeps until the next expiry.
@@ -68,7 +70,9 @@ class Leases:
         node_ttl_s: float,
         reap_after_s: float,
         session_ttl_multiplier: float,
+        overload: OverloadSigns | None = None,
     ) -> None:
+        self.overload = overload or OverloadSigns(clock.monotonic)
         self._replica = replica
         self._machine = machine
         self._clock = clock

@@ -1,21 +1,23 @@
 """Batches lease renewals on their way to the leader.
 
 At most `REQUESTS_MAX` requests are in flight; renewals that arrive meanwhile form the next one,
-like the group commit of a log. So the leader gets few large requests from any number of nodes, an
-idle server adds no delay, and a request that waits for a pending expiry does not hold up the
-others.
+like the group commit of a log. So an idle server adds no delay. Each request costs a round of Raft
+messages, so a server that many hosts renew at sends only one every `BATCH_EVERY_S`.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from typing import Annotated, Final, Literal
 
 import msgspec
+import structlog
 
 from raftreg.core.twins import Twins
-from raftreg.errors import NotProposed, RaftregError
+from raftreg.errors import NoLeader, NotProposed, RaftregError
+from raftreg.http.overload import OverloadSigns
 from raftreg.mesh.chaos.orders import HostReport, Order
 from raftreg.server.leader_channel import LeaderChannel, LeaderRequest
 
@@ -23,9 +25,14 @@ BATCH_MAX = 2_000  #: renewals in one request to the leader
 WAITING_MAX = 50_000
 RESPONSE_TIMEOUT_S = 2.0  #: less than an agent waits, so that it gets the leader's error
 REQUESTS_MAX = 4
+BUSY_PER_S = 100  #: renewals of nodes above which batches are paced
+BATCH_EVERY_S = 0.05
+CALLBACKS_PER_TURN = 200
 ADDRESS_CHARS_MAX = 1024
 
 LeaseStatus = Literal["ok", "sync", "unknown"]
+
+_log = structlog.get_logger("raftreg.server.renewals")
 
 
 class NodeRenewal(msgspec.Struct, frozen=True):
@@ -51,13 +58,27 @@ class NodeRenewal(msgspec.Struct, frozen=True):
 
 
 class Renewal(msgspec.Struct, frozen=True):
-    """A batch of renewals, of nodes and of sessions by their ids."""
+    """Renewals of nodes, and of sessions by their ids."""
 
     nodes: tuple[NodeRenewal, ...] = ()
     sessions: tuple[str, ...] = ()
 
     def __len__(self) -> int:
         return len(self.nodes) + len(self.sessions)
+
+
+class Batch(Renewal, frozen=True):
+    """The renewals that a server passes on to the leader.
+
+    Attributes:
+        server: Name of that server.
+        overload: Its present sign of overload; "" for none.
+        repeats: It understands `RenewalResponse.undecided`; False from an earlier version.
+    """
+
+    server: str = ""
+    overload: str = ""
+    repeats: bool = False
 
 
 class RenewalResponse(msgspec.Struct, frozen=True):
@@ -70,6 +91,8 @@ class RenewalResponse(msgspec.Struct, frozen=True):
         index: Registry index of the leader.
         orders: Faults that hosts must carry out now, by name of the node. Missing: none.
         twins: Nodes whose lease is renewed from two addresses, by name.
+        undecided: Nodes and sessions without a result, since their expiry or revival is being
+            replicated. `RenewalQueue` repeats their renewals.
     """
 
     nodes: dict[str, LeaseStatus] = {}
@@ -77,11 +100,14 @@ class RenewalResponse(msgspec.Struct, frozen=True):
     index: int = 0
     orders: dict[str, tuple[Order, ...]] = {}
     twins: dict[str, Twins] = {}
+    undecided: frozenset[str] = frozenset()
 
 
-RENEW: Final = LeaderRequest(b"", Renewal, RenewalResponse)
+RENEW: Final = LeaderRequest(b"", Batch, RenewalResponse)
 
-_Waiting = tuple[Renewal, asyncio.Future[RenewalResponse]]
+Done = Callable[[RenewalResponse | RaftregError], None]
+#: A renewal, its callback, and the loop's time at which it is overdue.
+_Waiting = tuple[Renewal, Done, float]
 
 
 class RenewalQueue:
@@ -89,13 +115,37 @@ class RenewalQueue:
 
     Args:
         leader: Sends the requests.
+        overload: Signs of this server, which the leader learns with each batch.
+        server: Name of this server.
     """
 
-    def __init__(self, leader: LeaderChannel) -> None:
+    def __init__(
+        self, leader: LeaderChannel, overload: OverloadSigns | None = None, server: str = ""
+    ) -> None:
         self._leader = leader
+        self._overload = overload
+        self._server = server
         self._waiting: deque[_Waiting] = deque()
         self._waiting_count = 0
         self._wake = asyncio.Event()
+        #: Renewals of nodes that were sent since a time of the loop, at most a second ago.
+        self._sent, self._sent_since_s = 0, float("-inf")
+        self._busy_until_s = float("-inf")
+
+    def submit(self, renewal: Renewal, done: Done) -> None:
+        """Renew leases, without a task or a future.
+
+        Args:
+            renewal: The leases.
+            done: Called once, in a later turn of the loop, with the response or the error of
+                `renew`. The response may cover other leases as well.
+
+        Raises:
+            NotProposed: Too many renewals wait already; `done` is not called.
+        """
+        if self._waiting_count + len(renewal) > WAITING_MAX:
+            raise NotProposed("too many renewals are waiting: try again later")
+        self._add((renewal, done, asyncio.get_running_loop().time() + RESPONSE_TIMEOUT_S))
 
     async def renew(self, renewal: Renewal) -> RenewalResponse:
         """Renew leases. The response may cover other leases as well.
@@ -104,13 +154,14 @@ class RenewalQueue:
             NoLeader: The leader did not confirm it; repeating is safe.
             NotProposed: Too many renewals wait already.
         """
-        if self._waiting_count + len(renewal) > WAITING_MAX:
-            raise NotProposed("too many renewals are waiting: try again later")
-        response: asyncio.Future[RenewalResponse] = asyncio.get_running_loop().create_future()
-        self._waiting.append((renewal, response))
-        self._waiting_count += len(renewal)
-        self._wake.set()
-        return await response
+        future: asyncio.Future[RenewalResponse | RaftregError]
+        future = asyncio.get_running_loop().create_future()
+        self.submit(renewal, lambda result: None if future.done() else future.set_result(result))
+        result = await future
+        if isinstance(result, RaftregError):
+            # A batch shares its error, whose traceback would grow with each caller.
+            raise result.with_traceback(None)
+        return result
 
     async def run(self, tasks: asyncio.TaskGroup) -> None:
         """Send batches until cancelled.
@@ -119,46 +170,87 @@ class RenewalQueue:
             tasks: Runs the requests in flight.
         """
         slots = asyncio.Semaphore(REQUESTS_MAX)
-        try:
-            while True:
-                self._wake.clear()
-                if not self._waiting:
-                    await self._wake.wait()
-                await slots.acquire()
-                sending = tasks.create_task(self._send(self._take()), name="renewals")
-                sending.add_done_callback(lambda _: slots.release())
-        finally:
-            for _, response in self._waiting:
-                response.cancel()
-            self._waiting.clear()
+        while True:
+            self._wake.clear()
+            if not self._waiting:
+                await self._wake.wait()
+            await slots.acquire()
+            now_s = asyncio.get_running_loop().time()
+            batch, overdue = self._take(now_s)
+            if overdue:
+                tasks.create_task(self._answer(overdue, NoLeader()), name="overdue renewals")
+            sending = tasks.create_task(self._send(batch), name="renewals")
+            sending.add_done_callback(lambda _: slots.release())
+            if self._is_busy(batch, now_s) and self._waiting_count < BATCH_MAX:
+                await asyncio.sleep(BATCH_EVERY_S)
 
-    def _take(self) -> list[_Waiting]:
-        """Remove the next batch from the queue, without renewals whose client has gone."""
+    def _add(self, waiting: _Waiting) -> None:
+        self._waiting.append(waiting)
+        self._waiting_count += len(waiting[0])
+        self._wake.set()
+
+    def _take(self, now_s: float) -> tuple[list[_Waiting], list[_Waiting]]:
+        """Remove the next batch from the queue, and the overdue renewals in front of it."""
         batch: list[_Waiting] = []
+        overdue: list[_Waiting] = []
         count = 0
-        while self._waiting and (not batch or count < BATCH_MAX):
-            renewal, response = self._waiting.popleft()
-            self._waiting_count -= len(renewal)
-            if not response.done():  # otherwise the client has gone
-                batch.append((renewal, response))
-                count += len(renewal)
-        return batch
+        while self._waiting and count < BATCH_MAX:
+            renewal, _, overdue_s = waiting = self._waiting.popleft()
+            size = len(renewal)
+            self._waiting_count -= size
+            if overdue_s < now_s:
+                overdue.append(waiting)
+            else:
+                batch.append(waiting)
+                count += size
+        return batch, overdue
+
+    def _is_busy(self, batch: list[_Waiting], now_s: float) -> bool:
+        """Count a batch, and return whether more than `BUSY_PER_S` hosts renew here.
+
+        Sessions don't count: one client that renews in a loop must not be slowed down.
+        """
+        if now_s - self._sent_since_s >= 1.0:
+            self._sent, self._sent_since_s = 0, now_s
+        self._sent += sum(len(renewal.nodes) for renewal, _, _ in batch)
+        if self._sent > BUSY_PER_S:
+            self._busy_until_s = self._sent_since_s + 2.0
+        return now_s < self._busy_until_s
 
     async def _send(self, batch: list[_Waiting]) -> None:
         """Send a batch, and pass the response or the error to all that wait for it."""
         if not batch:
             return
-        request = Renewal(
-            nodes=tuple(node for renewal, _ in batch for node in renewal.nodes),
-            sessions=tuple(session for renewal, _ in batch for session in renewal.sessions),
+        request = Batch(
+            nodes=tuple([node for renewal, _, _ in batch for node in renewal.nodes]),
+            sessions=tuple([session for renewal, _, _ in batch for session in renewal.sessions]),
+            server=self._server,
+            overload="" if self._overload is None else self._overload.reason,
+            repeats=True,
         )
+        result: RenewalResponse | RaftregError
         try:
-            answer = await self._leader.send(RENEW, request, timeout_s=RESPONSE_TIMEOUT_S)
+            result = await self._leader.send(RENEW, request, timeout_s=RESPONSE_TIMEOUT_S)
         except RaftregError as error:
-            for _, response in batch:
-                if not response.done():
-                    response.set_exception(error)
-            return
-        for _, response in batch:
-            if not response.done():
-                response.set_result(answer)
+            result = error
+        await self._answer(batch, result)
+
+    async def _answer(self, batch: list[_Waiting], result: RenewalResponse | RaftregError) -> None:
+        """Call the callbacks, some in each turn of the loop. Undecided renewals wait again."""
+        undecided = result.undecided if isinstance(result, RenewalResponse) else None
+        for number, waiting in enumerate(batch, 1):
+            renewal, done, _ = waiting
+            if undecided and _names_any(renewal, undecided):
+                self._add(waiting)
+                continue
+            try:
+                done(result)
+            except Exception:  # noqa: BLE001 - the other renewals must get their response
+                _log.exception("renewal_not_answered")
+            if number % CALLBACKS_PER_TURN == 0:
+                await asyncio.sleep(0)
+
+
+def _names_any(renewal: Renewal, leases: frozenset[str]) -> bool:
+    """Return whether a renewal is for one of these nodes or sessions."""
+    return not leases.isdisjoint((*(node.name for node in renewal.nodes), *renewal.sessions))
