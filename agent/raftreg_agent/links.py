@@ -23,7 +23,7 @@ from raftreg.client.http import keepalive_socket
 from raftreg.client.tls import ClientTls
 from raftreg.clock import Clock
 from raftreg.errors import RaftregError
-from raftreg.http.link import ALIVE, Factory, Link, upgrade_request
+from raftreg.http.link import ALIVE, ALIVE_EVERY_S, Factory, Link, upgrade_request
 from raftreg.tls.transport import TlsChannel, TlsTransport
 
 #: Time limit for the TCP connection, and for the whole dial: a busy server queues handshakes.
@@ -35,7 +35,6 @@ STALLED_S: Final = 0.9
 SERVED_S: Final = 1.5
 #: A server without links, or behind a proxy that passes none, is asked again after this time.
 WITHOUT_LINK_S: Final = 60.0
-ALIVE_EVERY_S: Final = 20.0
 #: A link that the agent does not keep is closed after this time without a stream.
 UNUSED_S: Final = 45.0
 #: Up to this number of hosts, agents dial whenever they like.

@@ -224,8 +224,10 @@ class _TunnelConnector(aiohttp.TCPConnector):
             raise
         except OSError as error:
             raise aiohttp.ClientConnectorError(req.connection_key, error) from error
+        if protocol is not None:
+            return protocol
         try:
-            return protocol or await super()._create_connection(req, traces, timeout)
+            return await super()._create_connection(req, traces, timeout)
         except OSError:
             self._tunnel.failed(url)
             raise

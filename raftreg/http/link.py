@@ -33,6 +33,7 @@ UPGRADE_FIELDS: Final = f"Connection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n".encode
 SWITCHED: Final = b"HTTP/1.1 101 Switching Protocols\r\n" + UPGRADE_FIELDS + b"\r\n"
 
 OPEN, ACCEPT, DATA, CREDIT, CLOSE, ALIVE = range(1, 7)
+ALIVE_EVERY_S: Final = 20.0
 HEAD: Final = struct.Struct(">BII")
 PAYLOAD_BYTES_MAX: Final = 64 * 1024
 WINDOW_BYTES: Final = 256 * 1024

@@ -5,8 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Final
 
-from raftreg.http.link import SWITCHED, Link
+from raftreg.http.link import ALIVE_EVERY_S, SWITCHED, Link
+
+#: The agent of a link that is silent for this long has gone.
+SILENT_S: Final = 3.5 * ALIVE_EVERY_S
 
 
 @dataclass(slots=True)
@@ -44,11 +48,11 @@ class AcceptedLinks:
         self._links[Link(transport, self._closed, self._accept)] = _Known(client, now_s)
 
     def sweep(self, now_s: float, keepalive_s: float) -> None:
-        """Close the links that have had no stream, and have received nothing, for `keepalive_s`."""
+        """Close the links that have received nothing for `keepalive_s`, and for `SILENT_S`."""
         for link, known in self._links.items():
-            if link.streams or link.received_total != known.received_total:
+            if link.received_total != known.received_total:
                 known.received_total, known.idle_since_s = link.received_total, now_s
-            elif now_s - known.idle_since_s >= keepalive_s:
+            elif now_s - known.idle_since_s >= max(keepalive_s, SILENT_S):
                 link.transport.abort()
 
     def close(self) -> None:
