@@ -153,6 +153,11 @@ class Links:
         """Begin to dial. Before that, and after `close`, requests get connections of their own."""
         self._tasks = tasks
 
+    @property
+    def count(self) -> int:
+        """Number of open links."""
+        return len(self._open)
+
     def __contains__(self, url: str) -> bool:
         """Return whether there is a link to a server that is not stalled."""
         known = self._open.get(url)

@@ -9,6 +9,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from raftreg_agent.external import ExternalChecks
+from raftreg_agent.links import Links
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.proxy import ServerProxy
 from raftreg_agent.view import CatalogView
@@ -47,14 +48,20 @@ class AgentCollector(Collector):
         local: Services and checks of this host.
         view: Copy of the catalog; None inside a server.
         proxy: Forwards requests to servers; None inside a server.
+        links: Connections to servers; None inside a server.
     """
 
     def __init__(
-        self, local: LocalAgent, view: CatalogView | None = None, proxy: ServerProxy | None = None
+        self,
+        local: LocalAgent,
+        view: CatalogView | None = None,
+        proxy: ServerProxy | None = None,
+        links: Links | None = None,
     ) -> None:
         self._local = local
         self._view = view
         self._proxy = proxy
+        self._links = links
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metric families."""
@@ -64,6 +71,9 @@ class AgentCollector(Collector):
             yield from _view(self._view)
         if self._proxy is not None:
             yield _gauge("proxied_watches", "Blocking queries held at servers", self._proxy.watches)
+        if self._links is not None:
+            yield _gauge("links", "Open links to servers", self._links.count)
+            yield _counter("link_dials", "Attempts to open a link", self._links.dials_total)
 
     def _registration(self) -> Iterator[Metric]:
         state = self._local.state
