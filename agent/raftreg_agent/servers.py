@@ -123,6 +123,9 @@ class ServerFinder:
         data_dir: Directory for the list; None keeps it in memory only.
         clock: Source of time.
         rng: Source of jitter, and of the order of servers.
+
+    Attributes:
+        due_s: Monotonic time at which `look` next asks servers, unless something changes before.
     """
 
     def __init__(  # noqa: PLR0913 - the parts of a process, by name
@@ -152,6 +155,10 @@ class ServerFinder:
         self._known = KnownServers(self._shuffled(self._join))
         self._saved: _Saved | None = None
         self._save_failed = False
+        self._was_in_contact = False
+        self._rounds = 0  # of questions since the last change
+        self.due_s = clock.monotonic() + ASK_S  # the requests to `join` get their time first
+        self._return_s = self._next_return_s()
         self._lookups: dict[str, asyncio.Future[list[str]]] = {}
 
     @property
@@ -188,6 +195,7 @@ class ServerFinder:
         # The list may be older than the setting that demands HTTPS.
         members = (Member(each.id, self._usable(each.url, secure=False)) for each in saved.members)
         self._known.learn(members)
+        self.due_s = 0.0
 
     def add(self, address: str) -> None:
         """Use a server that was just seen to answer, as if it were in `join`."""
@@ -211,28 +219,30 @@ class ServerFinder:
         self._apply()
 
     async def run(self) -> None:
-        """Follow the list, keep the links, and search while out of contact, until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._return_home())
-            await self._follow()
-
-    async def _follow(self) -> None:
-        rounds, due_s, was_in_contact = 0, 0.0, False
-        if not self._known.members:  # give the requests to `join` their time first
-            due_s = self._clock.monotonic() + ASK_S
+        """Call `look` every `LOOK_EVERY_S` until cancelled."""
         while True:
-            in_contact = self._in_contact()
-            relinked, self._links_changed = self._links_changed and bool(self._known.members), False
-            if self._learn() or relinked or in_contact != was_in_contact:
-                rounds, due_s, was_in_contact = 0, 0.0, in_contact
-            self._tend_links()
-            if self._clock.monotonic() >= due_s:
-                await (self._confirm(self._to_ask()) if in_contact else self._search())
-                await self._save()
-                backoff = CONFIRM_BACKOFF if in_contact else SEARCH_BACKOFF
-                due_s = self._clock.monotonic() + backoff.delay_s(rounds, self._rng)
-                rounds += 1
+            await self.look()
             await asyncio.sleep(LOOK_EVERY_S)
+
+    async def look(self) -> None:
+        """Follow the list and keep the links. Search for servers if there is no contact."""
+        in_contact = self._in_contact()
+        relinked, self._links_changed = self._links_changed and bool(self._known.members), False
+        if self._learn() or relinked or in_contact != self._was_in_contact:
+            self._rounds, self.due_s, self._was_in_contact = 0, 0.0, in_contact
+        self._tend_links()
+        if self._clock.monotonic() >= self.due_s:
+            await (self._confirm(self._to_ask()) if in_contact else self._search())
+            await self._save()
+            backoff = CONFIRM_BACKOFF if in_contact else SEARCH_BACKOFF
+            self.due_s = self._clock.monotonic() + backoff.delay_s(self._rounds, self._rng)
+            self._rounds += 1
+        elif in_contact and self._clock.monotonic() >= self._return_s:
+            self._return_s = self._next_return_s()
+            await self._return_home()
+
+    def _next_return_s(self) -> float:
+        return self._clock.monotonic() + RETURN_EVERY_S * (0.5 + self._rng.random())
 
     def _tend_links(self) -> None:
         if hosts := len(self._view.catalog.nodes):
@@ -254,16 +264,14 @@ class ServerFinder:
         ]
 
     async def _return_home(self) -> None:
-        """Prefer the first member now and then, so that a server that is back gets its share."""
-        while True:
-            await asyncio.sleep(RETURN_EVERY_S * (0.5 + self._rng.random()))
-            home = next((each for each in self._known.members if each.url), None)
-            if home is None or not self._in_contact() or not await self._confirm([home]):
-                continue
-            for client in self._clients:
-                client.prefer(home.url)
-            if self._view.address != home.url:
-                self._view.move()
+        """Prefer the first member if it has a leader, so that a server that is back gets agents."""
+        home = next((each for each in self._known.members if each.url), None)
+        if home is None or not await self._confirm([home]):
+            return
+        for client in self._clients:
+            client.prefer(home.url)
+        if self._view.address != home.url:
+            self._view.move()
 
     def _learn(self) -> bool:
         """Take the list of the server that feeds the view; return whether it has changed."""

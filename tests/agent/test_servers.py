@@ -230,3 +230,25 @@ async def test_only_members_of_the_raft_configuration_are_listed():
         async with running(agent_of(found)) as app:
             await eventually(lambda: app.view.servers)
             assert app.view.servers == (ListedServer("s1", found.address),)
+
+
+async def test_an_agent_returns_to_its_first_server_when_that_has_a_leader(server, monkeypatch):
+    monkeypatch.setattr(servers, "RETURN_EVERY_S", 0.02)
+    members = [await server(name) for name in "abc"]
+    async with finding([members[0].url]) as rig:
+        moves = []
+        rig.move = lambda: moves.append(rig.client.last_good)
+        await feed(rig, members[0], *members)
+        home = next(each for each in members if each.url == rig.finder.urls[0])
+        other = next(each for each in members if each is not home)
+        home.knows_leader, asked = False, home.asked
+        await eventually(lambda: home.asked > asked + 3)
+        rig.address = other.url
+        rig.client.prefer(other.url)
+        moves.clear()
+        asked = home.asked
+        await eventually(lambda: home.asked > asked + 6)
+        assert not moves
+        home.knows_leader = True
+        await eventually(lambda: moves)
+        assert moves[0] == home.url
