@@ -49,6 +49,10 @@ RESTORED_AFTER_S = 1.0
 #: behind, the registry was restored from an older snapshot, and the view follows.
 BEHIND_MAX_S = 10.0
 BACKOFF = Backoff(first_s=0.05, max_s=1.0)
+#: After frames of this size the view pauses. The pause is long enough for several turns of the
+#: event loop, which a renewal needs.
+SLICE_BYTES = 32 * 1024
+PAUSE_S = 0.001
 
 log = structlog.get_logger(__name__)
 
@@ -135,6 +139,7 @@ class CatalogView:
         self._probed_at_s = float("-inf")
         self._leader_known = False
         self._moves = False
+        self._taken_bytes = 0  # since the last pause
 
     def on_access(self, callback: Callable[[], None]) -> None:
         """Add a callback that runs after each change of `acl` or `refusal`."""
@@ -229,7 +234,15 @@ class CatalogView:
                     if self._moves or not self._client.uses(stream.address):
                         return
                     await self._leave_if_lagging(frame, stream)
+                await self._pause_after(len(data))
             raise ConnectionLost(f"{stream.address}: the view stream ended")
+
+    async def _pause_after(self, size_bytes: int) -> None:
+        """Count a frame that was applied, and let other tasks run after each `SLICE_BYTES`."""
+        self._taken_bytes += size_bytes
+        if self._taken_bytes >= SLICE_BYTES:
+            self._taken_bytes = 0
+            await asyncio.sleep(PAUSE_S)
 
     def _take(self, frame: Frame, address: str) -> None:
         """Apply a frame.
@@ -333,6 +346,30 @@ class CatalogView:
             raise
         self._replace_content()
         self._fresh_at_s = self._clock.monotonic() - age_s
+
+    async def restore_in_slices(self, frames: Iterable[bytes | memoryview], age_s: float) -> None:
+        """Use a saved content until a server sends a newer one. Other tasks run meanwhile.
+
+        Start `run` only afterwards, so that it resumes from this content. Nothing of the content
+        counts before the end, not even the tables of access control. The view becomes `ready`
+        `RESTORED_AFTER_S` after the start of `run`, unless a server feeds it before.
+
+        Args:
+            frames: A `reset` frame and all frames after it, without their lengths.
+            age_s: Seconds since the content was known to be current.
+
+        Raises:
+            msgspec.DecodeError: A frame is invalid. The view is unchanged.
+        """
+        fresh_at_s = self._clock.monotonic() - age_s
+        try:
+            for data in frames:
+                self._take(_frames.decode(data), "")
+                await self._pause_after(len(data))
+            self._replace_content()
+        finally:
+            self._building = None
+        self._fresh_at_s = fresh_at_s
 
     def _refuse_older(self, frame: Frame, address: str) -> None:
         """Leave a server that is behind this view: clients must not see older content.
