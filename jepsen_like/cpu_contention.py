@@ -21,6 +21,8 @@ FREE: Final = "free"
 #: Largest share of its time that a process may wait for a processor.
 SHARE_MAX: Final = 0.5
 _INTERVAL_S: Final = 1.0
+#: A longer time between two checks shows that the machine stood still, which no process counts.
+_PASSED_S_MAX: Final = 2.0
 #: Checks in a row without a waiting process after which the shortage is over.
 _CALM_CHECKS: Final = 3
 _HARNESS: Final = "harness"
@@ -64,6 +66,8 @@ class CpuContention:
             for pid, waited in waited_ns.items()
             if pid in before and waited - before[pid] > SHARE_MAX * passed_ns
         }
+        if before and passed_ns > _PASSED_S_MAX * _NS:
+            late[_HARNESS] = round(passed_ns / _NS - _INTERVAL_S, 2)
         if late and self._calm >= _CALM_CHECKS:
             self._recorder.note(BUSY, {"waited_s": late, "of_s": round(passed_ns / _NS, 2)})
         self._calm = 0 if late else self._calm + 1

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from jepsen_like.checkers.liveness import LIVENESS, check_liveness
 from jepsen_like.checkers.verdict import Anomaly, Checker, Valid, Verdict
 from jepsen_like.cpu_contention import BUSY, FREE
 from jepsen_like.environment.api import CLONE
@@ -53,6 +54,7 @@ def decide(folder: Folder, run: Run, checker: Checker) -> Results:
         _judge(run.workload, checker, events),
         crashes(events, folder.logs, run.hosts),
         recovery(events),
+        *([_judge(LIVENESS, check_liveness, events)] if run.agents else []),
         nemesis(run.nemesis, injections),
         *_harness(events),
     ]

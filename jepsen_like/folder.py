@@ -17,6 +17,7 @@ Events of the nemesis (process -1) in the history:
     not-ready  value {"waited_s": s, "missing": [names]}: these servers did not
     busy       value {"waited_s": {host: s}, "of_s": s}: processes wait for a processor
     free       they no longer wait
+    liveness   the hosts with an agent that the registry counts as alive (`checkers.liveness`)
     died       value {"host": name}: a process ended, and no fault had ended it
     broken     value {"what": where, "error": text}: an error of the harness itself
     interrupted  value {"signal": name}: a signal ended the run early
@@ -121,7 +122,8 @@ class Results(msgspec.Struct, frozen=True, kw_only=True):
         valid: FALSE when any verdict is FALSE; else UNKNOWN when any is; else TRUE.
         why: Reason for the verdict, in a sentence.
         verdicts: Of the workload's checker ("register", …), of the processes and their logs
-            ("crash"), of recovery ("recovery") and of the nemesis ("nemesis").
+            ("crash"), of recovery ("recovery"), of the agents' leases ("liveness") and of the
+            nemesis ("nemesis").
         operations: Invocations of clients.
         acknowledged, failed, unknown: Invocations by outcome; without completion: unknown.
         by_f: The same three counts and "all", for each kind of operation.

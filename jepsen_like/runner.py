@@ -19,6 +19,7 @@ from jepsen_like.environment.api import Environment
 from jepsen_like.folder import Folder
 from jepsen_like.generator import child
 from jepsen_like.interrupt import Interrupt
+from jepsen_like.liveness import LivenessWatch
 from jepsen_like.load import Load
 from jepsen_like.nemeses.combination import FaultSelector
 from jepsen_like.nemeses.schedule import Nemesis
@@ -80,11 +81,14 @@ class Runner:
         loop = asyncio.get_running_loop()
         start_s = loop.time()
         self._recorder = Recorder(folder.history, lambda: int((loop.time() - start_s) * 1e9))
+        servers = tuple(host.name for host in environment.servers)
+        agents = tuple(host.name for host in environment.agents)
+        self._liveness = LivenessWatch(client, servers, agents, self._recorder)
         self._load = Load(
             workload=plan.workload,
             client=client,
-            servers=tuple(host.name for host in environment.servers),
-            agents=tuple(host.name for host in environment.agents),
+            servers=servers,
+            agents=agents,
             recorder=self._recorder,
             seed=plan.seed,
             concurrency=plan.concurrency,
@@ -107,9 +111,12 @@ class Runner:
         with self._recorder:
             async with self._beside(self._recorder.flush_often(), self._progress.show()):
                 if await self._setup():
-                    async with self._beside(CpuContention(self._recorder).watch(self._environment)):
+                    contention = CpuContention(self._recorder).watch(self._environment)
+                    async with self._beside(contention, self._liveness.watch()):
                         await self._under_faults()
-                        await self._finish()
+                        is_ready = await self._finish()
+                    if is_ready:
+                        await self._liveness.read(last=True)
                 self._phase("stop")
             self._interrupt.noticed = lambda _: None
 
@@ -137,12 +144,17 @@ class Runner:
             async with asyncio.timeout(self._plan.time_limit_s):
                 await self._interrupt.event.wait()
 
-    async def _finish(self) -> None:
-        """Wait until the healed cluster is ready, then invoke the final operations."""
+    async def _finish(self) -> bool:
+        """Wait until the healed cluster is ready, then invoke the final operations.
+
+        Returns:
+            False if it did not get ready, or after a signal.
+        """
         if not await self._ready() or self._interrupt.event.is_set():
-            return
+            return False
         self._phase("final")
         await self._unless_interrupted(self._load.finish(self._recorder.process_max + 1))
+        return not self._interrupt.event.is_set()
 
     async def _ready(self) -> bool:
         """Wait until every server and agent works; return False after `READY_S_MAX` or a signal."""

@@ -194,11 +194,9 @@ class PartitionOneWay(Cut):
 
     async def plan(self, environment: Environment, rng: Random) -> tuple[Rules, dict[str, Any]]:
         """Choose the server and the direction."""
-        leader = await environment.leader() if rng.random() < 0.5 else None
-        names = _servers(environment)
-        one = leader.name if leader is not None else rng.choice(names)
+        one = await _often_the_leader(environment, rng)
         outward = rng.random() < 0.5
-        others = [name for name in names if name != one]
+        others = [name for name in _servers(environment) if name != one]
         pairs = [(one, other) if outward else (other, one) for other in others]
         side = "it can't send" if outward else "it can't receive"
         return dict.fromkeys(pairs, CUT), {"server": one, "cut": side}
@@ -235,6 +233,38 @@ class PartitionAgents(Cut):
         agents = [host.name for host in environment.agents]
         servers = [host.name for host in (*environment.servers, *environment.spares)]
         return between(agents, servers), {"sides": [agents, servers]}
+
+
+class PartitionHost(Cut):
+    """An agent is cut off from all servers, in one direction or both, for up to 15 s."""
+
+    name = "partition-host"
+    agents = 1
+    hold_s = (1.0, 15.0)
+
+    async def plan(self, environment: Environment, rng: Random) -> tuple[Rules, dict[str, Any]]:
+        """Choose the agent and the direction."""
+        agent = rng.choice(environment.agents).name
+        servers = [host.name for host in (*environment.servers, *environment.spares)]
+        rules, lost = _any_direction(agent, servers, rng)
+        return rules, {"sides": [[agent], servers], "lost": lost}
+
+
+class PartitionServer(Cut):
+    """A server, often the leader, is cut off from all hosts, in one direction or both."""
+
+    name = "partition-server"
+    agents = 3
+    hold_s = (1.0, 15.0)
+
+    async def plan(self, environment: Environment, rng: Random) -> tuple[Rules, dict[str, Any]]:
+        """Choose the server and the direction. Unlike a killed server, it closes no connection."""
+        if len(environment.servers) == 1:
+            return {}, {"skipped": "the agents would have no server left"}
+        one = await _often_the_leader(environment, rng)
+        hosts = (*environment.servers, *environment.spares, *environment.agents)
+        rules, lost = _any_direction(one, [host.name for host in hosts if host.name != one], rng)
+        return rules, {"server": one, "lost": lost}
 
 
 class PartitionServices(Cut):
@@ -340,6 +370,8 @@ FAULTS: Final[tuple[type[Fault], ...]] = (
     PartitionOneWay,
     PartitionFlapping,
     PartitionAgents,
+    PartitionHost,
+    PartitionServer,
     PartitionServices,
     Loss,
     Delay,
@@ -357,6 +389,18 @@ def _network(environment: Environment) -> Network:
 
 def _servers(environment: Environment) -> list[str]:
     return [host.name for host in environment.servers]
+
+
+async def _often_the_leader(environment: Environment, rng: Random) -> str:
+    leader = await environment.leader() if rng.random() < 0.5 else None
+    return leader.name if leader is not None else rng.choice(_servers(environment))
+
+
+def _any_direction(one: str, others: Sequence[str], rng: Random) -> tuple[Rules, str]:
+    """Return rules that drop the packets from a host, to it, or both; and a word for the choice."""
+    sent = {(one, other): CUT for other in others}
+    received = {(other, one): CUT for other in others}
+    return rng.choice([(sent, "sent"), (received, "received"), (sent | received, "all")])
 
 
 def _shuffled(names: Sequence[str], rng: Random) -> list[str]:

@@ -1,8 +1,14 @@
-"""Bugs of hosts: how they find each other, and how they tell a copy from its original."""
+"""Bugs of hosts: how they find each other, keep their leases, and tell a copy from its original."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
+from jepsen_like.checkers.liveness import LEASE_S
 from jepsen_like.planted.bug import replace
+from raftreg.client.requester import Requester
+from raftreg.client.retry import AddressPool
+from raftreg.core.lease import LeaseTable
 from raftreg.core.twins import TwinWatch
 from raftreg.raft.copies import Copies
 from raftreg.raft.network import names
@@ -34,3 +40,19 @@ def unnoticed_copy() -> None:
 def unnoticed_twin() -> None:
     """Let every agent that has the name and the id of a node renew its lease."""
     replace(TwinWatch, "observe", lambda *_: None)
+
+
+def unrestarted_terms() -> None:
+    """Let a new leader count the terms of leases from a time before its election."""
+    real = LeaseTable.promote
+
+    def promote(self: LeaseTable, ttls_s: Mapping[str, float], now: float) -> None:
+        real(self, ttls_s, now - LEASE_S)
+
+    replace(LeaseTable, "promote", promote)
+
+
+def kept_server() -> None:
+    """Let an agent stay with the server that answered last, even if that server is silent."""
+    replace(AddressPool, "failed", lambda *_, **__: None)
+    replace(Requester, "_attempt_s", lambda *_, **__: 60.0)

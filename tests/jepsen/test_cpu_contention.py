@@ -22,7 +22,7 @@ RUN = Run(
     rate=10,
     concurrency=2,
     nodes=3,
-    agents=1,
+    agents=0,
     seed=1,
     started="2026-01-01T00:00:00+00:00",
 )
@@ -68,3 +68,16 @@ def test_late_calls_on_a_busy_machine_are_unknown(tmp_path: Path) -> None:
 def test_a_repeated_post_is_always_an_anomaly(tmp_path: Path) -> None:
     """A busy machine is no excuse for it."""
     assert _decided(tmp_path / "run", "POST", 2, busy=True) is Valid.FALSE
+
+
+def test_a_machine_that_stood_still_is_busy(tmp_path: Path) -> None:
+    """No process has waited for a processor then, but the check itself comes late."""
+    path = tmp_path / "history.jsonl"
+    times_s = [5]
+    with Recorder(path, lambda: times_s[-1] * S) as recorder:
+        cpu_contention = CpuContention(recorder)
+        for now_s in (5, 6, 10):
+            times_s.append(now_s)
+            cpu_contention.compare({7: "n1"}, {7: 0})
+    (event,) = history.read(path)
+    assert (event.f, event.value) == (BUSY, {"waited_s": {"harness": 3.0}, "of_s": 4.0})

@@ -197,6 +197,18 @@ async def test_sides_of_the_partitions(seed: int) -> None:
     assert len(stage.network.rules) == 10
 
 
+@given(seed=st.integers(0, 999))
+async def test_one_host_is_cut_off_in_any_direction(seed: int) -> None:
+    """An agent loses all servers, and a server all other hosts; other links stay."""
+    stage = scene(3)
+    for fault, others in ((network.PartitionHost(), 3), (network.PartitionServer(), 4)):
+        done = await fault.inject(stage, Random(seed))
+        one = done.get("server") or done["sides"][0][0]
+        ends = [pair.index(one) for pair in stage.network.rules]
+        lost = {"sent": [0], "received": [1], "all": [0, 1]}[done["lost"]]
+        assert sorted(ends) == sorted(lost * others)
+
+
 async def test_without_a_leader_no_leader_is_isolated() -> None:
     """The fault is not proved, and its facts say that there was no leader."""
     stage, fault = scene(leader=None), network.PartitionLeader()

@@ -178,7 +178,7 @@ def test_no_round_begins_when_no_time_is_left() -> None:
 
 def test_mixed_injects_every_fault_and_only_compatible_pairs() -> None:
     """A long run has all faults, and no two at once that undo each other."""
-    drawn = fault_selector("mixed", FAULTS, {}, Random(3), agents=2, mesh=True)
+    drawn = fault_selector("mixed", FAULTS, {}, Random(3), agents=3, mesh=True)
     seen: set[str] = set()
     for _ in range(len(FAULTS) * 2):
         faults = drawn.next()
