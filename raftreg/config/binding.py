@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import socket
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack, closing
 from typing import Final
 
 import structlog
@@ -62,12 +64,31 @@ async def listen_on_all(
 
 
 async def listen_tcp(
-    protocol: Callable[[], asyncio.Protocol], host: str, port: int, backlog: int
+    protocol: Callable[[], asyncio.Protocol],
+    host: str,
+    port: int,
+    backlog: int,
+    *,
+    start_serving: bool = True,
 ) -> asyncio.Server:
     """Open a TCP port on one address or name. Raises `OSError` if that is not possible."""
     loop = asyncio.get_running_loop()
-    listener = await loop.create_server(protocol, host, port, backlog=backlog, reuse_address=True)
+    listener = await loop.create_server(
+        protocol, host, port, backlog=backlog, reuse_address=True, start_serving=start_serving
+    )
     if not listener.sockets:  # the loop skips an IP family that the kernel does not have
         listener.close()
         raise OSError(errno.EAFNOSUPPORT, "no socket")
     return listener
+
+
+async def listening_sockets(host: str, port: int, backlog: int) -> list[socket.socket]:
+    """Do the same for a caller that accepts connections itself. The sockets are non-blocking."""
+    bound = await listen_tcp(asyncio.Protocol, host, port, backlog, start_serving=False)
+    with closing(bound), ExitStack() as on_failure:
+        sockets = [on_failure.enter_context(each.dup()) for each in bound.sockets]
+        for sock in sockets:
+            sock.setblocking(False)
+            sock.listen(backlog)
+        on_failure.pop_all()
+    return sockets

@@ -37,6 +37,9 @@ def server_context(cert_file: str, key_file: str, client_ca_file: str = "") -> s
     _load_pair(context, cert_file, key_file)
     if client_ca_file:
         context.verify_mode = ssl.CERT_REQUIRED
+        # A session ticket contains the client's certificate, and costs a quarter of a handshake.
+        # Agents resume no sessions.
+        context.num_tickets = 0
         _load_authorities(context, client_ca_file, "")
     return context
 

@@ -1,7 +1,7 @@
 """Limit for the file descriptors of this process.
 
 Log segments, snapshots and connections to peers need descriptors too. A server without free ones
-can't open its next log segment, so the limit for client connections is much lower.
+can't open its next log segment, so the limit for client connections is lower.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
             Without a leader, a write is refused after 4 s, and certainly has no effect.
         keepalive_s: Time after which an idle connection is closed, in seconds.
         connections_max: Limit for open connections. More are refused (429). 0: half the number of
-            files that the process may open.
+            files that the process may open; on a server all but 2,048, if that is more.
         connections_per_client_max: The same for each client address. 0: three quarters of
             `connections_max`.
         fast_path: Answer the most frequent requests in front of the HTTP framework (docs/adr/0011).

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Callable
 from typing import Final
@@ -10,6 +11,7 @@ from typing import Final
 SIGN_S: Final = 3.0
 #: An event loop that is this late, or a connection that waits this long, is a sign.
 LATE_S: Final = 0.25
+_LOOK_EVERY_S: Final = 0.05
 
 
 class OverloadSigns:
@@ -23,6 +25,22 @@ class OverloadSigns:
         self._now = now
         self._reason = ""
         self._until_s = -math.inf
+        self._timer: asyncio.TimerHandle | None = None
+
+    def watch_loop(self) -> None:
+        """Report from now on when the event loop is late, until `stop`."""
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(_LOOK_EVERY_S, self._look, loop.time() + _LOOK_EVERY_S)
+
+    def stop(self) -> None:
+        """Stop watching the event loop."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _look(self, due_s: float) -> None:
+        if asyncio.get_running_loop().time() - due_s >= LATE_S:
+            self.report("its event loop is late")
+        self.watch_loop()
 
     def report(self, reason: str) -> None:
         """Record a sign, such as "its event loop is late"."""

@@ -153,6 +153,7 @@ class RegistryServer:
             node_ttl_s=settings.lease_ttl_s,
             reap_after_s=settings.reap_after_s,
             session_ttl_multiplier=settings.session_ttl_multiplier,
+            overload=self.overload,
         )
         self.reads = Reads(
             replica,
@@ -249,7 +250,7 @@ class RegistryServer:
             ),
             leader=leader,
             overload=self.overload,
-            renewals=RenewalQueue(leader),
+            renewals=RenewalQueue(leader, self.overload, settings.node),
             feed=ViewFeed(machine, self.hub, self._maintenance.epoch),
             streams=DeltaStreams(
                 Followed(
@@ -310,6 +311,7 @@ class RegistryServer:
             await self.stop()
             raise
         self.port = self._http.port
+        self.overload.watch_loop()
 
     async def connect(self) -> socket.socket:
         """Open a connection to the HTTP API for this process; see `HttpListener.connect`."""
@@ -323,6 +325,7 @@ class RegistryServer:
 
     async def stop(self) -> None:
         """End blocking queries, close the HTTP port and cancel the background tasks."""
+        self.overload.stop()
         self.hub.close(NotProposed("this server is stopping: ask another one"))
         if self._http is not None:
             await self._http.stop()

@@ -11,6 +11,9 @@ from raftreg.http.reply import TEXT, head_bytes
 
 #: Lower bound of the default limit, for processes that may open very few files.
 _DESCRIPTORS_MIN: Final = 32
+#: Descriptors that a server keeps for its log, its peers, DNS and checks. An agent keeps half of
+#: them all: each request that it forwards may need a second connection.
+SERVER_RESERVE: Final = 2048
 #: The limit for the streams of all links is this multiple of the limit for connections.
 STREAMS_PER_CONNECTION: Final = 8
 #: Time for the client to read the response. Closing a socket with unread data resets the
@@ -24,11 +27,15 @@ class ConnectionLimits:
     Args:
         settings: The limits. Those that are 0 follow from `descriptors`.
         descriptors: Number of files that the process may have open.
+        server: The process is a server.
         streams: Count the streams of links, which need no descriptor.
     """
 
-    def __init__(self, settings: HttpLimits, descriptors: int, *, streams: bool = False) -> None:
-        self.total_max = settings.connections_max or max(descriptors // 2, _DESCRIPTORS_MIN)
+    def __init__(
+        self, settings: HttpLimits, descriptors: int, *, server: bool = False, streams: bool = False
+    ) -> None:
+        spare = descriptors - SERVER_RESERVE if server else 0
+        self.total_max = settings.connections_max or max(descriptors // 2, spare, _DESCRIPTORS_MIN)
         self.client_max = settings.connections_per_client_max or max(self.total_max * 3 // 4, 1)
         if streams:
             self.total_max *= STREAMS_PER_CONNECTION

@@ -18,12 +18,14 @@ from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.web_protocol import RequestHandler
 
 from raftreg.config import HttpLimits, join_host_port
-from raftreg.config.binding import listen_on_all, listen_tcp
+from raftreg.config.binding import listen_on_all, listening_sockets
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
 from raftreg.http.edge import ConnectionKind, Edge, connection_kind, edge_of
+from raftreg.http.fastpath.acceptor import ACCEPTED_PER_TURN_MAX, Acceptor
 from raftreg.http.fastpath.connection import Connection
+from raftreg.http.fastpath.handshakes import HandshakeQueue
 from raftreg.http.fastpath.https import HttpsConnection
 from raftreg.http.fastpath.limits import ConnectionLimits, RefusedConnection, last_response
 from raftreg.http.fastpath.links import AcceptedLinks
@@ -144,9 +146,13 @@ class HttpListener:
         self.https_port = -1
         self._addresses = addresses or ProcessSettings()
         self._tls = tls
-        self._limits = ConnectionLimits(self._settings, descriptor_limit())
-        self._stream_limits = ConnectionLimits(self._settings, descriptor_limit(), streams=True)
-        self._overload = overload
+        self._is_server = overload is not None
+        limits = partial(
+            ConnectionLimits, self._settings, descriptor_limit(), server=self._is_server
+        )
+        self._limits, self._stream_limits = limits(), limits(streams=True)
+        self._overload = overload or OverloadSigns(now)
+        self._handshake_queue = HandshakeQueue(now, self._overload)
         self.links = AcceptedLinks(self._new_stream, self._limits.release)
         #: One cache for each kind of connection, since the accepted hosts differ.
         self._heads = {
@@ -158,7 +164,9 @@ class HttpListener:
         self._refused_total = 0
         self._refused_logged_s = float("-inf")
         self._handshake_logged_s = float("-inf")
-        self._listeners: list[asyncio.Server] = []
+        self._is_listening = False
+        self._acceptors: list[Acceptor] = []
+        self._unix_listeners: list[asyncio.Server] = []
         self._unix_socket = ""  # path; set after the socket was created
         self._sweeper: asyncio.TimerHandle | None = None
         self._drained: asyncio.Event = asyncio.Event()
@@ -203,6 +211,7 @@ class HttpListener:
         if self._edge is not None:
             # Outside the application, whose middleware does not see all requests.
             self.server.request_handler = self._edge.before(self.server.request_handler)
+        self._is_listening = True
         at = self._addresses
         port = at.http_port if port is None else port
         try:
@@ -227,7 +236,7 @@ class HttpListener:
         Raises:
             ConnectionRefusedError: The listener does not listen.
         """
-        if not self._listeners:
+        if not self._is_listening:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the listener is closed")
         accepted, connected = socket.socketpair()
         for sock in (accepted, connected):
@@ -242,10 +251,13 @@ class HttpListener:
     async def _listen_on(self, scheme: str, hosts: Sequence[str], port: int) -> int:
         """Open a port on several addresses and return its number; see `listen_on_all`."""
         protocol = self.protocol if scheme == "http" else self.secured_protocol
+        # A connection above the limits has its descriptor for a few turns before it is refused.
+        per_turn = max(1, min(ACCEPTED_PER_TURN_MAX, descriptor_limit() // 16))
 
         async def listen(host: str, port: int) -> int:
-            self._listeners.append(await listen_tcp(protocol, host, port, LISTEN_BACKLOG))
-            return int(self._listeners[-1].sockets[0].getsockname()[1])
+            sockets = await listening_sockets(host, port, LISTEN_BACKLOG)
+            self._acceptors += (Acceptor(s, protocol, self._overload, per_turn) for s in sockets)
+            return int(sockets[0].getsockname()[1])
 
         port = await listen_on_all(scheme.upper(), hosts, port, listen)
         for host in hosts:
@@ -261,13 +273,16 @@ class HttpListener:
         self._unix_socket = path
         loop = asyncio.get_running_loop()
         listener = await loop.create_unix_server(self.protocol, sock=sock, backlog=LISTEN_BACKLOG)
-        self._listeners.append(listener)
+        self._unix_listeners.append(listener)
         _log.info("http_listening", address=f"unix://{path}")
 
     async def stop(self) -> None:
         """Finish the requests in progress, and close all connections."""
-        await stop_accepting(self._listeners)
-        self._listeners.clear()
+        while self._acceptors:
+            await self._acceptors.pop().close()
+        await stop_accepting(self._unix_listeners)
+        self._unix_listeners.clear()
+        self._is_listening = False
         if self._unix_socket:
             remove_unix_socket(self._unix_socket)
             self._unix_socket = ""
@@ -305,7 +320,7 @@ class HttpListener:
     def secured_protocol(self) -> asyncio.Protocol:
         """Return the protocol of a new connection to the HTTPS port."""
         assert self._tls is not None
-        return HttpsConnection(self, self._tls())
+        return HttpsConnection(self, self._tls(), self._handshake_queue)
 
     # -- methods of `ConnectionOwner` ----------------------------------------------------------
 
@@ -333,7 +348,7 @@ class HttpListener:
 
     def upgrade(self, connection: Connection, transport: asyncio.Transport) -> bool:
         """Turn a connection into a link, which counts as one; see `ConnectionOwner.upgrade`."""
-        if self._overload is None or connection.is_stream:
+        if not self._is_server or connection.is_stream:
             return False
         self._connections.discard(connection)
         self.links.add(transport, connection.client, self.now())
@@ -341,7 +356,7 @@ class HttpListener:
 
     def _new_stream(self, client: str) -> Connection | None:
         """Return the connection for a link's new stream; None above the limits, or at the end."""
-        if not self._listeners:
+        if not self._is_listening:
             return None
         if reason := self._stream_limits.admit(client):
             self._log_refusal(reason)

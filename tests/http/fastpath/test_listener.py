@@ -211,6 +211,9 @@ def test_limits_follow_from_the_number_of_files() -> None:
     """Log, peers and snapshots keep half of them; one client can't have all the rest."""
     limits = ConnectionLimits(HttpLimits(), descriptors=1024)
     assert (limits.total_max, limits.client_max) == (512, 384)
+    assert ConnectionLimits(HttpLimits(), descriptors=1024, server=True).total_max == 512
+    assert ConnectionLimits(HttpLimits(), descriptors=20_000).total_max == 10_000
+    assert ConnectionLimits(HttpLimits(), descriptors=20_000, server=True).total_max == 17_952
     given = HttpLimits(connections_max=9, connections_per_client_max=2)
     limits = ConnectionLimits(given, descriptors=1024)
     assert (limits.total_max, limits.client_max) == (9, 2)

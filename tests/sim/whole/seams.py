@@ -21,6 +21,7 @@ import structlog
 from raftreg.client import http as client_http
 from raftreg.config import HTTP_PORT_DEFAULT
 from raftreg.dns import datagram
+from raftreg.http.fastpath import listener as http_listener
 from raftreg.raft import replica
 from raftreg.raft.network import listener
 from raftreg_agent.lease import LeaseKeeper
@@ -81,6 +82,7 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (replica, "new_id", lambda: world.process().new_id()),
             (replica, "pause", lambda _: None),
             (listener, "_bind", _bind),
+            (http_listener, "listening_sockets", _listening_sockets),
             (datagram, "listen", udp.listen),
             (aiohappyeyeballs, "start_connection", _start_connection),
             (aiohttp.connector, "monotonic", lambda: world.timeline.now),
@@ -104,6 +106,10 @@ class _QuietConnection(aiohttp.connector.Connection):
 
 async def _bind(bind: Any) -> Any:
     return _loop().listen_raw(bind.host, bind.port)
+
+
+async def _listening_sockets(host: str, port: int, _backlog: int) -> list[Any]:
+    return [_loop().listen_raw(host, port)]
 
 
 async def _start_connection(addr_infos: Any, **_: Any) -> Dialled:

@@ -295,6 +295,10 @@ class Dialled:
     def setblocking(self, flag: bool) -> None:
         """See socket."""
 
+    def recv(self, size_bytes: int, flags: int) -> bytes:
+        """See socket. Bytes arrive only at a protocol."""
+        raise BlockingIOError(errno.EAGAIN, "nothing has arrived")
+
     def close(self) -> None:
         """See socket."""
         self._end.abort()
