@@ -290,6 +290,15 @@ def compile_filter(text: str, fields: Struct) -> Predicate:
         return _Filter(expression, fields, check_pattern).holds
 
 
+def required_value(text: str, field: str) -> str | None:
+    """Return the value of a valid expression `field == value`; None for all other expressions."""
+    match _parse(text) if text else None:
+        case _Match(path, "Equal", value) if path == (field,):
+            return value
+        case _:
+            return None
+
+
 def stored_filter(text: str, fields: Struct) -> Predicate:
     """Compile an expression that `compile_filter` of this or an earlier version has accepted.
 

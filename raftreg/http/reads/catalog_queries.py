@@ -17,10 +17,10 @@ from raftreg.core.frozen import frozen
 from raftreg.core.reads import Found, MetaFilter, ServiceEntry
 from raftreg.errors import InvalidRequest
 from raftreg.http.params import ReadOptions
-from raftreg.model import Check, Status
+from raftreg.model import Check, Node, Status
 from raftreg.schema import catalog_json
 from raftreg.schema.catalog_json import CheckJson, HealthEntryJson
-from raftreg.schema.filter import Predicate, compile_filter, selected
+from raftreg.schema.filter import Predicate, compile_filter, required_value, selected
 from raftreg.schema.filter_fields import CATALOG_SERVICE, CHECK, HEALTH_ENTRY, NODE, SERVICE
 from raftreg.schema.json import Members
 
@@ -135,12 +135,20 @@ def _instance_key(entry: ServiceEntry) -> Hashable:
 
 
 def nodes_query(options: ReadOptions) -> CatalogQuery:
-    """/v1/catalog/nodes."""
+    """/v1/catalog/nodes. A filter by id, as each new agent sends it, reads only that node."""
     meta, holds = options.node_meta, compile_filter(options.filter, NODE)
+    node_id = required_value(options.filter, "ID")
+
+    def find(catalog: Catalog) -> list[Node]:
+        if not node_id or meta:
+            return reads.nodes(catalog, meta).value
+        found = catalog.node_by_id(node_id)
+        return [] if found is None else [found]
+
     return CatalogQuery(
         ("nodes", options.node_meta, options.filter),
         reads.topics_nodes(),
-        lambda catalog: selected(reads.nodes(catalog, meta).value, catalog_json.node_json, holds),
+        lambda catalog: selected(find(catalog), catalog_json.node_json, holds),
     )
 
 
