@@ -132,6 +132,7 @@ class AgentApp:
             rng=rng,
         )
         self.local.servers = lambda: self.servers.ping_targets
+        self.local.coordinates.hosts = self._count_hosts
         self.proxy_configs = ProxyConfigService(
             self.local,
             Registry(
@@ -174,9 +175,10 @@ class AgentApp:
         self._meter = HttpMeter()
         self.metrics.register(self._meter)
         self.metrics.register(CertificateCollector(settings))
-        self.metrics.register(AgentCollector(self.local, self.view, self.proxy))
+        self.metrics.register(AgentCollector(self.local, self.view, self.proxy, self.links))
         self._source = ViewSource(self.view, settings.datacenter, clock, rng)
         self._clock = clock
+        self._rng = rng
         self._http: HttpListener | None = None
 
         self._dns_identity = DnsIdentity(self.access, tokens, clock_ms)
@@ -216,6 +218,10 @@ class AgentApp:
                 ready=self.view.ready,
             ),
         )
+
+    async def _count_hosts(self) -> int:
+        await self.view.ready.wait()
+        return len(self.view.catalog.nodes)
 
     def _identify(self) -> None:
         """Give the clients for the agent's own requests its name and token."""
@@ -288,7 +294,7 @@ class AgentApp:
             await self._listen()
         for name, run in (
             ("DNS token", partial(self._dns_identity.keep_fresh, self._dns_view)),
-            ("denials", partial(self._rights.report, self._sync_client)),
+            ("denials", partial(self._rights.report, self._sync_client, self._rng)),
             ("view", self.view.run),
             ("servers", self.servers.run),
         ):

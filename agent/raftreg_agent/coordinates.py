@@ -7,13 +7,15 @@ first, so that a new host soon has a good coordinate, and rare later.
 The coordinate is reported (`Reporting`) if a server does not have it, if it moved by more than
 `MOVED_S`, and at intervals if it moved a little. The intervals are shorter at first, as other hosts
 compute with it. A host that stays where it is causes no writes.
+
+Above `SMALL_FLEET` hosts all intervals grow with the fleet, so the load of the servers does not.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from random import Random
 from typing import Protocol
 
@@ -31,6 +33,7 @@ from raftreg.errors import RaftregError
 from raftreg.model import SERVER_SERVICE, Coordinate
 from raftreg.schema.coordinate_json import coord_json
 from raftreg.schema.servers import HTTP_META
+from raftreg_agent.links import SMALL_FLEET
 
 PING_PATH = "/v1/internal/ping"
 UPDATE_PATH = "/v1/coordinate/update"
@@ -43,6 +46,8 @@ YOUNG_ROUNDS = 16
 #: Seconds between rounds: (rounds so far below, seconds). Each is spread by a fifth.
 PACE_S = ((4, 1.0), (YOUNG_ROUNDS, 5.0))
 SETTLED_PACE_S = 15.0
+#: Shortest pace in a large fleet, before it is scaled. The first round is spread over it.
+FLEET_PACE_MIN_S = 3.0
 SPREAD = 0.2
 MOVED_S = 1e-3
 STIRRED_S = 50e-6
@@ -174,7 +179,9 @@ class Reporting:
         self.last: Coordinate | None = None
         self._reported_at_s = -math.inf
 
-    def is_due(self, coordinate: Coordinate, now_s: float, *, known: bool, young: bool) -> bool:
+    def is_due(
+        self, coordinate: Coordinate, now_s: float, *, known: bool, young: bool, scale: float = 1.0
+    ) -> bool:
         """Return whether the coordinate has to be reported.
 
         Args:
@@ -182,15 +189,16 @@ class Reporting:
             now_s: Monotonic seconds.
             known: True if the servers have a coordinate of this host.
             young: True if this host has only begun to measure.
+            scale: See `scale_of`.
         """
         if self.last is None or not known:
             return True
-        moved_s = movement_s(self.last, coordinate)
+        moved_s, since_s = movement_s(self.last, coordinate), now_s - self._reported_at_s
         if moved_s > MOVED_S:
-            return True
+            return since_s >= REPORT_YOUNG_EVERY_S * (scale - 1)
         stirred = moved_s > STIRRED_S or abs(self.last.error - coordinate.error) > STIRRED_ERROR
         every_s = REPORT_YOUNG_EVERY_S if young else REPORT_EVERY_S
-        return stirred and now_s - self._reported_at_s >= every_s
+        return stirred and since_s >= every_s * scale
 
     def reported(self, coordinate: Coordinate, now_s: float) -> None:
         """Record that a coordinate was reported."""
@@ -206,9 +214,19 @@ def movement_s(one: Coordinate, other: Coordinate) -> float:
     )
 
 
-def pace_s(rounds: int) -> float:
+def scale_of(hosts: int) -> float:
+    """Return the factor by which intervals are longer in a fleet of this size."""
+    return max(1.0, hosts / SMALL_FLEET)
+
+
+def pace_s(rounds: int, scale: float = 1.0) -> float:
     """Return the seconds until the next round, after this number of rounds."""
-    return next((seconds for below, seconds in PACE_S if rounds < below), SETTLED_PACE_S)
+    found_s = next((seconds for below, seconds in PACE_S if rounds < below), SETTLED_PACE_S)
+    return max(found_s, FLEET_PACE_MIN_S) * scale if scale > 1 else found_s
+
+
+async def _one_host() -> int:
+    return 1
 
 
 def servers_of(catalog: Catalog) -> list[str]:
@@ -232,6 +250,8 @@ class CoordinateKeeper:
         rng: Spreads rounds and chooses directions.
 
     Attributes:
+        hosts: Returns the size of the fleet once it is known. Servers keep the pace of one host,
+            since all others measure their distance to them.
         rounds: Number of rounds.
         reports: Number of reports.
     """
@@ -254,6 +274,8 @@ class CoordinateKeeper:
         self._position = Position(rng)
         self._reporting = Reporting()
         self._turn = 0
+        self._scale = 1.0
+        self.hosts: Callable[[], Awaitable[int]] = _one_host
         self.rounds = 0
         self.reports = 0
 
@@ -265,10 +287,13 @@ class CoordinateKeeper:
     async def run(self) -> None:
         """Measure and report until cancelled."""
         try:
+            if (scale := scale_of(await self.hosts())) > 1:
+                await asyncio.sleep(pace_s(0, scale) * self._rng.random())
             while True:
+                self._scale = scale_of(await self.hosts())
                 await self.round()
                 spread = 1 + SPREAD * (2 * self._rng.random() - 1)
-                await asyncio.sleep(pace_s(self.rounds) * spread)
+                await asyncio.sleep(pace_s(self.rounds, self._scale) * spread)
         finally:
             await self._prober.close()
 
@@ -286,7 +311,9 @@ class CoordinateKeeper:
                 self._position.measured(pong.node, pong.coordinate, pong.rtt_s)
         self.rounds += 1
         now_s, young = self._clock.monotonic(), self.rounds <= YOUNG_ROUNDS
-        if self._reporting.is_due(self.coordinate, now_s, known=known, young=young):
+        if self._reporting.is_due(
+            self.coordinate, now_s, known=known, young=young, scale=self._scale
+        ):
             await self._report()
 
     def _next_targets(self) -> Sequence[str]:

@@ -1,7 +1,8 @@
 """Permissions that this host lacks for its next registration, by the agent's copy of the tables.
 
 Servers check a row only when it changes. So a service that was registered before access control, or
-with a token that is gone, is refused at the next restart of its agent and not before.
+with a token that is gone, is refused at the next full sync and not before. A restart of the agent
+causes a full sync unless all its rows are unchanged.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Iterator
+from random import Random
 from typing import Final, NamedTuple
 
 from raftreg.client.api import RegistryClient
@@ -128,20 +130,20 @@ class HostRights:
             when = "" if mode is Mode.ENFORCE else "`raftreg acl enforce` and "
             yield Problem(
                 "registration_at_risk",
-                f"After {when}the next restart of this agent, the registry refuses {listed(names)} "
-                "for lack of service:write.",
+                f"After {when}the next restart of this agent, the registry may refuse "
+                f"{listed(names)} for lack of service:write.",
                 service_token_remedy(names[0]),
                 warning=True,
             )
 
-    async def report(self, client: RegistryClient) -> None:
+    async def report(self, client: RegistryClient, rng: Random) -> None:
         """Send the denials of this process to the leader until cancelled.
 
         In audit mode a report also has the present `lacks`, and is sent as soon as they change.
         """
         now = self._local.now
         reported: list[Denial] | None = None
-        due_s = now() + REPORT_EVERY_S
+        due_s = now() + REPORT_EVERY_S * rng.uniform(0.5, 1.5)  # agents may start together
         while True:
             self._changed.clear()
             began_s = now()

@@ -26,6 +26,7 @@ from raftreg_agent.coordinates import (
     Pong,
     Reporting,
     pace_s,
+    scale_of,
 )
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
@@ -99,6 +100,24 @@ def test_rounds_become_rare() -> None:
     assert paces_s == sorted(paces_s)
     assert sum(paces_s[:4]) < 10
     assert paces_s[-1] == SETTLED_PACE_S
+
+
+@pytest.mark.parametrize("rounds", [0, 10, 100])
+def test_a_larger_fleet_makes_no_more_rounds_a_second(rounds: int) -> None:
+    rates = [hosts / pace_s(rounds, scale_of(hosts)) for hosts in (500, 1000, 10_000)]
+    assert rates[0] >= rates[1] == pytest.approx(rates[2])
+    assert pace_s(rounds, scale_of(500)) == pace_s(rounds)
+
+
+@pytest.mark.parametrize("distance_s", [MOVED_S * 0.9, MOVED_S * 1.1])
+def test_hosts_of_a_large_fleet_report_less_often(distance_s: float) -> None:
+    reporting = Reporting()
+    reporting.reported(origin(), 0.0)
+    due = [
+        reporting.is_due(moved(distance_s), now_s, known=True, young=True, scale=scale_of(10_000))
+        for now_s in (60.0, 100.0)
+    ]
+    assert due == [False, True]
 
 
 async def test_a_round_measures_and_tells() -> None:

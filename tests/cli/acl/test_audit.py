@@ -89,7 +89,7 @@ async def test_enforcement_can_be_forced(found: Registry, tmp_path: Path) -> Non
         assert await admin.row("acl", "enforce", "--force") == {"Mode": "enforce"}
         await eventually(lambda: app.access.mode is Mode.ENFORCE)
         (warning,) = app.local.problems.all()
-        assert "of this agent, the registry refuses web, web-sidecar-proxy" in warning.fact
+        assert "of this agent, the registry may refuse web, web-sidecar-proxy" in warning.fact
 
 
 async def test_a_host_that_has_left_does_not_prevent_enforcement(found: Registry) -> None:
