@@ -1,8 +1,11 @@
 """The host's lease, renewed at any server every `renew_s` seconds.
 
-Each renewal carries a digest of the registrations. Before the first renewal, and when the registry
-holds something else, `admission` decides if this host may register. Without its permission nothing
-is renewed or registered.
+Each renewal carries a digest of the registrations. At the start, and when the registry holds
+something else, `admission` decides if this host may register. Without its permission nothing is
+registered, and no lease begins.
+
+After a restart the first request is a renewal (`LeaseKeeper.resume`). The digest covers name, id,
+address and datacenter. So if the registry confirms it, this host needs no admission and no sync.
 """
 
 from __future__ import annotations
@@ -11,13 +14,15 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from email.utils import parsedate_to_datetime
-from typing import Literal
+from random import Random
+from typing import Final, Literal
 
 import msgspec
 import structlog
 
+from raftreg.client import REQUEST_ID_HEADER
 from raftreg.client.api import RegistryClient
-from raftreg.client.failures import BadAnswer
+from raftreg.client.failures import BadAnswer, transient
 from raftreg.clock import Clock
 from raftreg.core.twins import Twins
 from raftreg.errors import RaftregError
@@ -29,6 +34,10 @@ from raftreg_agent.registration.ledger import HostRegistrations, SyncLedger
 from raftreg_agent.registration.registrar import Registrar
 
 RENEW_PATH = "/v1/internal/renew"
+#: A renewal may take effect twice. Without an id all renewals are equal, and cheaper for servers.
+_NO_REQUEST_ID: Final = {REQUEST_ID_HEADER: ""}
+#: Shortest pause between two renewals, as a share of `renew_s`.
+_PAUSE_SHARE_MIN: Final = 0.05
 
 log = structlog.get_logger(__name__)
 
@@ -52,6 +61,7 @@ class LeaseKeeper:
         host: Returns the node's name and id.
         registrar: Sends a full sync if the registry's digest differs.
         clock: Source of time.
+        rng: Source of jitter.
         renew_s: Seconds between renewals.
         ttl_s: Duration of the lease in seconds.
         replace_id: Gives this host a new id; see `Admission`.
@@ -62,13 +72,14 @@ class LeaseKeeper:
         chaos: Gets the orders that come with responses.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the parts of an agent
         self,
         client: RegistryClient,
         ledger: SyncLedger,
         host: HostRegistrations,
         registrar: Registrar,
         clock: Clock,
+        rng: Random,
         *,
         renew_s: float,
         ttl_s: float,
@@ -79,6 +90,8 @@ class LeaseKeeper:
         self._host = host
         self._registrar = registrar
         self._clock = clock
+        self._rng = rng
+        self._resumes = False
         self._renew_s = renew_s
         self._ttl_s = ttl_s
         self.chaos: HostChaos | None = None
@@ -110,21 +123,58 @@ class LeaseKeeper:
             return False
         return self._clock.monotonic() - self.renewed_at_s < self._ttl_s
 
+    def resume(self) -> None:
+        """Presume that the registry holds the present registrations. Call this before `run`."""
+        self._ledger.presume(self._host, self._clock.monotonic())
+        self._resumes = True
+
     async def run(self) -> None:
         """Renew every `renew_s` seconds until cancelled.
 
         Without permission to register (`admission`) ask for it instead, in the same rhythm. Errors
         are counted, and logged once per outage.
+
+        A start or an outage brings agents into phase, so the next pause has a random length.
         """
+        in_phase = True
         while True:
             started_s = self._clock.monotonic()
             try:
-                if self.admission.granted.is_set() or await self.admission.ask(self._host.node):
+                if self.admission.granted.is_set() or await self._is_admitted():
                     await self._renew_when_synced()
             except RaftregError as error:
                 self._failed(error)
-            spent_s = self._clock.monotonic() - started_s
-            await asyncio.sleep(max(self._renew_s - spent_s, 0.05 * self._renew_s))
+            pause_s = self._renew_s - (self._clock.monotonic() - started_s)
+            if self.failing or pause_s <= 0:
+                in_phase = True
+            elif in_phase:
+                in_phase, pause_s = False, pause_s * self._rng.random()
+            await asyncio.sleep(max(pause_s, _PAUSE_SHARE_MIN * self._renew_s))
+
+    async def _is_admitted(self) -> bool:
+        """Return whether this host may register; see `Admission.ask`."""
+        if self._resumes:
+            is_unchanged = await self._is_registered_unchanged()
+            self._resumes = False
+            if is_unchanged:
+                self.admission.granted.set()
+                return True
+            self._ledger.require_full()
+        return await self.admission.ask(self._host.node)
+
+    async def _is_registered_unchanged(self) -> bool:
+        """Return whether the registry holds the rows of `resume`. A valid lease is renewed.
+
+        Raises:
+            RaftregError: No server answered.
+        """
+        try:
+            answer = await self._send({"digest": self._ledger.digest(), "revives": False})
+        except RaftregError as error:
+            if transient(error):
+                raise
+            return False
+        return answer.nodes[self._host.node.name] == "ok"
 
     async def _renew_when_synced(self) -> None:
         """Renew; a lease that has ended begins again only once the registry has the statuses.
@@ -199,6 +249,7 @@ class LeaseKeeper:
             "PUT",
             RENEW_PATH,
             json={"nodes": [{**own, **claim}], "sessions": []},
+            headers=_NO_REQUEST_ID,
             # The client tries the next server after `attempt_timeout_s`, so that one server that
             # hangs does not cost the lease.
             deadline_s=0.75 * self._ttl_s,

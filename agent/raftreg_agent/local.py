@@ -170,6 +170,7 @@ class LocalAgent:
         self.registrar = Registrar(
             client, self.ledger, self.state, clock, rng, tokens=self.row_tokens.of_rows
         )
+        self.registrar.on_checks = self._persistence.keep_outputs
         self.state.on_output(self.registrar.kick_soon)
         self.lease = LeaseKeeper(
             lease_client or client,
@@ -177,6 +178,7 @@ class LocalAgent:
             self.state,
             self.registrar,
             clock,
+            rng,
             renew_s=settings.renew_s,
             ttl_s=settings.lease_ttl_s,
             replace_id=None if settings.node_id else self._replace_id,
@@ -275,6 +277,9 @@ class LocalAgent:
                 meta=server_meta(self.settings),
             )
             self.state.put_service(ServiceDefinition(row), Source.BUILTIN, self._clock.monotonic())
+        # Servers of earlier versions would let the host return with the statuses that they have.
+        if self.settings.data_dir and not self.state.forgot_status:
+            self.lease.resume()
         for name, run in self._all_loops(tasks).items():
             self._loops.append(tasks.create_task(keep_running(name, run), name=name))
         self.background.open(tasks)
@@ -576,6 +581,8 @@ class LocalAgent:
     # -- loops -------------------------------------------------------------------------------
 
     async def _clean_up(self) -> None:
+        # Agents that start together must not send their outputs together.
+        await asyncio.sleep(REAP_EVERY_S * self._rng.random())
         while True:
             await asyncio.sleep(REAP_EVERY_S)
             await self.clean_up_once()

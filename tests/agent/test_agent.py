@@ -131,11 +131,8 @@ async def test_restart_keeps_health(
         async with running(settings) as app:
             assert app.local.node.id == node_id
             await app.local.registrar.synced(app.local.ledger.revision, 10.0)
-            statuses = {
-                row.check_id: row.status
-                for sync in server.history.syncs[before:]
-                for row in sync.checks
-            }
+            assert server.history.syncs[before:] == []
+            statuses = {key: check.machine.status for key, check in app.local.state.checks.items()}
             assert statuses == {"service:web1": Status.PASSING, "mem": Status.WARNING}
         monkeypatch.setattr("raftreg_agent.registration.persistence.boot_id", lambda: "another")
         for _ in range(2):

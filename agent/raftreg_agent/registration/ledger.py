@@ -190,6 +190,13 @@ class SyncLedger:
                 self._dirty_checks[check_id] = None
         return len(self._dirty_checks) > before
 
+    def presume(self, host: HostRegistrations, now_s: float) -> None:
+        """Count the present rows as held by the registry, as they are after most restarts.
+
+        Call `require_full` unless the registry confirms the `digest`.
+        """
+        self.acknowledged(msgspec.structs.replace(self._full_batch(host), revision=None), now_s)
+
     def digest(self) -> str | None:
         """Return the digest of what the registry should hold; None before the first full sync."""
         if self._node is None:

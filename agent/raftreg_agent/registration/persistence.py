@@ -10,7 +10,7 @@ from pathlib import Path
 import structlog
 
 from raftreg.clock import Clock
-from raftreg.model import Status
+from raftreg.model import Check, Status
 from raftreg.schema.checks import CheckDefinition
 from raftreg.schema.node_sync import check_key, service_key
 from raftreg.schema.service_definition import ServiceDefinition
@@ -47,8 +47,9 @@ class RegistrationPersistence:
         self.tokens: dict[str, str] = {}
         self._store = store
         self._state = state
-        # Ids of the checks with a stored status, and of those with a stored time of a result.
-        self._kept: set[str] = set()
+        #: The stored statuses by check id.
+        self._kept: dict[str, KnownStatus] = {}
+        #: Ids of the checks with a stored time of a result.
         self._timed: set[str] = set()
         #: For each stored check, the instance whose record has it; "" for a record of its own.
         self._places: dict[str, str] = {}
@@ -64,7 +65,7 @@ class RegistrationPersistence:
         Statuses from before a reboot of the host are dropped: its services have ended since. Checks
         of API clients are critical then, and those of files begin as they are defined.
         """
-        self._kept.update(known.check_id for known in stored.statuses)
+        self._kept.update((known.check_id, known) for known in stored.statuses)
         self._timed.update(row.check_id for row in stored.results)
         this_boot = {"", self._boot}
         of_clients = StoredRegistrations(stored.services, stored.checks).check_ids()
@@ -78,6 +79,7 @@ class RegistrationPersistence:
             (known for known in stored.statuses if known.boot in this_boot),
             {check_id: now_s - age_s for check_id, age_s in ages_s.items()},
         )
+        self._state.forgot_status = any(known.boot not in this_boot for known in stored.statuses)
         self._state.on_result(partial(self._put_result, clock))
 
     def _put_result(self, clock: Clock, check_id: str, at_s: float) -> None:
@@ -127,7 +129,7 @@ class RegistrationPersistence:
     def forget_lost(self) -> None:
         """Remove the statuses of checks that are not registered any more."""
         self._state.recall((), {})
-        for check_id in (self._kept | self._timed) - self._state.checks.keys():
+        for check_id in (self._kept.keys() | self._timed) - self._state.checks.keys():
             self._edge(check_id)
 
     def put_service(self, service_id: str) -> None:
@@ -211,6 +213,14 @@ class RegistrationPersistence:
             else:
                 await asyncio.sleep(RETRY_S)
 
+    def keep_outputs(self, rows: Iterable[Check]) -> None:
+        """Store the outputs that the registry has of checks, so that a restart begins with them."""
+        for row in rows:
+            check, known = self._state.checks.get(row.check_id), self._kept.get(row.check_id)
+            is_current = check is not None and check.machine.status is row.status
+            if is_current and row.output != (known.output if known else ""):
+                self._put_status(row.check_id, row.status, row.output)
+
     def _edge(self, check_id: str) -> None:
         """Store the status of a check that was added, removed or changed.
 
@@ -221,15 +231,17 @@ class RegistrationPersistence:
         if check is None:
             for table, ids in ((Table.STATUSES, self._kept), (Table.RESULTS, self._timed)):
                 if check_id in ids:
-                    ids.discard(check_id)
                     self._store.remove(table, check_id)
                     self._changed.set()
+            self._kept.pop(check_id, None)
+            self._timed.discard(check_id)
             return
         status = check.machine.status
-        if status is (check.definition.status or Status.CRITICAL) and check_id not in self._kept:
-            return
-        self._kept.add(check_id)
-        known = KnownStatus(check_id, status, check.machine.output, self._boot)
+        if status is not (check.definition.status or Status.CRITICAL) or check_id in self._kept:
+            self._put_status(check_id, status, check.machine.output)
+
+    def _put_status(self, check_id: str, status: Status, output: str) -> None:
+        known = self._kept[check_id] = KnownStatus(check_id, status, output, self._boot)
         self._store.put(Table.STATUSES, check_id, known)
         self._changed.set()
 

@@ -58,6 +58,7 @@ class Registrar:
 
     Attributes:
         may_send: Nothing is sent while it is clear: another host may have this host's name.
+        on_checks: Called with the checks that the registry has acknowledged.
         in_flight: True while a sync is in flight.
         outage: Tells whether syncs fail, and why.
     """
@@ -84,6 +85,7 @@ class Registrar:
         self._soon = False
         self.may_send = asyncio.Event()
         self.may_send.set()
+        self.on_checks: Callable[[Iterable[Check]], None] = lambda _: None
         self._waiters: dict[asyncio.Future[None], int] = {}
         self._failures = 0
         self.outage = Outage(
@@ -218,6 +220,7 @@ class Registrar:
         refused = reply.refused if isinstance(reply, NodeSyncReply) else ()
         self._log_refused(refused)
         self._ledger.acknowledged(batch, self._clock.monotonic(), refused)
+        self.on_checks(batch.command.checks)
 
     def _encode(self, batch: Batch) -> bytes:
         """Encode a batch with the tokens of its rows."""

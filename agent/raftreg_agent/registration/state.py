@@ -102,11 +102,13 @@ class LocalState:
     Attributes:
         changes_total: Rises when a check is added or removed, or its definition, its status or its
             instance changes.
+        forgot_status: True if a status from before a restart was dropped, as it is too old.
     """
 
     def __init__(self, node: Node, ledger: SyncLedger, damping: Damping | None = None) -> None:
         self.node = node
         self.changes_total = 0
+        self.forgot_status = False
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
         self._ledger = ledger
@@ -375,7 +377,7 @@ class LocalState:
             at_s = now_s
         check.machine.reconfigure(thresholds_of(definition), definition.ttl_s, at_s)
         if now_s - at_s > lifetime_s(definition):
-            check.machine.outdate(now_s)
+            self.forgot_status |= check.machine.outdate(now_s)
         self._had_result(check, at_s)
         self._of_service.setdefault(definition.service_id, {})[definition.check_id] = None
         self._changed(definition.check_id)
