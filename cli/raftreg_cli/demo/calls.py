@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
@@ -66,6 +66,8 @@ class Caller:
         self.count = 0
         self.errors = 0
         self.last: deque[Called] = deque(maxlen=_KEPT)
+        #: The last failures, each with its monotonic time.
+        self._failures: deque[tuple[float, str]] = deque(maxlen=_KEPT)
 
     async def run(self) -> None:
         """Call until cancelled."""
@@ -100,14 +102,38 @@ class Caller:
         if not self.count and error:
             return  # some services have not started yet
         self.count += 1
-        self.errors += bool(error)
-        self.last.append(Called(error, path, self._clock.monotonic() - began_s))
+        now_s = self._clock.monotonic()
+        self.last.append(Called(error, path, now_s - began_s))
+        if error:
+            self.errors += 1
+            self._failures.append((now_s, error))
+
+    def errors_text(self, count: int) -> str:
+        """Describe the last `count` failures, at most 100; see `errors_text`."""
+        failures = list(self._failures)[-count:] if count else []
+        return errors_text(failures, self._clock.monotonic())
 
     def versions(self) -> Counter[str]:
         """Count the last calls by version of `api`."""
         return Counter(
             version for call in self.last for name, version, _ in call.path if name == "api"
         )
+
+
+def errors_text(failures: Iterable[tuple[float, str]], now_s: float) -> str:
+    """Return a line for each error, with its count and its times. Each begins with a line break.
+
+    Args:
+        failures: Monotonic time and error of failed calls, the earliest first.
+        now_s: Monotonic time in seconds.
+    """
+    ages_s: dict[str, list[float]] = {}
+    for at_s, error in failures:
+        ages_s.setdefault(error, []).append(now_s - at_s)
+    return "".join(
+        f"\n{len(ages)} from {ages[0]:.1f} to {ages[-1]:.1f} s ago: {error}"
+        for error, ages in ages_s.items()
+    )
 
 
 def path_of(body: Mapping[str, Any]) -> Path:

@@ -57,7 +57,7 @@ class ChaosScenario:
         after = await self._program_ids()
         calls, errors = caller.count - calls, caller.errors - errors
         killed = [name for name, pid in before.items() if after[name] != pid]
-        result = f"{errors} of {calls} calls failed meanwhile"
+        result = f"{errors} of {calls} calls failed meanwhile{caller.errors_text(errors)}"
         if found["State"] == "refused" or found["Reason"] or len(killed) < len(before) or errors:
             reason = found["Reason"] or f"killed: {', '.join(killed) or 'none'}"
             raise DemoFailure(f"the experiment is {found['State']}: {reason}; {result}")

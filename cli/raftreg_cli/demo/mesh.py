@@ -157,9 +157,8 @@ class MeshScenario:
 
     def _no_errors_since(self, errors: int, when: str) -> None:
         """Raise a DemoFailure if calls have failed since the counter had the value `errors`."""
-        if self._caller.errors > errors:
-            text = next((call.error for call in reversed(self._caller.last) if call.error), "")
-            raise DemoFailure(f"{self._caller.errors - errors} calls failed after {when}: {text}")
+        if count := self._caller.errors - errors:
+            raise DemoFailure(f"{count} calls failed after {when}{self._caller.errors_text(count)}")
 
 
 def _names(call: Called) -> list[str]:

@@ -67,6 +67,7 @@ class RolloutScenario:
         calls, errors = caller.count - calls, caller.errors - errors
         failed = f"{errors} of {calls} calls of clients failed meanwhile"
         if found["State"] != wanted or errors > ERROR_SHARE_MAX * calls:
+            failed += caller.errors_text(errors)
             raise DemoFailure(f"the rollout is {found['State']}: {found['Reason']}; {failed}")
         self._report.ok(
             f"{what} after {took_s:.0f} s", f"raftreg {START_TEXT}", f"{found['Reason']}; {failed}"

@@ -1,0 +1,16 @@
+"""The demo tells why calls have failed."""
+
+from __future__ import annotations
+
+from raftreg_cli.demo.calls import errors_text
+
+
+def test_equal_errors_share_a_line() -> None:
+    """It has their count, and when the first and the last one happened."""
+    failures = [(1.0, "refused"), (2.0, "breaker open"), (2.5, "breaker open")]
+    assert errors_text(failures, 10.0).split("\n") == [
+        "",
+        "1 from 9.0 to 9.0 s ago: refused",
+        "2 from 8.0 to 7.5 s ago: breaker open",
+    ]
+    assert not errors_text([], 10.0)
