@@ -321,10 +321,21 @@ class TargetState:
                 self._breaker.record(assignment.permit, outcome, now_s)
             else:
                 self._breaker.release(assignment.permit)
+            if self._streaks and self._was_last(assignment.instance.key, outcome):
+                self._return_ejected()
         if assignment.own is not None:
             breaker, permit = assignment.own
             breaker.record(permit, outcome, now_s)
         self._detect_outlier(assignment.instance.key, outcome, now_s)
+
+    def _was_last(self, key: str, outcome: Outcome) -> bool:
+        """Return whether an instance has just stopped taking calls, and all others in use fail.
+
+        Ejected instances are the better choice then: they may have restarted unseen by any check.
+        """
+        is_gone = outcome.unbegun or outcome.failure is Failure.CONNECT
+        streak = self._streaks.get(key, 0)
+        return is_gone and 0 < streak <= _STREAK_MAX and self._pool.within(self._streaks)
 
     def _counts_for_target(self, assignment: Assignment, outcome: Outcome) -> bool:
         """Decide whether a result counts for the breaker of the whole target.

@@ -18,7 +18,7 @@ from raftreg.mesh.events import (
     Ejected,
 )
 from raftreg.mesh.settings import ServiceSettings
-from raftreg.mesh.steps import Refusal, Send, Wait
+from raftreg.mesh.steps import Done, Refusal, Send, Wait
 from raftreg.mesh.types import Failure, Outcome, Reason
 from tests.mesh.decide_rig import (
     BAD,
@@ -195,6 +195,29 @@ def test_one_instance_that_is_left(keys: str) -> None:
     assert all(at < 50 for at in failed), failed
     assert len(keys) > len("abc") or not failed
     assert not rig.told(BreakerChanged)
+
+
+@pytest.mark.parametrize(
+    "gone", [Outcome(failure=Failure.CONNECT), Outcome(status=502, unbegun=True)]
+)
+def test_instances_that_restart_one_after_the_other(gone: Outcome) -> None:
+    """No check has seen that the first was away, so it is still ejected when the second ends."""
+    rig = Rig(ServiceSettings(), keys=("a", "b"))
+    for at in range(200):
+        now_s = 1.0 + at / 20
+        away = {60: "a", 140: "b"}.get(at - at % 20)
+        machine = rig.begin(now_s=now_s)
+        while isinstance(machine.step, Send | Wait):
+            if isinstance(machine.step, Wait):
+                now_s = machine.step.until_s
+                machine.resume(now_s)
+            else:
+                outcome = gone if _instance(machine) == away else OK
+                machine.finished(outcome, now_s)
+        assert isinstance(machine.step, Done)
+        assert outcome is OK
+        machine.close(now_s)
+    assert rig.told(Ejected)[0].ejection.key == "a"
 
 
 @pytest.mark.parametrize("keys", ["ac", "abc", "abcde"])
