@@ -74,6 +74,7 @@ class AgentAuthorizer(Authorizer):
         )
         self._enforce = enforce
         self._view = view
+        self._empty_table = view.acl
         self._tokens = tokens
         self._confirming = Coalescer(freshness.confirm)
         tokens.on_change(self.default_token_changed)
@@ -99,7 +100,8 @@ class AgentAuthorizer(Authorizer):
         """Return whether access control is on, but the agent does not have its present tables."""
         if self._view.refusal:  # only a cluster that enforces it refuses an agent
             return self.settings.mode is not Mode.ENFORCE
-        return not self._view.resets_total and (self._enforce or bool(self._tokens.agent))
+        is_empty = self._view.acl is self._empty_table and not self._view.resets_total
+        return is_empty and (self._enforce or bool(self._tokens.agent))
 
     async def authorize(self, token: Token, *, strict: bool = False) -> Authorization:
         """See `Authorizer.authorize`.

@@ -27,6 +27,9 @@ class AliasChecks:
         catalog: Returns the catalog, for other hosts.
         now: Returns monotonic seconds.
         edge: Called after a status changed.
+
+    Attributes:
+        is_loading: The catalog is being read from disk. Checks of other hosts keep their status.
     """
 
     def __init__(
@@ -40,6 +43,7 @@ class AliasChecks:
         self._catalog = catalog
         self._now = now
         self._edge = edge
+        self.is_loading = False
         self._ids: dict[str, None] = {}
         self._changed = asyncio.Event()
         state.on_edge(lambda _: self._changed.set())
@@ -77,8 +81,10 @@ class AliasChecks:
         remote, edge = False, False
         for check_id in self._ids:
             definition = self._state.checks[check_id].definition
-            remote |= definition.alias_node not in {"", self._state.node.name}
-            edge |= self._state.mirror(check_id, self._result(definition), self._now())
+            is_remote = definition.alias_node not in {"", self._state.node.name}
+            remote |= is_remote
+            if not (is_remote and self.is_loading):
+                edge |= self._state.mirror(check_id, self._result(definition), self._now())
         if edge:
             self._edge()
         return remote

@@ -13,7 +13,7 @@ import structlog
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from raftreg.background import keep_running, run_logged
+from raftreg.background import keep_running, logged_errors, run_logged
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings, join_host_port
@@ -276,9 +276,7 @@ class AgentApp:
         """
         self.links.start(tasks)
         self.servers.load()
-        if self._saved is not None:
-            self._saved.load()
-            self._keep_running(tasks, "saved view", self._saved.run)
+        self.local.aliases.is_loading = self._saved is not None
         replaces = self._consul is not None and self._consul.runs
         if self._consul is not None and replaces:
             await self._consul.adopt()
@@ -287,6 +285,10 @@ class AgentApp:
             if not replaces:  # the first request to a server may need it
                 await self.dns_ready.wait()
         await self.local.start(tasks)
+        if self._saved is not None:
+            await self._saved.load_access()
+            self._access_changed()
+            self._keep_running(tasks, "saved view", self._saved.run)
         await self._prepare(tasks)
         if self._consul is not None and replaces:
             self._loops.append(tasks.create_task(self._replace(self._consul, tasks)))
@@ -295,7 +297,7 @@ class AgentApp:
         for name, run in (
             ("DNS token", partial(self._dns_identity.keep_fresh, self._dns_view)),
             ("denials", partial(self._rights.report, self._sync_client, self._rng)),
-            ("view", self.view.run),
+            ("view", self._follow_view),
             ("servers", self.servers.run),
         ):
             self._keep_running(tasks, name, run)
@@ -308,6 +310,14 @@ class AgentApp:
                 consequence="nothing is registered or resolved yet",
                 remedy="start with --join SERVER, or PUT /v1/agent/join/SERVER",
             )
+
+    async def _follow_view(self) -> None:
+        """Restore the saved view, and follow the catalog from there."""
+        if self._saved is not None:
+            with logged_errors("saved view"):
+                await self._saved.load_catalog()
+        self.local.aliases.is_loading = False
+        await self.view.run()
 
     def _keep_running(
         self, tasks: asyncio.TaskGroup, name: str, run: Callable[[], Awaitable[None]]
@@ -360,16 +370,15 @@ class AgentApp:
         """
         if leave and not self.local.left.is_set():
             await self.local.leave()
-        else:
-            await self.local.stop()
+        if self._saved is not None:
+            await self._saved.save()  # while the lease runs: a large view takes seconds
+        await self.local.stop()
         self.view.hub.close(NotProposed("the agent is stopping"))
         if self._http is not None:
             await self._http.stop()
         for loop in self._loops:
             loop.cancel()
         await asyncio.gather(*self._loops, return_exceptions=True)
-        if self._saved is not None:
-            await self._saved.save()
         for client in self._clients:
             await client.close()
         await self.links.close()

@@ -122,6 +122,7 @@ class LocalAgent:
         tunnel: Carries the pings of servers.
 
     Attributes:
+        aliases: Updates the alias checks.
         catalog: See the argument.
         problems: What is wrong on this host now.
         servers: Returns the HTTP addresses of the servers whose distance is measured.
@@ -196,12 +197,12 @@ class LocalAgent:
         self._stopped = False
         self._reloader = SettingsReloader(settings)
         self._reloading = asyncio.Lock()
-        self._aliases = AliasChecks(self.state, catalog or Catalog, clock.monotonic, self._edge)
+        self.aliases = AliasChecks(self.state, catalog or Catalog, clock.monotonic, self._edge)
         self.registrations = Registrations(
             settings,
             self.state,
             self.scheduler,
-            self._aliases,
+            self.aliases,
             self._persistence,
             clock,
             self._notify,
@@ -289,7 +290,7 @@ class LocalAgent:
             "checks": lambda: self.scheduler.run(tasks),
             "registrations": self.registrar.run,
             "lease": self.lease.run,
-            "alias checks": self._aliases.run,
+            "alias checks": self.aliases.run,
             "stored statuses": self._persistence.run,
             "own coordinate": self.coordinates.run,
             "mesh roots": self.certificates.run,

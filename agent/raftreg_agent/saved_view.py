@@ -2,6 +2,9 @@
 
 The file has the time at which the content was last known to be current, with a CRC-32, then the
 frames of the feed, and their SHA-256. A new content is a new file, which replaces the old one.
+
+Restoring a large catalog takes seconds. So the tables of access control, which are the first
+frames, are restored by themselves before the agent takes requests.
 """
 
 from __future__ import annotations
@@ -10,7 +13,8 @@ import asyncio
 import hashlib
 import zlib
 from collections.abc import Hashable, Iterable, Iterator
-from itertools import chain
+from contextlib import contextmanager
+from itertools import chain, islice
 from pathlib import Path
 from typing import Final
 
@@ -19,10 +23,12 @@ import structlog
 
 from raftreg.background import finish_in_thread
 from raftreg.clock import Clock
+from raftreg.core.access import feed as acl_feed
+from raftreg.core.access.table import AclTable
 from raftreg.durable import replacing
 from raftreg.schema.view_frames import content_frames, reset_frame
 from raftreg_agent.problems import Problem
-from raftreg_agent.view import CatalogView
+from raftreg_agent.view import CatalogView, Frame
 
 FILE_NAME: Final = "view.saved"
 SAVE_EVERY_S: Final = 30.0
@@ -50,27 +56,47 @@ class SavedView:
         self._view = view
         self._clock = clock
         self._problem = ""
+        self._saving = asyncio.Lock()
         #: Version of the content in the file; None before the first save.
         self._saved: Hashable = None
         self._size_bytes = 0
+        #: The result of `read_file`, from `load_access` until `load_catalog`.
+        self._read: tuple[int, list[memoryview]] | None = None
 
     @property
     def pause_s(self) -> float:
         """Seconds until the next save."""
         return max(SAVE_EVERY_S, self._size_bytes / BYTES_PER_S_MAX)
 
-    def load(self) -> None:
-        """Restore the view from the file, if there is one. A damaged file is logged and ignored."""
+    async def load_access(self) -> None:
+        """Read the file, if there is one, and give the view its tables of access control.
+
+        A damaged file is logged and ignored.
+        """
         if not self._path.exists():
             return
+        with self._ignoring_damage():
+            current_ms, frames = await asyncio.to_thread(lambda: read_file(self._path.read_bytes()))
+            self._view.acl = await _access_tables(islice(frames, 1, None))
+            self._read = current_ms, frames
+
+    async def load_catalog(self) -> None:
+        """Restore the whole view from the file that `load_access` has read."""
+        if self._read is None:
+            return
+        (current_ms, frames), self._read = self._read, None
+        age_s = max(0.0, self._clock.wall() - current_ms / 1000)
+        with self._ignoring_damage():
+            await self._view.restore_in_slices(frames, age_s)
+            self._saved, self._size_bytes = self._view.version, sum(map(len, frames))
+            log.info("saved_view_read", age_s=round(age_s), index=self._view.catalog.index)
+
+    @contextmanager
+    def _ignoring_damage(self) -> Iterator[None]:
         try:
-            current_ms, frames = read_file(self._path.read_bytes())
-            age_s = max(0.0, self._clock.wall() - current_ms / 1000)
-            self._view.restore(frames, age_s)
+            yield
         except (OSError, ValueError, msgspec.DecodeError) as error:
             log.error("saved_view_ignored", path=str(self._path), error=str(error))  # noqa: TRY400 - the text says it all
-        else:
-            log.info("saved_view_read", age_s=round(age_s), index=self._view.catalog.index)
 
     def problems(self) -> Iterator[Problem]:
         """Yield a warning if the last save failed."""
@@ -95,6 +121,10 @@ class SavedView:
 
         If only its age has changed, only that is written.
         """
+        async with self._saving:
+            await self._save()
+
+    async def _save(self) -> None:
         view, age_s = self._view, self._view.age_s
         if age_s is None:
             return
@@ -114,6 +144,19 @@ class SavedView:
             if self._problem != str(error):
                 self._problem = str(error)
                 log.warning("view_not_saved", path=str(self._path), error=str(error))
+
+
+async def _access_tables(frames: Iterable[memoryview]) -> AclTable:
+    """Return the tables in the first frames. Other tasks run after each frame."""
+    table = AclTable()
+    for data in frames:
+        frame = msgspec.msgpack.decode(data, type=Frame)
+        if frame.kind != "acl":
+            break
+        for delta in acl_feed.decode_deltas(frame.entries):
+            acl_feed.apply_delta(table, delta, frame.index)
+        await asyncio.sleep(0)
+    return table
 
 
 def write_file(path: Path, time: bytes, frames: Iterable[bytes]) -> int:
@@ -151,7 +194,7 @@ def _write_time(path: Path, time: bytes) -> None:
         file.write(time)
 
 
-def read_file(data: bytes) -> tuple[int, Iterator[memoryview]]:
+def read_file(data: bytes) -> tuple[int, list[memoryview]]:
     """Return the content of a file.
 
     Returns:
@@ -168,7 +211,7 @@ def read_file(data: bytes) -> tuple[int, Iterator[memoryview]]:
     current_ms = int.from_bytes(time[:8], "big")
     if _time_field(current_ms) != time or hashlib.sha256(body).digest() != digest:
         raise ValueError("it is damaged")
-    return current_ms, _frames(body)
+    return current_ms, list(_frames(body))
 
 
 def _frames(body: memoryview) -> Iterator[memoryview]:

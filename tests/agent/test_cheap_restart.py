@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -10,17 +11,24 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftreg.client.api import RegistryClient
 from raftreg.client.http import HttpTransport, Request, Response
 from raftreg.clock import ManualClock
+from raftreg.config import AccessSettings
+from raftreg.config.acl import AclTokens
 from raftreg.core import reads
+from raftreg.errors import Forbidden
 from raftreg.model import Status
+from raftreg.schema.checks import check_definition
 from raftreg.schema.service_definition import service_definition
 from raftreg_agent.admission import NotAdmitted
 from raftreg_agent.app import AgentApp
 from raftreg_agent.lease import RENEW_PATH
 from raftreg_agent.registration.registrar import SYNC_PATH
+from raftreg_agent.view import CatalogView
 from tests.agent.mesh import running
 from tests.agent.registry import Registry, agent_of, registry
+from tests.server.access_rig import token, turn_on
 from tests.support.waiting import eventually
 
 _WEB = {"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}
@@ -136,3 +144,38 @@ async def test_a_known_host_with_another_datacenter_ends(tmp_path: Path) -> None
             async with renewing(found, tmp_path, datacenter="dc2"):
                 pass
         assert found.machine.state.catalog.nodes["n1"].datacenter == "dc1"
+
+
+async def test_an_agent_works_while_its_catalog_is_loaded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It renews, and decides by the saved tables. No check fails for lack of the catalog."""
+    alias = check_definition({"Name": "alias", "AliasNode": "s1"})
+    loaded, restore = asyncio.Event(), CatalogView.restore_in_slices
+
+    async def slow(view: CatalogView, *args: Any) -> None:
+        await loaded.wait()
+        await restore(view, *args)
+
+    monkeypatch.setattr(CatalogView, "restore_in_slices", slow)
+    async with registry(acl=AccessSettings(enabled=True)) as found:
+        await turn_on(found)
+        rules = 'node_prefix "" { policy = "write" } service_prefix "" { policy = "read" }'
+        secret = await token(found, rules)
+        acl = AccessSettings(tokens=AclTokens(agent=secret))
+        async with renewing(found, tmp_path, acl=acl) as app:
+            await app.local.register_check(alias)
+            health = app.local.state.checks["alias"].machine
+            await eventually(lambda: health.status is Status.PASSING)
+        async with renewing(found, tmp_path, acl=acl) as app:
+            body = {"Name": "new", "TTL": "1h"}
+            async with RegistryClient([app.http_address], token="") as anonymous:
+                with pytest.raises(Forbidden):
+                    await anonymous.request("PUT", "/v1/agent/check/register", json=body)
+            async with RegistryClient([app.http_address], token=secret) as client:
+                await client.request("PUT", "/v1/agent/check/register", json=body)
+            assert app.local.state.checks["alias"].machine.status is Status.PASSING
+            assert not app.view.catalog.nodes
+            loaded.set()
+            await eventually(lambda: app.view.catalog.check("n1", "new"))
+            assert app.view.resets_total == 1

@@ -25,9 +25,8 @@ class Agent:
     def __init__(self, directory: Path, clock: ManualClock) -> None:
         self.view = CatalogView(RegistryClient([], may_be_empty=True), clock, Random(1))
         self.saved = SavedView(directory, self.view, clock)
-        self.saved.load()
 
-    def receive(self, *names: str) -> None:
+    async def receive(self, *names: str) -> None:
         """Receive a catalog with these nodes, and the mode of access control."""
         rows = [
             CatalogDelta(kind="node", node=name, row=Node(name=name, address="10.0.0.1"), index=7)
@@ -35,7 +34,14 @@ class Agent:
         ]
         mode = AclDelta("settings", "", AclSettings(mode=Mode.ENFORCE))
         content = [reset_frame(9, "e1"), deltas_frame(9, rows), *acl_frames(9, [mode])]
-        self.view.restore([data[4:] for data in content], 0.0)
+        await self.view.restore_in_slices([data[4:] for data in content], 0.0)
+
+
+async def started(directory: Path, clock: ManualClock) -> Agent:
+    agent = Agent(directory, clock)
+    await agent.saved.load_access()
+    await agent.saved.load_catalog()
+    return agent
 
 
 def names_in(directory: Path) -> list[str]:
@@ -46,8 +52,8 @@ def names_in(directory: Path) -> list[str]:
 async def test_a_view_is_restored_with_its_age(tmp_path: Path) -> None:
     """The age grows while the agent does not run, also if only the age was written last."""
     clock = ManualClock()
-    first = Agent(tmp_path, clock)
-    first.receive("n1")
+    first = await started(tmp_path, clock)
+    await first.receive("n1")
     clock.advance(5)
     await first.saved.save()
     written = (tmp_path / FILE_NAME).stat().st_ino
@@ -55,7 +61,7 @@ async def test_a_view_is_restored_with_its_age(tmp_path: Path) -> None:
     await first.saved.save()
     assert (tmp_path / FILE_NAME).stat().st_ino == written
     clock.advance(60)
-    second = Agent(tmp_path, clock)
+    second = await started(tmp_path, clock)
     assert set(second.view.catalog.nodes) == {"n1"}
     assert second.view.acl.settings.mode is Mode.ENFORCE
     assert (second.view.epoch, second.view.catalog.index) == ("e1", 9)
@@ -65,13 +71,13 @@ async def test_a_view_is_restored_with_its_age(tmp_path: Path) -> None:
 @pytest.mark.parametrize("at", [0, 20, 60, -1])
 async def test_a_damaged_file_is_ignored(tmp_path: Path, at: int) -> None:
     """The agent starts as without one."""
-    first = Agent(tmp_path, ManualClock())
-    first.receive("n1")
+    first = await started(tmp_path, ManualClock())
+    await first.receive("n1")
     await first.saved.save()
     data = bytearray((tmp_path / FILE_NAME).read_bytes())
     data[at] ^= 1
     (tmp_path / FILE_NAME).write_bytes(data)
-    second = Agent(tmp_path, ManualClock())
+    second = await started(tmp_path, ManualClock())
     assert (second.view.epoch, second.view.age_s) == ("", None)
 
 
@@ -79,8 +85,8 @@ async def test_a_large_view_is_saved_less_often(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise each host would write it to disk every 30 seconds."""
-    agent = Agent(tmp_path, ManualClock())
-    agent.receive("n1")
+    agent = await started(tmp_path, ManualClock())
+    await agent.receive("n1")
     await agent.saved.save()
     assert agent.saved.pause_s == saved_view.SAVE_EVERY_S
     monkeypatch.setattr(saved_view, "BYTES_PER_S_MAX", 1)
@@ -91,11 +97,20 @@ async def test_a_view_that_is_too_large_does_not_replace_the_last_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The former file stays, and no temporary file."""
-    agent = Agent(tmp_path, ManualClock())
-    agent.receive("n1")
+    agent = await started(tmp_path, ManualClock())
+    await agent.receive("n1")
     await agent.saved.save()
     monkeypatch.setattr(saved_view, "BYTES_MAX", 10)
-    agent.receive("n1", "n2")
+    await agent.receive("n1", "n2")
     await agent.saved.save()
     assert names_in(tmp_path) == [FILE_NAME]
-    assert set(Agent(tmp_path, ManualClock()).view.catalog.nodes) == {"n1"}
+    assert set((await started(tmp_path, ManualClock())).view.catalog.nodes) == {"n1"}
+
+
+async def test_a_restored_view_is_not_written_again(tmp_path: Path) -> None:
+    first = await started(tmp_path, ManualClock())
+    await first.receive("n1")
+    await first.saved.save()
+    written = (tmp_path / FILE_NAME).stat().st_ino
+    await (await started(tmp_path, ManualClock())).saved.save()
+    assert (tmp_path / FILE_NAME).stat().st_ino == written

@@ -200,7 +200,7 @@ class World:
 
 async def _sync(local: LocalAgent) -> None:
     """Send all changes of an agent now, also outputs, which would wait for a second."""
-    local._aliases.update()
+    local.aliases.update()
     local.registrar.kick()
     await eventually(lambda: local.registrar.quiet and not local.ledger._outputs)
 
