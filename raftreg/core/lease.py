@@ -33,15 +33,21 @@ class LeaseTable:
     A key that `due` has returned is pending: its expiry is being proposed. It can't be renewed
     until the result is known. Then call `forget` if the expiry was applied, or `reopen` if it was
     not.
+
+    Attributes:
+        late_renewals: Number of renewals that came after the end of the term, but before `due`.
     """
 
     def __init__(self) -> None:
         self._deadlines: dict[str, float] = {}
+        #: The middle of each term.
+        self._halves: dict[str, float] = {}
         #: (time to check the key, key); never later than the key's deadline.
         self._heap: list[tuple[float, str]] = []
         #: Next check of each key. Heap entries with another time are outdated.
         self._check_times: dict[str, float] = {}
         self.pending: set[str] = set()
+        self.late_renewals = 0
 
     def __len__(self) -> int:
         return len(self._deadlines)
@@ -54,8 +60,12 @@ class LeaseTable:
         if key in self.pending:
             return False
         deadline = now + ttl_s
+        before = self._deadlines.get(key, math.inf)
         self._deadlines[key] = deadline
-        if deadline < self._check_times.get(key, float("inf")):
+        self._halves[key] = now + 0.5 * ttl_s
+        if before < now:
+            self.late_renewals += 1
+        elif deadline < before and deadline < self._check_times.get(key, math.inf):
             self._schedule(key, deadline)
         return True
 
@@ -63,6 +73,7 @@ class LeaseTable:
         """Remove a key. An unknown key is no error."""
         self.pending.discard(key)
         self._deadlines.pop(key, None)
+        self._halves.pop(key, None)
         self._check_times.pop(key, None)
         if len(self._heap) > 64 + 2 * len(self._deadlines):
             self._compact()
@@ -70,24 +81,35 @@ class LeaseTable:
     def reopen(self, key: str, ttl_s: float, now: float) -> None:
         """Give a pending key a new term, because its expiry was not applied."""
         if key in self.pending:
-            self.pending.discard(key)
+            self.forget(key)
             self.renew(key, ttl_s, now)
 
-    def due(self, now: float) -> list[str]:
-        """Return the keys whose term has ended, the earliest first, and mark them as pending."""
-        keys: list[tuple[float, str]] = []
-        while self._heap and self._heap[0][0] <= now:
+    def due(self, now: float, count_max: float = math.inf) -> list[str]:
+        """Return the keys whose term has ended, the earliest first, and mark them as pending.
+
+        Keys beyond `count_max` stay as they are, and can still be renewed.
+        """
+        keys: list[str] = []
+        while self._heap and self._heap[0][0] <= now and len(keys) < count_max:
             at, key = heapq.heappop(self._heap)
             if self._check_times.get(key) != at:
                 continue
-            del self._check_times[key]
             deadline = self._deadlines[key]
-            if deadline > now:
+            if deadline > at:
                 self._schedule(key, deadline)
             else:
-                keys.append((deadline, key))
+                del self._check_times[key]
+                keys.append(key)
                 self.pending.add(key)
-        return [key for _, key in sorted(keys)]
+        return keys
+
+    def silent(self, now: float) -> int:
+        """Count the keys of which half the term or more has passed. This reads all keys."""
+        return len([half for half in self._halves.values() if half <= now])
+
+    def first_end(self) -> float:
+        """Return the earliest end of a term; minus infinity without keys. This reads all keys."""
+        return min(self._deadlines.values(), default=-math.inf)
 
     def next_due(self) -> float | None:
         """Return the latest time for the next call of `due`; None if there are no leases.
@@ -102,6 +124,7 @@ class LeaseTable:
         """Replace the content: each key gets a full term, and none is pending."""
         self.pending.clear()
         self._deadlines = {key: now + ttl_s for key, ttl_s in ttls_s.items()}
+        self._halves = {key: now + 0.5 * ttl_s for key, ttl_s in ttls_s.items()}
         self._check_times = dict(self._deadlines)
         self._compact()
 

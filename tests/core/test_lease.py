@@ -18,15 +18,19 @@ class LeasesAgainstDicts(RuleBasedStateMachine):
         super().__init__()
         self.table = LeaseTable()
         self.deadlines: dict[str, float] = {}
+        self.ttls_s: dict[str, float] = {}
         self.pending: set[str] = set()
         self.now = 0.0
 
     @rule(key=_KEYS, ttl_s=st.integers(0, 5))
     def renew(self, key: str, ttl_s: int) -> None:
         """A renewal counts from now, unless the expiry is pending."""
+        late = self.table.late_renewals
         assert self.table.renew(key, ttl_s, self.now) is (key not in self.pending)
         if key not in self.pending:
-            self.deadlines[key] = self.now + ttl_s
+            late += self.deadlines.get(key, self.now) < self.now
+            self.deadlines[key], self.ttls_s[key] = self.now + ttl_s, ttl_s
+        assert self.table.late_renewals == late
 
     @rule(key=_KEYS)
     def forget(self, key: str) -> None:
@@ -41,18 +45,18 @@ class LeasesAgainstDicts(RuleBasedStateMachine):
         self.table.reopen(key, ttl_s, self.now)
         if key in self.pending:
             self.pending.discard(key)
-            self.deadlines[key] = self.now + ttl_s
+            self.deadlines[key], self.ttls_s[key] = self.now + ttl_s, ttl_s
 
-    @rule(seconds=st.integers(0, 4))
-    def let_time_pass(self, seconds: int) -> None:
-        """Exactly the keys whose term is over are due, once, in order."""
+    @rule(seconds=st.integers(0, 4), delay_s=st.integers(0, 2), count_max=st.integers(0, 3))
+    def let_time_pass(self, seconds: int, delay_s: int, count_max: int) -> None:
+        """Exactly the keys whose term is over are due, once, in order, up to the limit."""
         self.now += seconds
         expected = sorted(
             (deadline, key)
             for key, deadline in self.deadlines.items()
-            if deadline <= self.now and key not in self.pending
-        )
-        assert self.table.due(self.now) == [key for _, key in expected]
+            if deadline <= self.now - delay_s and key not in self.pending
+        )[:count_max]
+        assert self.table.due(self.now - delay_s, count_max) == [key for _, key in expected]
         self.pending.update(key for _, key in expected)
 
     @rule(ttls_s=st.dictionaries(_KEYS, st.integers(1, 5)))
@@ -60,6 +64,7 @@ class LeasesAgainstDicts(RuleBasedStateMachine):
         """A new leader gives every key a full term and knows no other."""
         self.table.promote(ttls_s, self.now)
         self.deadlines = {key: self.now + ttl_s for key, ttl_s in ttls_s.items()}
+        self.ttls_s = dict(ttls_s)
         self.pending.clear()
 
     @invariant()
@@ -68,6 +73,8 @@ class LeasesAgainstDicts(RuleBasedStateMachine):
         assert self.table.pending == self.pending
         assert {key for key in "abc" if key in self.table} == self.deadlines.keys()
         assert len(self.table) == len(self.deadlines)
+        halves = [end - self.ttls_s[key] / 2 for key, end in self.deadlines.items()]
+        assert self.table.silent(self.now) == sum(half <= self.now for half in halves)
         waiting = [d for key, d in self.deadlines.items() if key not in self.pending]
         due = self.table.next_due()
         assert (due is None) == (not waiting)

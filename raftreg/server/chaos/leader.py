@@ -54,7 +54,7 @@ from raftreg.server.call_records import CallRecords
 from raftreg.server.chaos.observations import HOST_S_MAX, Observations, Place
 from raftreg.server.chaos.plan import REFUSALS, START, Planner, Start, Started
 from raftreg.server.expiry.leases import Leases
-from raftreg.server.expiry.renewals import Renewal, RenewalResponse
+from raftreg.server.expiry.renewals import Batch, RenewalResponse
 from raftreg.server.leader_channel import LeaderChannel
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
@@ -141,22 +141,22 @@ class ChaosLeader:
 
     # -- orders ----------------------------------------------------------------------------------
 
-    async def renew(self, renewal: Renewal) -> RenewalResponse:
+    async def renew(self, batch: Batch) -> RenewalResponse:
         """Renew leases as `Leases.renew`, and add the orders for these hosts.
 
         Raises:
             NoLeader: This server does not lead, or could not confirm that it does.
         """
-        response = await self._leases.renew(renewal)
+        response = await self._leases.renew(batch)
         now_s = self._clock.monotonic()
         orders = {}
-        for node in renewal.nodes:
+        for node in batch.nodes:
             if response.nodes.get(node.name, "unknown") == "unknown":
                 continue
             self._seen.hear(node.name, node.chaos)
             if node.chaos is not None and node.chaos.killed:
                 self._note_kills(node.chaos.killed)
-            if found := self._orders(node.name, now_s):
+            if self._runs and (found := self._orders(node.name, now_s)):
                 orders[node.name] = found
         return msgspec.structs.replace(response, orders=orders) if orders else response
 

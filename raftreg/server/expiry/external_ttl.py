@@ -9,6 +9,7 @@ is written to the log, on the condition that the check is still at the index tha
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -64,6 +65,7 @@ class ExternalTtls:
         machine: Holds the catalog.
         clock: Source of time.
         enabled: Servers run the checks of nodes without an agent (`[external_checks]`).
+        delay_s: Returns the delay of expiries while many hosts are silent (`raftreg.core.hold`).
 
     Attributes:
         timer: Sleeps until the next expiry.
@@ -77,7 +79,9 @@ class ExternalTtls:
         clock: Clock,
         *,
         enabled: bool,
+        delay_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
+        self._delay_s = delay_s
         self._replica = replica
         self._leader = leader
         self._machine = machine
@@ -236,10 +240,10 @@ class ExternalTtls:
         while True:
             next_s = self._leases.next_due()
             left_s = float("inf") if next_s is None else next_s - self._clock.monotonic()
-            await self.timer.sleep(min(left_s, DEREGISTER_CHECK_S))
+            await self.timer.sleep(min(left_s + self._delay_s(), DEREGISTER_CHECK_S))
             if self._term is None or self.timer.blocked:
                 continue
-            for key in self._leases.due(self._clock.monotonic()):
+            for key in self._leases.due(self._clock.monotonic() - self._delay_s()):
                 tasks.create_task(self._expire(key, self._term), name="external TTL")
             for key in self._to_deregister():
                 tasks.create_task(self._deregister(key, self._term), name="external TTL")
@@ -269,7 +273,7 @@ class ExternalTtls:
 
     def _to_deregister(self) -> list[str]:
         """Return the checks that were critical for longer than `DeregisterCriticalServiceAfter`."""
-        now_s = self._clock.monotonic()
+        now_s = self._clock.monotonic() - self._delay_s()
         found = []
         for key, since_s in self._critical_since_s.items():
             definition = self._checks.get(key)

@@ -9,36 +9,50 @@ Guarantees, and why they hold:
 * A renewal never races with an expiry. While the expiry is being replicated, the renewal waits for
   its outcome.
 * A leader that was stalled expires nothing before it could hear renewals again (`ExpiryTimer`).
+* While many hosts are silent, their leases end late (`raftreg.core.hold`). The TTL of a session is
+  not prolonged: its holder gives up the lock after that time anyway.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+import contextlib
+from itertools import islice
 
 import structlog
 
+from raftreg import slices
 from raftreg.clock import Clock
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import Command, Deregister, SessionDestroy, SetLiveness
 from raftreg.core.digest import node_digest
 from raftreg.core.effort import effort
+from raftreg.core.hold import MASS_HOSTS
 from raftreg.core.lease import LeaseTable, forget_after_s
 from raftreg.core.state import State
 from raftreg.core.twins import Twins, TwinWatch
 from raftreg.errors import NoLeader, RaftregError, UnknownOutcome
 from raftreg.http.overload import OverloadSigns
-from raftreg.model import SERF_HEALTH, Session, Status
+from raftreg.model import SERF_HEALTH, Node, Session, Status
 from raftreg.raft.api import ReplicaAPI, Role
-from raftreg.server.expiry.renewals import LeaseStatus, NodeRenewal, Renewal, RenewalResponse
-from raftreg.server.expiry.timer import ExpiryTimer, PendingExpiries
+from raftreg.server.expiry.host_log import HostLog
+from raftreg.server.expiry.renewals import Batch, LeaseStatus, NodeRenewal, Renewal, RenewalResponse
+from raftreg.server.expiry.silence import CENSUS_EVERY_S, SilenceWatch
+from raftreg.server.expiry.timer import OUTCOME_TIMEOUT_S, ExpiryTimer
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
 
 NODE_TTL_MIN_S, NODE_TTL_MAX_S = 0.5, 3600.0
 SESSION_GRACE_S = 0.5  #: minimum: clients count the TTL from the response, not from their request
 REAP_RETRY_S = 30.0
+REVIVE_RETRY_S = 0.5
 IDLE_S = 1.0
+#: Longest time that a batch waits for expiries and revivals, if its server repeats those renewals.
+BATCH_WAIT_S = 0.1
+#: Expiries of nodes in flight; likewise revivals and removals.
+PROPOSALS_MAX = 100
+#: More digests of one batch are computed in slices.
+DIGESTS_AT_ONCE = 100
 
 _log = structlog.get_logger("raftreg.server.leases")
 
@@ -58,6 +72,7 @@ class Leases:
 
     Attributes:
         timer: Sleeps until the next expiry.
+        silence: Delays expiries while many hosts are silent.
         expired_nodes, expired_sessions: Number of leases that this server let expire.
     """
 
@@ -85,9 +100,18 @@ class Leases:
         self._node_ttls_s: dict[str, float] = {}
         #: Critical nodes, with the time of their removal.
         self._dead = LeaseTable()
+        #: Critical nodes that have renewed: in the order of their turn, and those in flight.
+        self._returning: dict[str, None] = {}
+        self._reviving: set[str] = set()
+        #: Set and cleared at once, when an expiry or a revival has an outcome.
+        self._decided = asyncio.Event()
+        #: Only of nodes with a lease.
         self._digests: dict[str, str] = {}
         self._twins = TwinWatch(clock.monotonic())
-        self._pending = PendingExpiries()
+        self.silence = SilenceWatch(self._nodes, self.overload, clock)
+        self._log_lost = HostLog(_log.warning, "lease_lost", clock.monotonic)
+        self._log_back = HostLog(_log.info, "hosts_are_back", clock.monotonic)
+        self._log_forgotten = HostLog(_log.warning, "host_forgotten", clock.monotonic)
         self.timer = ExpiryTimer(clock)
         self.expired_nodes = 0
         self.expired_sessions = 0
@@ -104,6 +128,10 @@ class Leases:
         """Return the number of sessions with a TTL; 0 unless this server leads."""
         return len(self._sessions)
 
+    def delay_s(self) -> float:
+        """Return the seconds by which a hold delays expiries; 0 without a hold."""
+        return self.silence.hold.delay_s
+
     # -- following the state ---------------------------------------------------------------------
 
     def _role_changed(self, role: Role, term: int) -> None:
@@ -114,6 +142,7 @@ class Leases:
         if role is not Role.LEADER and self._term is None:
             return
         self._term = term if role is Role.LEADER else None
+        self.silence.restart()
         self._restart_terms()
 
     def _restart_terms(self) -> None:
@@ -139,7 +168,13 @@ class Leases:
         self._dead.promote(dead, now)
         self._twins = TwinWatch(now)
         self._sessions.promote(sessions, now)
-        self._pending.clear()
+        self._returning.clear()
+        self._notify()
+
+    def _notify(self) -> None:
+        """Wake the renewals that wait for an outcome, and the loop that makes proposals."""
+        self._decided.set()
+        self._decided.clear()
         self.timer.wake()
 
     def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
@@ -166,12 +201,12 @@ class Leases:
         status = _liveness(state, name)
         if status is None or status is Status.CRITICAL:
             self._nodes.forget(name)
-            self._pending.settle(f"node/{name}")
         elif name not in self._nodes:
             self._nodes.renew(name, self._node_ttls_s.get(name, self._node_ttl_s), now)
             self.timer.wake()
         if status is not Status.CRITICAL:
             self._dead.forget(name)
+            self._returning.pop(name, None)
         elif name not in self._dead:
             after_s = forget_after_s(state.catalog.nodes[name], self._reap_after_s)
             self._dead.renew(name, after_s, now)
@@ -184,7 +219,6 @@ class Leases:
         session = self._machine.state.sessions.get(session_id)
         if session is None:
             self._sessions.forget(session_id)
-            self._pending.settle(f"session/{session_id}")
         elif session.ttl_s > 0:
             self._sessions.renew(session_id, self._session_term_s(session), self._clock.monotonic())
             self.timer.wake()
@@ -196,92 +230,114 @@ class Leases:
 
     # -- renewals --------------------------------------------------------------------------------
 
-    async def renew(self, renewal: Renewal) -> RenewalResponse:
+    async def renew(self, batch: Batch) -> RenewalResponse:
         """Renew a batch of leases.
 
         A node that was critical becomes passing again.
 
         Raises:
-            NoLeader: This server does not lead, or could not confirm that it does.
+            NoLeader: This server does not lead, or could not confirm that it does. Or a lease stays
+                undecided, and the server of the batch would not repeat its renewal.
         """
         term = self._term
         if term is None:
             raise NoLeader
+        self.silence.hear(batch.server, batch.overload)
         # Before the confirmation, so that none of these leases expires while it is on its way.
-        self._extend(renewal)
+        self._extend(batch)
+        undecided = self._undecided(batch)
         await self._replica.read_index()
-        if await self._pending.wait(_pending_keys(renewal)):
-            self._extend(renewal)
-        if self._term != term:
+        if undecided:
+            wait_s = BATCH_WAIT_S if batch.repeats else OUTCOME_TIMEOUT_S
+            undecided = await self._decide(undecided, wait_s)
+        digests = self._digests
+        missing = [node.name for node in batch.nodes if node.name not in digests and node.digest]
+        if len(missing) > DIGESTS_AT_ONCE:  # a new leader has none
+            await slices.finish(slices.listed(map(self._digest, missing)))
+        if self._term != term or (undecided and not batch.repeats):
             raise NoLeader
-        await self._revive(renewal, term)
-        state = self._machine.state
-        return RenewalResponse(
-            nodes={node.name: self._lease_status(state, node) for node in renewal.nodes},
-            sessions={
-                session: session in state.sessions and session not in self._sessions.pending
-                for session in renewal.sessions
-            },
-            index=state.index,
-            twins={node.name: twins for node in renewal.nodes if (twins := self._twins_of(node))},
-        )
-
-    def _twins_of(self, renewal: NodeRenewal) -> Twins | None:
-        """Record the address in a renewal; return it with the other one if there are two."""
-        node = self._machine.state.catalog.nodes.get(renewal.name)
-        if node is None or node.id != renewal.id:
-            return None
-        ttl_s = self._node_ttls_s.get(node.name, self._node_ttl_s)
-        now_s = self._clock.monotonic()
-        return self._twins.observe(node.name, node.address, renewal.address, ttl_s, now_s)
+        names = (node.name for node in undecided.nodes)
+        return self._response(batch, frozenset((*names, *undecided.sessions)))
 
     def _extend(self, renewal: Renewal) -> None:
         """Start the terms of these leases again, except for nodes that belong to another agent."""
         now, state = self._clock.monotonic(), self._machine.state
+        rows, leases, ttls_s = state.catalog.nodes, self._nodes, self._node_ttls_s
         for node in renewal.nodes:
-            if node.name in self._nodes and _is_owner(state, node):
-                ttl_s = min(max(node.ttl_s, NODE_TTL_MIN_S), NODE_TTL_MAX_S)
-                self._node_ttls_s[node.name] = ttl_s
-                self._nodes.renew(node.name, ttl_s, now)
+            name, ttl_s = node.name, node.ttl_s
+            if name in leases and _is_owner(rows.get(name), node):
+                if not NODE_TTL_MIN_S <= ttl_s <= NODE_TTL_MAX_S:
+                    ttl_s = NODE_TTL_MAX_S if ttl_s > NODE_TTL_MAX_S else NODE_TTL_MIN_S
+                ttls_s[name] = ttl_s
+                leases.renew(name, ttl_s, now)
         for session_id in renewal.sessions:
             session = state.sessions.get(session_id)
             if session is not None and session.ttl_s > 0:
                 self._sessions.renew(session_id, self._session_term_s(session), now)
 
-    async def _revive(self, renewal: Renewal, term: int) -> None:
-        """Set critical nodes that renew again to passing.
-
-        A failed proposal fails the whole renewal.
-        """
-        state = self._machine.state
-        back = [
-            node.name
-            for node in renewal.nodes
-            if node.revives
-            and _liveness(state, node.name) is Status.CRITICAL
-            and _is_owner(state, node)
+    def _undecided(self, renewal: Renewal) -> Renewal:
+        """Return the renewals that must wait: for a pending expiry, or for a revival."""
+        rows, pending, dead = self._machine.state.catalog.nodes, self._nodes.pending, self._dead
+        nodes = [
+            node
+            for node in (renewal.nodes if pending or dead else ())
+            if node.name in pending
+            or (node.name in dead and node.revives and _is_owner(rows.get(node.name), node))
         ]
-        if not back:
-            return
-        results = await asyncio.gather(
-            *(self._propose(SetLiveness(node=name, alive=True), term) for name in back),
-            return_exceptions=True,
-        )
-        for result in results:
-            if isinstance(result, BaseException):
-                raise result
-        _log.info("hosts_are_back", nodes=back[:20], count=len(back))
+        sessions = [each for each in renewal.sessions if each in self._sessions.pending]
+        return Renewal(tuple(nodes), tuple(sessions))
 
-    def _lease_status(self, state: State, node: NodeRenewal) -> LeaseStatus:
+    async def _decide(self, undecided: Renewal, wait_s: float) -> Renewal:
+        """Wait for expiries, revive critical nodes, and renew; return what is left at `wait_s`."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                while True:
+                    self._extend(undecided)
+                    undecided = self._undecided(undecided)
+                    if not undecided:
+                        break
+                    for node in undecided.nodes:
+                        if node.name in self._dead and node.name not in self._reviving:
+                            self._returning[node.name] = None
+                    self.timer.wake()
+                    await self._decided.wait()
+        return undecided
+
+    def _response(self, batch: Batch, undecided: frozenset[str]) -> RenewalResponse:
+        """Return the results of a batch, and record the addresses in it."""
+        now_s, state = self._clock.monotonic(), self._machine.state
+        rows, digests, ttls_s = state.catalog.nodes, self._digests, self._node_ttls_s
+        nodes: dict[str, LeaseStatus] = {}
+        twins: dict[str, Twins] = {}
+        for node in batch.nodes:
+            name = node.name
+            if name in undecided:
+                continue
+            row = rows.get(name)
+            if row is not None and row.id == node.id:
+                ttl_s = ttls_s.get(name, self._node_ttl_s)
+                if found := self._twins.observe(name, row.address, node.address, ttl_s, now_s):
+                    twins[name] = found
+                if digests.get(name) == node.digest:
+                    nodes[name] = "ok"
+                    continue
+            nodes[name] = self._lease_status(row, node)
+        sessions = {
+            session: session in state.sessions and session not in self._sessions.pending
+            for session in batch.sessions
+        }
+        return RenewalResponse(nodes, sessions, state.index, twins=twins, undecided=undecided)
+
+    def _lease_status(self, row: Node | None, node: NodeRenewal) -> LeaseStatus:
         """Return the status for the response; see `RenewalResponse`."""
-        if _liveness(state, node.name) is None or not _is_owner(state, node):
+        if _liveness(self._machine.state, node.name) is None or not _is_owner(row, node):
             return "unknown"
-        return "ok" if self._digest(state, node.name) == node.digest else "sync"
+        return "ok" if node.digest and self._digest(node.name) == node.digest else "sync"
 
-    def _digest(self, state: State, name: str) -> str:
-        """Return the digest of a node's rows, cached until one of them changes."""
-        digest = self._digests.get(name)
-        if digest is None:
+    def _digest(self, name: str) -> str | None:
+        """Return the digest of a node's rows, cached until one changes; None without a lease."""
+        digest, state = self._digests.get(name), self._machine.state
+        if digest is None and _liveness(state, name) is not None:
             catalog = state.catalog
             digest = self._digests[name] = node_digest(
                 catalog.nodes[name], catalog.services_of(name), catalog.checks_of(name)
@@ -291,40 +347,60 @@ class Leases:
     # -- expiry ----------------------------------------------------------------------------------
 
     async def run(self, tasks: asyncio.TaskGroup) -> None:
-        """Expire leases that are due, until cancelled.
+        """Expire leases that are due, and revive nodes, until cancelled.
 
         Args:
             tasks: Runs the proposals.
         """
         while True:
-            due_s = (self._nodes.next_due(), self._sessions.next_due())
-            next_s = min((at_s for at_s in due_s if at_s is not None), default=float("inf"))
-            await self.timer.sleep(min(next_s - self._clock.monotonic(), IDLE_S))
-            if self._term is None or self.timer.blocked:
+            await self.timer.sleep(self._idle_s())
+            for log in (self._log_lost, self._log_back, self._log_forgotten):
+                log.flush()
+            if self._term is None:
                 continue
-            self._expire(self._term, tasks)
-            self._reap(self._term, tasks)
+            self._revive(self._term, tasks)
+            if not self.timer.blocked:
+                self.silence.look()
+                self._expire(self._term, tasks)
+
+    def _idle_s(self) -> float:
+        """Return the seconds until the next expiry or census."""
+        now_s = self._clock.monotonic()
+        next_s = now_s + (CENSUS_EVERY_S if len(self._nodes) >= MASS_HOSTS else IDLE_S)
+        if (due_s := self._sessions.next_due()) is not None:
+            next_s = min(next_s, due_s)
+        if self._expiries_allowed() and (due_s := self._nodes.next_due()) is not None:
+            next_s = min(next_s, due_s + self.silence.hold.delay_s)
+        return next_s - now_s
+
+    def _expiries_allowed(self) -> int:
+        """Return the number of nodes that may expire now."""
+        return self.silence.hold.allowed(PROPOSALS_MAX - len(self._nodes.pending))
 
     def _expire(self, term: int, tasks: asyncio.TaskGroup) -> None:
-        """Start a task for each lease that is due.
+        """Start a task for each lease that is due, and each node that was critical for too long.
 
         Until its outcome is known, the lease can't be renewed.
         """
-        now = self._clock.monotonic()
-        for name in self._nodes.due(now):
+        now, hold = self._clock.monotonic(), self.silence.hold
+        names = self._nodes.due(now - hold.delay_s, self._expiries_allowed())
+        hold.spend(len(names))
+        for name in names:
             tasks.create_task(self._expire_node(name, term), name=f"expire node {name}")
         for session_id in self._sessions.due(now):
             tasks.create_task(
                 self._expire_session(session_id, term), name=f"expire session {session_id}"
             )
+        for name in self._dead.due(now - hold.delay_s, PROPOSALS_MAX - len(self._dead.pending)):
+            tasks.create_task(self._reap_node(name, term), name=f"reap node {name}")
 
     async def _expire_node(self, name: str, term: int) -> None:
         """Set a node to critical. If that definitely failed, its lease starts again."""
         if await self._propose_expiry(SetLiveness(node=name, alive=False), term, f"node/{name}"):
             self.expired_nodes += 1
-            _log.warning("lease_lost", node=name)
+            self._log_lost.add(name)
         # No effect after success: applying the expiry has removed the lease.
-        self._nodes.reopen(name, self._node_ttl_s, self._clock.monotonic())
+        self._reopen(self._nodes, name, self._node_ttl_s, term)
 
     async def _expire_session(self, session_id: str, term: int) -> None:
         """Destroy a session.
@@ -335,55 +411,69 @@ class Leases:
         if await self._propose_expiry(command, term, f"session/{session_id}"):
             self.expired_sessions += 1
             _log.info("session_expired", session=session_id)
-        self._sessions.reopen(session_id, SESSION_GRACE_S, self._clock.monotonic())
+        self._reopen(self._sessions, session_id, SESSION_GRACE_S, term)
 
     async def _propose_expiry(self, command: Command, term: int, key: str) -> bool:
         """Propose an expiry until its outcome is known; False when it did not take effect."""
-        with self._pending.proposing(key):
-            while self._term == term:
-                try:
-                    await self._propose(command, term)
-                    return True
-                except UnknownOutcome:
-                    # It may still commit: if we stopped here, a renewal could be confirmed first.
-                    continue
-                except RaftregError as error:
-                    _log.warning("expiry_not_applied", lease=key, reason=error.message)
-                    return False
-            return False
+        while self._term == term:
+            try:
+                await self._propose(command, term)
+                return True
+            except UnknownOutcome:
+                # It may still commit: if we stopped here, a renewal could be confirmed first.
+                continue
+            except RaftregError as error:
+                _log.warning("expiry_not_applied", lease=key, reason=error.message)
+                return False
+        return False
 
-    def _reap(self, term: int, tasks: asyncio.TaskGroup) -> None:
-        """Deregister nodes that have been critical for too long. A live one registers again."""
-        for name in self._dead.due(self._clock.monotonic()):
-            tasks.create_task(self._reap_node(name, term), name=f"reap node {name}")
+    def _reopen(self, table: LeaseTable, key: str, ttl_s: float, term: int) -> None:
+        """End the wait for a proposal of this term. In a later term another one may be pending."""
+        if self._term == term:
+            table.reopen(key, ttl_s, self._clock.monotonic())
+            self._notify()
 
     async def _reap_node(self, name: str, term: int) -> None:
-        """Deregister a node with everything on it. After an error it is tried again later."""
+        """Deregister a node with everything on it. After an error it is tried again later.
+
+        A live host registers again.
+        """
         try:
             await self._propose(Deregister(node=name), term)
-            _log.warning("host_forgotten", node=name)
+            self._log_forgotten.add(name)
         except RaftregError as error:
             _log.warning("host_not_forgotten", node=name, reason=error.message)
-        self._dead.reopen(name, REAP_RETRY_S, self._clock.monotonic())
+        self._reopen(self._dead, name, REAP_RETRY_S, term)
+
+    def _revive(self, term: int, tasks: asyncio.TaskGroup) -> None:
+        """Start a task for each critical node that has renewed, as far as there is room."""
+        for name in list(islice(self._returning, PROPOSALS_MAX - len(self._reviving))):
+            del self._returning[name]
+            self._reviving.add(name)
+            tasks.create_task(self._revive_node(name, term), name=f"revive node {name}")
+
+    async def _revive_node(self, name: str, term: int) -> None:
+        """Set a node to passing. After an error its next renewal tries again."""
+        try:
+            await self._propose(SetLiveness(node=name, alive=True), term)
+            self._log_back.add(name)
+        except RaftregError as error:
+            _log.warning("host_not_revived", node=name, reason=error.message)
+            await asyncio.sleep(REVIVE_RETRY_S)
+        self._reviving.discard(name)
+        self._notify()
 
     async def _propose(self, command: Command, term: int) -> None:
         """Propose a command, but only as the leader of this term."""
         await propose_in_term(self._replica, command, term, effort(self._machine.state, command))
 
 
-def _pending_keys(renewal: Renewal) -> Iterator[str]:
-    """Yield the keys under which expiries of these leases would be pending."""
-    yield from (f"node/{node.name}" for node in renewal.nodes)
-    yield from (f"session/{session_id}" for session_id in renewal.sessions)
-
-
-def _is_owner(state: State, renewal: NodeRenewal) -> bool:
+def _is_owner(node: Node | None, renewal: NodeRenewal) -> bool:
     """Report whether a renewal comes from the agent that is registered under this name.
 
     Another agent must not extend the lease of a dead one. It gets the name once that lease ends.
     """
-    node = state.catalog.nodes.get(renewal.name)
-    return node is None or not node.id or not renewal.id or node.id == renewal.id
+    return node is None or node.id == renewal.id or not node.id or not renewal.id
 
 
 def _liveness(state: State, node: str) -> Status | None:
