@@ -75,6 +75,7 @@ from raftreg.server.expiry.external_ttl import ExternalTtls
 from raftreg.server.expiry.keys import KeyExpiry
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import RENEW, RenewalQueue
+from raftreg.server.expiry.silence import SILENCE
 from raftreg.server.fastpath import MoreEndpoints, server_router
 from raftreg.server.json.openapi import OpenApi
 from raftreg.server.leader_channel import LeaderChannel
@@ -176,7 +177,12 @@ class RegistryServer:
         self._clock = clock
         self.expiry = KeyExpiry(replica, machine, clock)
         self.external_ttls = ExternalTtls(
-            replica, leader, machine, clock, enabled=settings.external_checks.enabled
+            replica,
+            leader,
+            machine,
+            clock,
+            enabled=settings.external_checks.enabled,
+            delay_s=self.leases.delay_s,
         )
         self.records = CallRecords(replica, leader, machine, clock)
 
@@ -188,6 +194,7 @@ class RegistryServer:
         self._disks = Disks(replica, leader, clock, settings.data_dir, log_syncs, self.quota)
         self.chaos = ChaosLeader(replica, leader, machine, self.leases, self.records, clock, rng)
         leader.handle(RENEW, self.chaos.renew)
+        leader.handle(SILENCE, self.leases.silence.report)
         self.rollouts = RolloutLeader(replica, machine, self.records, clock)
         self.dates = DateKeeper(replica, machine, clock)
         writes = Writes(replica, machine, settings.http.write_timeout_s, self.quota)
