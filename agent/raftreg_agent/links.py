@@ -30,7 +30,7 @@ from raftreg.tls.transport import TlsChannel, TlsTransport
 CONNECT_S: Final = 1.0
 DIAL_S: Final = 30.0
 #: A link that has not answered for this long is replaced, if the server answers a new one first.
-STALLED_S: Final = 0.9
+STALLED_S: Final = 0.7
 #: The agent is served if a link has received something within this time.
 SERVED_S: Final = 1.5
 #: A server without links, or behind a proxy that passes none, is asked again after this time.

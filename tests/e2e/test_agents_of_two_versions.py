@@ -1,0 +1,50 @@
+"""Agents of this version and of 0.2 work side by side while the servers are upgraded."""
+
+from __future__ import annotations
+
+from tests.e2e.released import WITHOUT_LIMITS, unpack_released
+from tests.support.waiting import until
+
+
+async def test_agents_of_both_versions_work_with_servers_of_both(api, new_cluster, tmp_path):
+    cluster = new_cluster(servers=3, agents=2)
+    old, new = cluster.agents
+    released = unpack_released(tmp_path / "released", WITHOUT_LIMITS)
+    for member in (*cluster.servers, old):
+        member.sources = released
+    cluster.start()
+    await api.settled(cluster)
+
+    async def agents_see_each_other(service):
+        instances = {await api.register(agent, service) for agent in cluster.agents}
+        for agent in cluster.agents:
+
+            async def sees_both(agent=agent):
+                passing = await api.passing(agent, service, "cached")
+                return passing == instances and await api.kv_put(agent, service, b"forwarded")
+
+            await until(f"{service} at {agent.name}", sees_both)
+
+    await agents_see_each_other("before")
+    assert await api.metric(new, "raftreg_agent_links") == 0
+
+    for server in cluster.servers:
+        await server.stop()
+        server.sources = None
+        cluster.start()
+        await api.settled(cluster)
+    await agents_see_each_other("after")
+
+    async def has_a_reserve():
+        return await api.metric(new, "raftreg_agent_links") >= 2
+
+    await until("two links", has_a_reserve)
+    old.kill()
+    cluster.wipe(old)
+    old.name = "renewed"
+    cluster.start()  # it needs a whole copy
+
+    async def has_the_copy():
+        return bool(await api.passing(old, "after", "cached"))
+
+    await until("the whole catalog at the old agent", has_the_copy)
