@@ -31,8 +31,15 @@ async def generate(job: AnyJob, tally: type[_T], cores: list[int] | None = None)
     Raises:
         BenchFailure: The generator failed; the text has its error output.
     """
+    return await run_module("bench.generator", job, tally, cores)
+
+
+async def run_module(
+    module: str, job: msgspec.Struct, result: type[_T], cores: list[int] | None = None
+) -> _T:
+    """Run a module that reads a job from stdin and writes its result to stdout; see `generate`."""
     process = await asyncio.create_subprocess_exec(
-        *die_with_parent.command([sys.executable, "-m", "bench.generator"]),
+        *die_with_parent.command([sys.executable, "-m", module]),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
@@ -49,7 +56,7 @@ async def generate(job: AnyJob, tally: type[_T], cores: list[int] | None = None)
     if process.returncode != 0:
         said = errors.decode("utf-8", "replace")[-_ERROR_CHARS:]
         raise BenchFailure(f"the load generator failed: {job}\n{said}")
-    return msgspec.json.decode(output, type=tally)
+    return msgspec.json.decode(output, type=result)
 
 
 class Responder(msgspec.Struct, frozen=True):

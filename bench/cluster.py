@@ -194,20 +194,20 @@ class Cluster:
             await asyncio.sleep(_PAUSE_S * 10)
         raise BenchFailure(f"no leader in {READY_S_MAX:.0f} s{self._tails()}")
 
-    async def until_answers(self, name: str) -> None:
+    async def until_answers(self, name: str, limit_s: float = READY_S_MAX) -> None:
         """Wait until a host answers a linearizable read, so that it has started and caught up.
 
         Raises:
-            BenchFailure: It does not within `READY_S_MAX`, or it has ended.
+            BenchFailure: It does not within `limit_s`, or it has ended.
         """
-        deadline = time.perf_counter() + READY_S_MAX
+        deadline = time.perf_counter() + limit_s
         while time.perf_counter() < deadline:
             await check_running(self.processes[name])
             status, _, _ = await self.get(self.host(name), "/v1/kv/first", 2.0)
             if status in {200, 404}:
                 return
             await asyncio.sleep(_PAUSE_S * 4)
-        raise BenchFailure(f"{name} does not answer after {READY_S_MAX:.0f} s{self._tails()}")
+        raise BenchFailure(f"{name} does not answer after {limit_s:.0f} s{self._tails()}")
 
     def host(self, name: str) -> Host:
         """Return a server or an agent by name."""
