@@ -16,6 +16,7 @@ import pytest
 from click.testing import CliRunner
 
 from jepsen_like import history
+from jepsen_like.checkers.liveness import LIVENESS
 from jepsen_like.checkers.verdict import Valid
 from jepsen_like.cli import cli
 from jepsen_like.environment.capabilities import capabilities
@@ -105,6 +106,9 @@ def test_the_cluster_holds(tmp_path: Path, workload: str, nemesis: str) -> None:
     assert results.valid is Valid.TRUE
     assert results.faults[nemesis].acted >= 1
     assert results.acknowledged > 0
+    if nemesis == "replace-servers":  # it restarts an agent, which leaves the registry
+        (liveness,) = (one for one in results.verdicts if one.checker == LIVENESS)
+        assert liveness.figures["deaths"] >= 1
 
 
 def test_services_go_on_calling_each_other(tmp_path: Path) -> None:
