@@ -7,11 +7,30 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from raftreg.errors import NotProposed
+
 #: A sign counts for this time.
 SIGN_S: Final = 3.0
 #: An event loop that is this late, or a connection that waits this long, is a sign.
 LATE_S: Final = 0.25
 _LOOK_EVERY_S: Final = 0.05
+#: Header line of a response for `Overloaded`.
+RETRY_AFTER: Final = b"Retry-After: 1\r\n"
+
+
+class Overloaded(NotProposed):
+    """A server refuses a request without looking at it. Another server may answer.
+
+    Args:
+        reason: The sign of overload.
+    """
+
+    http_status = 429
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(
+            f"This server is overloaded: {reason}. The request had no effect: repeat it later"
+        )
 
 
 class OverloadSigns:

@@ -56,6 +56,7 @@ from raftreg.server.api.keyring import Keyring
 from raftreg.server.api.kv import KV
 from raftreg.server.api.mesh import CallRecordRoutes
 from raftreg.server.api.prepared_query import PreparedQueries
+from raftreg.server.api.renew import Renewals
 from raftreg.server.api.session import Sessions
 from raftreg.server.api.shared_keys import SharedKeyRoutes
 from raftreg.server.api.snapshot import Snapshots
@@ -376,6 +377,7 @@ class RegistryServer:
             KV(context),
             Catalog(context, self.external_ttls),
             Sessions(context),
+            Renewals(context),
             SharedKeyRoutes(context),
             PreparedQueries(context, self.queries),
             CoordinateRoutes(context, self._coordinates),

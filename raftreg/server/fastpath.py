@@ -1,9 +1,9 @@
-"""Fast path of a server: reads and writes of a key, and frequent catalog reads."""
+"""Fast path of a server: reads and writes of a key, frequent catalog reads, and renewals."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -30,6 +30,10 @@ from raftreg.model import KVEntry
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context
 from raftreg.server.api.kv import NOSNIFF, PREFIX, ROUTE, expires_in_header
+from raftreg.server.api.renew import PATH as RENEW_PATH
+from raftreg.server.api.renew import RenewRoute
+from raftreg.server.expiry.renewals import BATCH_EVERY_S
+from raftreg.server.fastpath_pings import ping_endpoints
 from raftreg.server.json.kv import kv_json
 from raftreg.server.reserved_keys import is_reserved
 from raftreg.server.writes import write_head
@@ -66,7 +70,11 @@ def server_router(
     """
     reads = context.reads
     timeout_s = context.settings.http.read_timeout_s
-    gate = ReadGate(lambda: context.replica.read_index(timeout_s), spawn)
+
+    def confirm() -> Awaitable[int]:
+        return context.replica.read_index(timeout_s)
+
+    gate = ReadGate(confirm, spawn)
 
     authorizer = FastAuthorizer(context.authorizer)
     shared = ReadContext(reads.hub, meter, reads.now, reads.jitter, authorizer, gate)
@@ -88,10 +96,13 @@ def server_router(
             return None
         return WriteKey(shared, context, key, spawn)
 
+    renew = RenewRoute(shared, context, ReadGate(confirm, spawn, BATCH_EVERY_S))
     router = FastRouter(
         (
             FastEndpoint(b"GET", PREFIX.encode("ascii"), read),
             FastEndpoint(b"PUT", PREFIX.encode("ascii"), write),
+            FastEndpoint(b"PUT", RENEW_PATH.encode("ascii"), renew.make),
+            *ping_endpoints(shared, context),
             *catalog_endpoints(shared, reads, lambda _: True),
             *(endpoint for more in extra for endpoint in more(shared, spawn)),
         ),
@@ -219,6 +230,8 @@ class WriteKey:
         access = authorizer.find(caller.token)
         if access is None or not access.has(_KEYS, self._key, _WRITE):
             return False
+        if caller.fields.has_request_id:
+            return False  # `Writes.run` finds repeated requests
         checked_at = 0 if access is UNCHECKED else authorizer.version
         # The write may take effect even if the client disconnects.
         self._spawn(self._write(caller, caller.body, checked_at))

@@ -41,7 +41,7 @@ REQUESTS_PER_TURN_MAX: Final = 64
 #: Bytes of a body that must arrive within `keepalive_s`, or the connection is closed.
 UPLOAD_BYTES_MIN: Final = 4096
 _HEAD_END: Final = b"\r\n\r\n"
-_NO_TOKEN: Final = SentToken()
+_NO_FIELDS: Final = HeaderFields(0, gzip=False, fast=False, token=SentToken())
 
 _log = structlog.get_logger(__name__)
 
@@ -111,6 +111,7 @@ class Connection(asyncio.Protocol):
         "body",
         "busy",
         "client",
+        "fields",
         "gzip",
         "idle_since_s",
         "is_stream",
@@ -141,7 +142,8 @@ class Connection(asyncio.Protocol):
         self.client = ""  # address; set by the owner
         self.is_stream = False  # of a link; set by the owner
         self.gzip = False
-        self.token = _NO_TOKEN
+        self.fields = _NO_FIELDS
+        self.token = _NO_FIELDS.token
         self.body = b""
         self.began_s = 0.0
         self.on_gone: Callable[[], None] | None = None
@@ -290,6 +292,7 @@ class Connection(asyncio.Protocol):
     def _serve(self, route: FastRoute, fields: HeaderFields) -> bool:
         """Start a request. Return False if aiohttp has to answer it."""
         self.busy = True
+        self.fields = fields
         self.gzip = fields.gzip
         self.token = fields.token
         self.began_s = self._owner.now()
@@ -391,7 +394,7 @@ class Connection(asyncio.Protocol):
         line_end = data.find(b"\r\n")
         line = data[:line_end]
         assert self._headers is not None
-        fields = self._headers.read(data[line_end:size])
+        fields = self._headers.read(data[line_end:size], has_route=line in self._known_lines)
         if fields is None:
             if size < len(data) or not self._upgrade(data):
                 self._hand_over()

@@ -7,6 +7,7 @@ describes the same for the leader's heartbeat rounds).
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Protocol
 
@@ -43,15 +44,19 @@ class ReadGate:
     Args:
         confirm: Returns when the state is at least as new as at the call, else raises RaftregError.
         spawn: Starts a coroutine in the task group of the application.
+        every_s: Shortest time between two confirmations, on average over a second.
     """
 
     def __init__(
         self,
         confirm: Callable[[], Awaitable[object]],
         spawn: Spawn,
+        every_s: float = 0.0,
     ) -> None:
         self._confirm = confirm
         self._spawn = spawn
+        self._every_s = every_s
+        self._next_s = -math.inf
         self._waiting: list[tuple[Confirmed, Caller]] = []
         self._running = False
 
@@ -70,9 +75,18 @@ class ReadGate:
         """Confirm one batch after the other, until no request waits."""
         try:
             while self._waiting:
+                if self._every_s:
+                    await self._pace()
                 await self._confirm_batch()
         finally:
             self._running = False
+
+    async def _pace(self) -> None:
+        """Wait until the next confirmation may start."""
+        now_s = asyncio.get_running_loop().time()
+        self._next_s = max(self._next_s, now_s - 1.0) + self._every_s
+        if self._next_s > now_s:
+            await asyncio.sleep(self._next_s - now_s)
 
     async def _confirm_batch(self) -> None:
         """Confirm the state for all requests that wait now, and answer them.

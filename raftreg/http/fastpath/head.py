@@ -31,6 +31,8 @@ _LINE = re.compile(rb"(GET|PUT|HEAD|DELETE|POST|OPTIONS|PATCH) (/[!-~]*) HTTP/1\
 _BEYOND_ASCII = re.compile(rb"[\x80-\xff]")
 _PART_OF_LINE = re.compile(rb"[A-Z]{1,7}(?: (?:/[!-~]*(?: [A-Z0-9./]*\r?)?)?)?")
 _PART_OF_FIELD = re.compile(rb"(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?::[\t -~]*)?)?\r?")
+#: The value of a request id, as clients of raftreg send it. It differs in each request.
+REQUEST_ID = re.compile(rb"\r\nX-Raftreg-Request-Id: ([!-~]*)")
 _FIELD = re.compile(rb"([!#$%&'*+\-.^_`|~0-9A-Za-z]+):[\t ]*([\t -~]*)")
 
 #: Fields that change the meaning of a request, or where it ends.
@@ -44,7 +46,6 @@ _WITHOUT_EFFECT: Final = frozenset(
     {
         b"accept-charset",
         b"accept-language",
-        b"content-type",
         b"dnt",
         b"forwarded",
         b"keep-alive",
@@ -79,12 +80,18 @@ class HeaderFields(msgspec.Struct, frozen=True, gc=False):
         gzip: The client accepts gzip.
         fast: No field prevents a response by the fast path.
         token: The token.
+        has_request_id: A write must take effect only once, even if it is repeated.
+        is_of_agent: An agent sends the request, or forwards it.
+        is_msgpack: The body may be msgpack.
     """
 
     length_bytes: int
     gzip: bool
     fast: bool
     token: SentToken
+    has_request_id: bool = False
+    is_of_agent: bool = False
+    is_msgpack: bool = False
 
 
 def read_line(line: bytes) -> RequestLine | None:
@@ -177,6 +184,9 @@ def _interpreted(fields: dict[bytes, bytes], *, fast: bool) -> HeaderFields | No
     return HeaderFields(
         length_bytes=int(length),
         gzip=coding is not None and takes_gzip(coding.decode("ascii")),
-        fast=fast and _WITHOUT_EFFECT.issuperset(fields),
         token=SentToken(token),
+        has_request_id=fields.pop(b"x-raftreg-request-id", None) is not None,
+        is_of_agent=fields.pop(b"x-raftreg-agent", None) is not None,
+        is_msgpack=b"msgpack" in fields.pop(b"content-type", b"").lower(),
+        fast=fast and _WITHOUT_EFFECT.issuperset(fields),
     )

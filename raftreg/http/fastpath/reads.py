@@ -22,12 +22,13 @@ from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import blocking_index
 from raftreg.http.reads.watch import ALL, WatchHub
-from raftreg.http.reply import header
+from raftreg.http.reply import JSON, head_bytes, header
 
 _log = structlog.get_logger(__name__)
 
 #: Woken queries that are checked in one turn of the event loop.
 WOKEN_PER_TURN_MAX: Final = 2000
+_JSON_HEAD: Final = head_bytes(200, JSON, b"")
 #: A response, or the future of a long one.
 Answer = PreparedResponse | asyncio.Future[PreparedResponse]
 
@@ -144,6 +145,8 @@ class ReadRoute(ABC):
         authorizer, token = self._reads.authorizer, caller.token
         if token.version != authorizer.version and authorizer.find(token) is None:
             return False
+        if self._options.cached and caller.fields.is_of_agent:
+            return False  # see `options_of`
         if self._gate is None:
             self.confirmed(caller, None)
         else:
@@ -273,10 +276,23 @@ def send_error(
 
     See `send_response` for the arguments.
     """
+    send_response(reads, label, caller, error_response(caller, error), None, timed=timed)
+
+
+def error_response(caller: Caller, error: RaftregError) -> PreparedResponse:
+    """Return the response for an error. That for a refused token tells where it came from."""
     head = b""
     if isinstance(error, AclNotFound | PermissionDenied):
         head = header(TOKEN_FROM_HEADER, caller.token.used.source)
-    send_response(reads, label, caller, prepared_error(error, head), None, timed=timed)
+    return prepared_error(error, head)
+
+
+def send_json(reads: ReadContext, label: str, method: str, caller: Caller, body: bytes) -> None:
+    """Send a short response that is not kept, and count it; see `send_response`."""
+    now_s = reads.now()
+    reads.meter.observe(label, method, 200, now_s - caller.began_s)
+    date = reads.dates.at(now_s)
+    caller.reply(b"%b%bContent-Length: %d\r\n\r\n%b" % (_JSON_HEAD, date, len(body), body))
 
 
 def send_written(reads: ReadContext, label: str, caller: Caller, answer: PreparedResponse) -> None:

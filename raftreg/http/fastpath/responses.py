@@ -13,6 +13,7 @@ from typing import Final
 from aiohttp.helpers import rfc822_formatted_time
 
 from raftreg.errors import RaftregError
+from raftreg.http.overload import RETRY_AFTER, Overloaded
 from raftreg.http.problems import INTERNAL_ERROR_TEXT, problem_text
 from raftreg.http.reads.discovery import INDEX_LINE
 from raftreg.http.reply import TEXT, head_bytes
@@ -102,6 +103,8 @@ def prepared_error(error: RaftregError, head: bytes = b"") -> PreparedResponse:
         error: The error.
         head: Further header lines, each ended by CRLF.
     """
+    if isinstance(error, Overloaded):
+        head += RETRY_AFTER
     head += b"X-Raftreg-Error: %b\r\n" % error.code.encode("ascii")
     return PreparedResponse(problem_text(error).encode(), error.http_status, TEXT, head)
 

@@ -15,7 +15,7 @@ import msgspec
 
 from raftreg.errors import RaftregError
 from raftreg.http.fastpath.access import SentToken
-from raftreg.http.fastpath.head import HeaderFields, read_fields, read_line
+from raftreg.http.fastpath.head import REQUEST_ID, HeaderFields, read_fields, read_line
 from raftreg.http.paths import clean_path
 from raftreg.http.request_log import register_fast_path, requests_are_logged
 
@@ -35,6 +35,7 @@ class Caller(Protocol):
     """The client of the request in progress, as routes see it. A connection has one at a time.
 
     Attributes:
+        fields: Header fields of the request.
         gzip: The client accepts gzip.
         token: The client's token.
         body: Body of the request.
@@ -42,6 +43,7 @@ class Caller(Protocol):
         on_gone: Called when the client disconnects before its response; set by `wait`.
     """
 
+    fields: HeaderFields
     gzip: bool
     token: SentToken
     body: bytes
@@ -117,12 +119,23 @@ class HeaderCache:
         self._accepts_host = accepts_host
         self._bytes = 0
 
-    def read(self, block: bytes) -> HeaderFields | None:
-        """Parse a block of header fields. Return None if aiohttp has to read the request."""
+    def read(self, block: bytes, *, has_route: bool = True) -> HeaderFields | None:
+        """Parse a block of header fields. Return None if aiohttp has to read the request.
+
+        Args:
+            block: The fields. Blocks that differ only in their request id share an entry.
+            has_route: The request is for a fast route. Other writes with a request id have bodies
+                of all lengths, and would push the blocks of renewals out of the table.
+        """
         fields = self.known.get(block)
+        if fields is None and (request_id := REQUEST_ID.search(block)):
+            start, end = request_id.span(1)
+            block = block[:start] + block[end:]
+            fields = self.known.get(block)
         if fields is None:
             fields = read_fields(block, self._accepts_host)
-            if fields is not None and len(block) <= BLOCK_KEPT_BYTES_MAX:
+            is_useful = fields is not None and (has_route or not fields.has_request_id)
+            if fields is not None and is_useful and len(block) <= BLOCK_KEPT_BYTES_MAX:
                 self._keep(block, fields)
         return fields
 

@@ -147,3 +147,21 @@ def test_tables_are_bounded_in_number_and_size(monkeypatch: pytest.MonkeyPatch) 
         assert heads.read(block) is not None
     assert list(heads.known) == blocks[-len(heads.known) :]
     assert 10 < len(heads.known) < 20
+
+
+async def test_a_paced_gate_saves_up_confirmations_for_a_second_only(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A few requests never wait; a steady flow of them shares fewer confirmations."""
+    waits: list[float] = []
+
+    async def sleep(seconds: float) -> None:
+        waits.append(seconds)
+
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: 100.0)
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    gate = ReadGate(lambda: sleep(0), lambda _: None, every_s=0.25)
+    for _ in range(6):
+        await gate._pace()
+    monkeypatch.undo()
+    assert waits == [0.25, 0.5]
