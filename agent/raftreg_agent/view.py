@@ -31,7 +31,7 @@ from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import ConnectionLost, RaftregError
 from raftreg.http.reads.watch import WatchHub
 from raftreg.schema.servers import ListedServer
-from raftreg.schema.view_frames import DECIDES
+from raftreg.schema.view_frames import DECIDES, acl_rows
 from raftreg_agent.tokens import lacks_permission
 
 VIEW_PATH = "/v1/internal/view"
@@ -49,6 +49,11 @@ RESTORED_AFTER_S = 1.0
 #: behind, the registry was restored from an older snapshot, and the view follows.
 BEHIND_MAX_S = 10.0
 BACKOFF = Backoff(first_s=0.05, max_s=1.0)
+#: Above this number of hosts, agents spread their requests for streams, and their probes.
+SMALL_FLEET = 500
+#: Rates of these requests, if all agents of a fleet had a reason at the same time.
+OPENS_PER_S = 5000
+PROBES_PER_S = 1000
 #: After frames of this size the view pauses. The pause is long enough for several turns of the
 #: event loop, which a renewal needs.
 SLICE_BYTES = 32 * 1024
@@ -136,7 +141,9 @@ class CatalogView:
         self._fresh_at_s: float | None = None
         #: Monotonic time at which a server was first refused for older content; None if none is.
         self._behind_since_s: float | None = None
-        self._probed_at_s = float("-inf")
+        #: Monotonic time from which a server that lags may be compared with another one.
+        self._probe_at_s = float("-inf")
+        self._lags = False
         self._leader_known = False
         self._moves = False
         self._taken_bytes = 0  # since the last pause
@@ -187,9 +194,11 @@ class CatalogView:
             asyncio.get_running_loop().call_later(RESTORED_AFTER_S, self.ready.set)
         failures = 0
         while True:
+            spread_s = 0.0
             try:
                 await self._follow()
             except RaftregError as error:
+                spread_s = self._spread_s(OPENS_PER_S)
                 failures = 0 if self.address else failures + 1
                 if self.address or failures == 1:
                     log.info("view_disconnected", server=self.address, error=error.message)
@@ -200,7 +209,17 @@ class CatalogView:
                 # A frame may be half applied: the next run asks for the whole content.
                 self.address, self._building, self._is_complete = "", None, False
                 raise
-            await asyncio.sleep(BACKOFF.delay_s(failures, self._rng))
+            await asyncio.sleep(BACKOFF.delay_s(failures, self._rng) + spread_s)
+
+    @property
+    def _is_in_large_fleet(self) -> bool:
+        return len(self.catalog.nodes) > SMALL_FLEET
+
+    def _spread_s(self, per_s: int) -> float:
+        """Return a random wait by which a large fleet makes `per_s` requests a second; else 0."""
+        if not self._is_in_large_fleet:
+            return 0.0
+        return self._rng.random() * len(self.catalog.nodes) / per_s
 
     def _set_refusal(self, refusal: str) -> None:
         if refusal != self.refusal:
@@ -214,13 +233,17 @@ class CatalogView:
             RaftregError: The stream ends or fails.
         """
         self.servers, self._moves = (), False
-        params: dict[str, ParamValue] = {DECIDES: ""}
+        params: dict[str, ParamValue] = {DECIDES: acl_rows(self.acl)}
         # Earlier versions send no configuration entries or no rows of access control. Then ask the
         # next server for the whole content, with them.
         if self._epoch and self._is_complete:
             params |= {"index": self.catalog.index, "epoch": self._epoch}
         async with self._client.stream(
-            VIEW_PATH, params=params, silence_s=SILENCE_S, deadline_s=OPEN_DEADLINE_S
+            VIEW_PATH,
+            params=params,
+            silence_s=SILENCE_S,
+            deadline_s=OPEN_DEADLINE_S,
+            repeat_s=0 if self._is_in_large_fleet else None,  # `run` spreads the next attempts
         ) as stream:
             async for data in stream.frames():
                 try:
@@ -265,6 +288,8 @@ class CatalogView:
                 self._take_acl(frame)
             case "beat":
                 self._take_beat(frame, address)
+            case "wait":
+                pass  # a sign of life
             case _:
                 log.debug("unknown_frame_ignored", kind=frame.kind)
 
@@ -392,8 +417,9 @@ class CatalogView:
     async def _leave_if_lagging(self, frame: Frame, stream: Stream) -> None:
         """Leave a server that has lost the leader if another server has not.
 
-        The other server is asked at most every `PROBE_EVERY_S`. If it does not answer, or is no
-        better, the view stays at its server.
+        The other server is asked at most every `PROBE_EVERY_S`, and in a large fleet only after a
+        random wait, within which an election usually ends. If it does not answer, or is no better,
+        the view stays at its server.
 
         Raises:
             ConnectionLost: Another server has newer contact with the leader. `run` then connects to
@@ -401,9 +427,12 @@ class CatalogView:
         """
         lag_ms = _lag_ms(frame.last_contact_ms)
         now_s = self._clock.monotonic()
-        if lag_ms <= LAG_MAX_MS or now_s - self._probed_at_s < PROBE_EVERY_S:
+        lagged, self._lags = self._lags, lag_ms > LAG_MAX_MS
+        if self._lags and not lagged:
+            self._probe_at_s = max(self._probe_at_s, now_s + self._spread_s(PROBES_PER_S))
+        if not self._lags or now_s < self._probe_at_s:
             return
-        self._probed_at_s = now_s
+        self._probe_at_s = now_s + PROBE_EVERY_S
         self._client.distrust(stream.address)
         try:
             response = await self._client.request(

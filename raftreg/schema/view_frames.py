@@ -19,9 +19,9 @@ from raftreg.core.delta import CatalogDelta, ConfigDelta, encode_config, encode_
 from raftreg.errors import TooLarge
 from raftreg.model import Check, Node, ServiceInstance
 
-#: Query parameter of agents that decide by the tables of access control.
+#: Query parameter of agents that decide by the tables of access control; its value is `acl_rows`.
 DECIDES = "acl"
-#: Catalog rows in a frame of the whole content.
+#: Rows in a frame of the whole content.
 ROWS_PER_FRAME = 256
 #: A frame of entries, of ACL rows or of the whole content ends with the row that reaches this size.
 ENTRIES_BYTES = 256 * 1024
@@ -29,6 +29,11 @@ ENTRIES_BYTES = 256 * 1024
 DELTAS_BYTES_MAX = 8 * 1024 * 1024
 
 _encode = msgspec.msgpack.Encoder().encode
+
+
+def acl_rows(table: AclTable) -> int:
+    """Return the number of tokens, policies and roles."""
+    return len(table.tokens) + len(table.policies) + len(table.roles)
 
 
 def frame(fields: Mapping[str, Any]) -> bytes:
@@ -99,17 +104,20 @@ def _catalog_rows(
 def _encoded_content(
     index: int, rows: Iterator[CatalogDelta], entries: list[ConfigDelta], acl: list[AclDelta]
 ) -> Iterator[bytes]:
-    yield from acl_frames(index, acl)
+    yield from _frames("acl", index, map(encode_delta, acl), ROWS_PER_FRAME)
     for batch in _batches(map(encode_row, rows), ROWS_PER_FRAME):
         yield frame({"kind": "deltas", "index": index, "deltas": batch})
-    yield from config_frames(index, entries)
+    yield from _frames("config", index, map(encode_config, entries), ROWS_PER_FRAME)
 
 
-def _frames(kind: str, index: int, entries: Iterable[msgspec.Raw]) -> Iterator[bytes]:
-    return (frame({"kind": kind, "index": index, "entries": each}) for each in _batches(entries))
+def _frames(
+    kind: str, index: int, entries: Iterable[msgspec.Raw], count_max: int = 0
+) -> Iterator[bytes]:
+    for batch in _batches(entries, count_max):
+        yield frame({"kind": kind, "index": index, "entries": batch})
 
 
-def _batches(rows: Iterable[msgspec.Raw], count_max: int = 0) -> Iterator[list[msgspec.Raw]]:
+def _batches(rows: Iterable[msgspec.Raw], count_max: int) -> Iterator[list[msgspec.Raw]]:
     """Divide rows by `ENTRIES_BYTES`, and by their number unless `count_max` is 0."""
     batch: list[msgspec.Raw] = []
     size_bytes = 0

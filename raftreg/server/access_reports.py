@@ -139,7 +139,8 @@ class AccessReports:
             yield
         finally:
             self._old_agents[node] -= 1
-            self._old_agents += Counter()  # drops those at 0
+            if not self._old_agents[node]:
+                del self._old_agents[node]
             self._wake.set()
 
     async def send(self, report: Report) -> None:

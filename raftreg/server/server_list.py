@@ -9,6 +9,11 @@ from raftreg.raft.api import ReplicaStatus, Server
 from raftreg.schema.servers import HTTP_META, HTTPS_META, ListedServer
 
 
+def knows_leader(status: ReplicaStatus) -> bool:
+    """Return whether a server is a member of a cluster with a leader, so that its list counts."""
+    return status.leader_id is not None and not status.removed
+
+
 def listed_servers(status: ReplicaStatus, catalog: Catalog) -> list[ListedServer]:
     """List the members of the Raft configuration with the addresses that they have registered.
 

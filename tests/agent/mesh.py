@@ -36,8 +36,10 @@ from raftreg.schema.view_frames import frame
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.viewfeed import ViewFeed
 from raftreg_agent.app import AgentApp
+from tests.support.views import whole_content
 
 BEAT_S = 0.05
+_FEED = ("view-feed", "")
 #: Two incarnations never draw the same ids.
 _seeds = itertools.count(1)
 
@@ -59,6 +61,7 @@ class History:
         self.hub = WatchHub()
         self.epoch = "e1"
         self.feed = ViewFeed(self.machine, self.hub, lambda: self.epoch)
+        self.feed.on_change(lambda: self.hub.publish((_FEED,)))
         self.machine.on_change(lambda topics, deltas, index: self.hub.publish(topics))
         self.applied: dict[str, object] = {}
         self.syncs: list[NodeSync] = []
@@ -229,20 +232,24 @@ class Server:
         self.views += 1
         response = web.StreamResponse()
         await response.prepare(request)
-        feed = self.history.feed
-        index = int(request.query.get("index", "0"))
-        index, frames = await feed.start(index, request.query.get("epoch", ""))
+        feed, state = self.history.feed, self.history.machine.state
+        index = feed.resumes_at(
+            int(request.query.get("index", "0")), request.query.get("epoch", "")
+        )
+        if index is None:
+            index, frames = feed.index, whole_content(state, feed.epoch())
+        else:
+            frames = [frame({"kind": "resume", "index": index, "epoch": feed.epoch()})]
         while True:
             for data in _without_config(frames) if self.earlier else frames:
                 await response.write(data)
             if not self.silent:
                 beat = {"kind": "beat", "index": index, "last_contact_ms": self.last_contact_ms}
                 await response.write(frame(beat))
-            await feed.wait(BEAT_S)
-            found = feed.after(index)
-            if found is None:
+            await self.hub.wait((_FEED,), BEAT_S)
+            if index < feed.floor:
                 return response
-            index, frames = found
+            index, frames = max(index, feed.newest), [data for _, data in feed.after(index)]
 
 
 def _without_config(frames: list[bytes]) -> list[bytes]:

@@ -12,7 +12,7 @@ from raftreg.http.denials import GROUPS_MAX, TEXT_CHARS_MAX, Denial, encode_repo
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import Node, ServiceInstance
 from raftreg.schema.node_sync import NodeSyncRequest
-from raftreg.server.api import internal
+from raftreg.server.viewfeed import writer
 from tests.server.access_rig import MANAGEMENT, by, put_policy, token, turn_on
 
 VIEW = "/v1/internal/view?acl"
@@ -116,7 +116,7 @@ async def test_a_refusal_does_not_name_the_node_of_an_id(api):
 @pytest.mark.parametrize("end", ["deleted", "changed", "expired"])
 async def test_the_view_sends_nothing_after_the_end_of_its_rights(timed, monkeypatch, end):
     """The next beat is far away."""
-    monkeypatch.setattr(internal, "BEAT_S", 1e6)
+    monkeypatch.setattr(writer, "BEAT_S", 1e6)
     await turn_on(timed)
     expires_ms = int(timed.clock.wall() * 1000) + 500 if end == "expired" else 0
     await put_agent_token(timed, expires_ms=expires_ms)

@@ -412,17 +412,13 @@ async def test_a_view_follows_and_resumes(api: Running) -> None:
 
 
 async def test_a_feed_that_fails_breaks_off(
-    api: Running, monkeypatch: pytest.MonkeyPatch, whole_log: pytest.LogCaptureFixture
+    api: Running, whole_log: pytest.LogCaptureFixture
 ) -> None:
     """An error after the head closes the connection, since no second response can follow."""
-
-    async def stopped(timeout_s: float) -> bool:
-        raise NoLeader("this server is stopping")
-
-    monkeypatch.setattr(api.server._context.feed, "wait", stopped)
     reader, writer = await asyncio.open_connection("127.0.0.1", api.server.port)
     writer.write(b"GET /v1/internal/view HTTP/1.1\r\nHost: s1\r\n\r\n")
-    answer = b""
+    answer = await reader.readuntil(b"beat")
+    api.server.hub.close(NoLeader("this server is stopping"))
     with contextlib.suppress(ConnectionError):
         while piece := await reader.read(65536):
             answer += piece
@@ -451,27 +447,12 @@ async def test_a_view_of_another_history_starts_anew(api: Running) -> None:
     assert view.catalog.nodes.keys() == {"n1"}
 
 
-async def test_a_view_that_is_too_old_starts_again(api: Running) -> None:
-    """A client that needs more changes than the ring holds gets the whole content."""
-    await api.register("n1", "web")
-    feed = api.server._context.feed
-    await eventually(api.server._maintenance.epoch)
-    epoch, begin = api.server._maintenance.epoch(), feed.index
-    assert feed.can_resume(begin, epoch)
-    for port in range(1, 3):
-        feed._ring_rows = 20_000  # as if much had happened
-        await api.register("n1", "web", Service={"Port": port})
-    assert not feed.can_resume(begin, epoch)
-    assert feed.after(begin) is None
-    _, frames = await feed.start(begin, epoch)
-    assert msgspec.msgpack.decode(frames[0][4:])["kind"] == "reset"
-
-
 async def test_a_shared_content_is_as_new_as_the_state(api: Running) -> None:
     """A reset made of an older content and what followed it carries the index of now."""
     await api.register("n1", "web")
     feed = api.server._context.feed
-    await feed.start(0, "")
+    async with api.http.get(api.url + "/v1/internal/view") as answer:
+        await _until_beat(View().follow(answer))
     await api.register("n2", "web")
     view = View()
     async with api.http.get(api.url + "/v1/internal/view") as answer:

@@ -22,11 +22,11 @@ from raftreg.http.reads.watch import WatchHub
 from raftreg.model import Check, Node, Status
 from raftreg.schema import view_frames
 from raftreg.schema.view_frames import content_frames, reset_frame
-from raftreg.server import viewfeed
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.viewfeed import ViewFeed
+from raftreg.server.viewfeed import ViewFeed, feed
 from raftreg_agent.view import CatalogView, Frame
 from tests.core.registry_rig import web
+from tests.support.views import whole_content
 
 NODE = Node(name="n1", address="10.0.0.1")
 LARGE = ("x" * 900_000,)
@@ -65,15 +65,14 @@ class Server:
 
     def changes(self, after: int = 1) -> list[bytes]:
         """Return the frames of all changes after an index."""
-        found = self.feed.after(after)
-        assert found is not None
-        return found[1]
+        assert after >= self.feed.floor
+        return [data for _, data in self.feed.after(after)]
 
 
-def view_of(frames: Iterable[bytes]) -> Catalog:
+async def view_of(frames: Iterable[bytes]) -> Catalog:
     """Return the catalog that an agent builds from frames."""
     view = CatalogView(Mock(), SystemClock(), Random(0))
-    view.restore((each[4:] for each in frames), 0.0)
+    await view.restore_in_slices((each[4:] for each in frames), 0.0)
     return view.catalog
 
 
@@ -87,17 +86,17 @@ async def test_the_log_is_applied_and_reaches_agents_and_their_disks() -> None:
     server = Server(LARGE, 3000)
     state = server.machine.state
     assert state.size_bytes < 4_000_000
-    _, whole = await server.feed.start(0, "")
+    whole = whole_content(state, "epoch")
     for frames in (server.changes(), whole):
-        catalog = view_of(frames)
+        catalog = await view_of(frames)
         assert tags_of_checks(catalog) == {LARGE}
     saved = content_frames(state.index, catalog, state.config, state.acl)
-    assert tags_of_checks(view_of([reset_frame(state.index, "epoch"), *saved])) == {LARGE}
+    assert tags_of_checks(await view_of([reset_frame(state.index, "epoch"), *saved])) == {LARGE}
     assert node_digest(NODE, catalog.all_services(), catalog.all_checks())
 
 
 @pytest.mark.usefixtures("capped")
-def test_the_rows_change_their_tags_and_health_and_are_deleted() -> None:
+async def test_the_rows_change_their_tags_and_health_and_are_deleted() -> None:
     server, other = Server(LARGE, 3000), ("y" * 900_000,)
     server.machine.raise_level(levels.LIMITS)
     assert server.run(Register(node=NODE, service=web(tags=other))) is True
@@ -105,9 +104,9 @@ def test_the_rows_change_their_tags_and_health_and_are_deleted() -> None:
     result = server.run(Txn(operations=(CheckOp(verb=CatalogVerb.SET, check=healthy),)))
     assert isinstance(result, TxnResult)
     assert result.ok
-    assert tags_of_checks(view_of(server.changes())) == {other}
+    assert tags_of_checks(await view_of(server.changes())) == {other}
     assert server.run(Deregister(node="n1", service_id="web-1")) is True
-    assert view_of(server.changes()).all_checks() == []
+    assert (await view_of(server.changes())).all_checks() == []
 
 
 @pytest.mark.usefixtures("capped")
@@ -142,7 +141,7 @@ def test_older_servers_and_agents_get_usual_tags_with_each_check() -> None:
 
 async def test_the_feed_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Agents that are behind its start, or would get too large a frame, load the whole content."""
-    monkeypatch.setattr(viewfeed, "RING_BYTES_MAX", 200_000)
+    monkeypatch.setattr(feed, "RING_BYTES_MAX", 200_000)
     monkeypatch.setattr(view_frames, "DELTAS_BYTES_MAX", 400_000)
     server = Server((), 20)
     noted = [msgspec.structs.replace(row, notes="n" * 60_000) for row in server.checks]
@@ -150,9 +149,9 @@ async def test_the_feed_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> 
         server.run(Register(node=NODE, checks=(row,)))
     index = server.feed.index
     assert len(server.changes(index - 3)) == 3
-    assert server.feed.after(index - 4) is None
+    assert server.feed.resumes_at(index - 4, "epoch") is None
     server.run(Register(node=NODE, service=web(tags=("new",))))
-    assert server.feed.after(index) is None
-    _, whole = await server.feed.start(index, "epoch")
+    assert server.feed.resumes_at(index, "epoch") is None
+    whole = whole_content(server.machine.state, "epoch")
     assert max(map(len, whole)) < 400_000
-    assert tags_of_checks(view_of(whole)) == {("new",)}
+    assert tags_of_checks(await view_of(whole)) == {("new",)}

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Mapping
 from functools import cache, partial
 from typing import Any
 
 import msgspec
-from aiohttp import web
+from aiohttp import HttpVersion11, web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.decoding import JsonDecoder, MsgpackDecoder
@@ -27,23 +27,23 @@ from raftreg.http.authorizer import AUTHORIZER, Authorizer, Token, WaitingCaller
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
 from raftreg.http.params import parse_uint
-from raftreg.http.reply import TRUE, Reply
+from raftreg.http.reply import TRUE, Reply, wants_gzip
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import Node
-from raftreg.raft.api import ReplicaStatus
 from raftreg.schema.json import dumps
 from raftreg.schema.node_sync import NodeSyncReply, NodeSyncRequest
-from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
-from raftreg.schema.view_frames import DECIDES, frame
+from raftreg.schema.servers import IDENTITY_PATH, Identity
+from raftreg.schema.view_frames import DECIDES
 from raftreg.server.api.base import Context, Endpoints, read_body
 from raftreg.server.expiry.renewals import BATCH_MAX, NodeRenewal, Renewal, RenewalResponse
-from raftreg.server.server_list import listed_servers
+from raftreg.server.server_list import knows_leader
 from raftreg.server.sync_permissions import FindDenial, permitted
+from raftreg.server.viewfeed.pieces import Coding
+from raftreg.server.viewfeed.stream import ViewStream
+from raftreg.server.viewfeed.writer import ViewWriter
 
-BEAT_S = 1.0
 CONFIRM_S = 1.0  #: longest wait for a majority to confirm the state for a new view
-SEND_TIMEOUT_S = 30.0  #: a client that reads nothing for this long is disconnected
 MSGPACK = "application/msgpack"
 
 _json_renewals = JsonDecoder[Renewal](Renewal)
@@ -53,7 +53,16 @@ _msgpack_syncs = MsgpackDecoder[NodeSyncRequest](NodeSyncRequest)
 
 
 class Internal(Endpoints):
-    """Endpoints for agents."""
+    """Endpoints for agents.
+
+    Args:
+        context: The parts of the server.
+        views: Writes to the streams of views.
+    """
+
+    def __init__(self, context: Context, views: ViewWriter | None = None) -> None:
+        super().__init__(context)
+        self._views = views or ViewWriter(context.feed, context.replica.status, context.authorizer)
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
@@ -166,23 +175,42 @@ class Internal(Endpoints):
         node = self._require_agent(request)
         authorization_of(request).require_below(Resource.SERVICE, "", Level.READ)
         check = partial(_require_view, WaitingCaller(request), node)
-        principal = authorization_of(request).principal
-        expires = principal is not None and bool(principal.expires_ms)
         request[UNTIMED] = True
         params = query_of(request)
-        index = parse_uint(params.get("index", "0"), "Invalid index")
-        await self._be_new_enough(index, params.get("epoch", ""))
-        response = web.StreamResponse()
-        response.content_type = "application/octet-stream"
-        await response.prepare(request)
-        request[BEGUN] = response
+        resumes_at = partial(
+            self._context.feed.resumes_at,
+            parse_uint(params.get("index", "0"), "Invalid index"),
+            params.get("epoch", ""),
+            parse_uint(params[DECIDES] or "0", "Invalid acl") if DECIDES in params else None,
+        )
+        if resumes_at() is None:
+            await self._confirm_state(has_content=bool(params.get("epoch")))
         old = self._context.access_reports.followed_by_old_agent(node)
-        with (
-            contextlib.nullcontext() if DECIDES in params else old,
-            contextlib.suppress(ConnectionError),  # the agent has disconnected
-        ):
-            stream = _Stream(self._context, response, check, expires=expires)
-            await stream.run(index, params.get("epoch", ""))
+        with contextlib.nullcontext() if DECIDES in params else old:
+            return await self._stream(request, check, resumes_at)
+
+    async def _stream(
+        self, request: web.Request, check: Callable[[], float], resumes_at: Callable[[], int | None]
+    ) -> web.StreamResponse:
+        """Send the head of a view's response, and leave its body to the writer.
+
+        Raises:
+            TooManyWatches: Too many streams and blocking queries wait.
+            RaftregError: The stream has ended; see `ViewWriter.follow`.
+        """
+        if request.transport is None:
+            raise ConnectionResetError("the agent has disconnected")
+        coding = Coding(gzip=wants_gzip(request), chunked=request.version >= HttpVersion11)
+        stream = ViewStream(request.transport, coding, check)
+        response = web.StreamResponse(headers={"Content-Encoding": "gzip"} if coding.gzip else None)
+        response.content_type = "application/octet-stream"
+        self._context.reads.hub.join(stream)
+        try:
+            await response.prepare(request)
+            request[BEGUN] = response
+            await self._views.follow(stream, resumes_at())
+        finally:
+            self._context.reads.hub.leave(stream)
         return response
 
     @undocumented(needs=BY_HANDLER)
@@ -197,7 +225,7 @@ class Internal(Endpoints):
         """Tell an agent which server it has found, before it sends a token there."""
         del request
         status = self._context.replica.status()
-        return Reply(msgspec.json.encode(Identity(status.id, _knows_leader(status))))
+        return Reply(msgspec.json.encode(Identity(status.id, knows_leader(status))))
 
     def _require_agent(self, request: web.Request) -> str:
         """Check that the caller may write its node, and return the name of the node.
@@ -216,124 +244,37 @@ class Internal(Endpoints):
         access.require(Resource.NODE, node, Level.WRITE, (Resource.NODE, named or address))
         return node
 
-    async def _be_new_enough(self, index: int, epoch: str) -> None:
+    async def _confirm_state(self, *, has_content: bool) -> None:
         """Make sure that no view is replaced by an older state, as a restarted server has.
 
         Raises:
-            NoLeader: The view would be replaced, and no majority confirmed this server's state.
+            NoLeader: The view has content, and no majority confirmed this server's state.
         """
-        if self._context.feed.can_resume(index, epoch):
-            return
         try:
             await self._context.replica.read_index(CONFIRM_S)
         except NoLeader:
-            if epoch:
+            if has_content:
                 raise
             # An agent without any content gets the present state, even if it is old.
 
 
-class _Stream:
-    """The stream of one view.
-
-    Args:
-        context: The parts of the server.
-        response: Takes the frames.
-        check: Raises an error when the agent may no longer read the view.
-        expires: Its token has a time to live.
-    """
-
-    def __init__(
-        self,
-        context: Context,
-        response: web.StreamResponse,
-        check: Callable[[], None],
-        *,
-        expires: bool,
-    ) -> None:
-        self._check = check
-        self._expires = expires
-        #: Generation of the tables of access control at the last check; 0: check again.
-        self._checked = 0
-        self._context = context
-        self._feed = context.feed
-        self._response = response
-        self._beat_at_s = context.clock.monotonic()
-        self._servers: list[ListedServer] = []  # as they were sent last
-
-    async def run(self, index: int, epoch: str) -> None:
-        """Send frames until the client disconnects or the task is cancelled."""
-        index, frames = await self._feed.start(index, epoch)
-        await self._write(frames)
-        while True:
-            following = self._feed.after(index)
-            if following is None:  # too far behind: start again with the whole content
-                index, frames = await self._feed.start(0, "")
-                await self._write(frames)
-                continue
-            index, frames = following
-            if not frames:
-                index = max(index, self._feed.index)
-            now = self._context.clock.monotonic()
-            if now >= self._beat_at_s:
-                self._beat_at_s, self._checked = now + BEAT_S, 0
-                frames.append(self._beat(index))
-            if frames:
-                await self._write(frames)
-            else:
-                await self._feed.wait(self._beat_at_s - now)
-
-    def _beat(self, index: int) -> bytes:
-        """Return a frame that shows that this server is alive, and how old its state may be.
-
-        It lists the servers if they have changed.
-        """
-        status = self._context.replica.status()
-        age_s = status.leader_contact_age_s
-        beat: dict[str, Any] = {
-            "kind": "beat",
-            "index": index,
-            "leader": status.leader_id is not None,
-            "last_contact_ms": None if age_s is None else round(age_s * 1000),
-        }
-        servers = listed_servers(status, self._context.machine.state.catalog)
-        if servers != self._servers and _knows_leader(status):
-            self._servers, beat["servers"] = servers, msgspec.to_builtins(servers)
-        return frame(beat)
-
-    def _check_rights(self) -> None:
-        """Check the rights if they may have changed. Each change is written to all agents."""
-        generation = self._context.machine.state.acl.generation
-        if self._expires or generation != self._checked:
-            self._check()
-            self._checked = generation
-
-    async def _write(self, frames: list[bytes]) -> None:
-        """Send frames, 64 at a time.
-
-        A client that does not read them in time gives a TimeoutError.
-        """
-        async with asyncio.timeout(SEND_TIMEOUT_S):
-            for start in range(0, len(frames), 64):
-                self._check_rights()
-                await self._response.write(b"".join(frames[start : start + 64]))
-
-
-def _knows_leader(status: ReplicaStatus) -> bool:
-    return status.leader_id is not None and not status.removed
-
-
-def _require_view(caller: WaitingCaller, node: str) -> None:
-    """Check that an agent may still read its view.
+def _require_view(caller: WaitingCaller, node: str) -> float:
+    """Check that an agent may still read its view; see `ViewStream` for the result.
 
     Other changes of its rights do not end the stream: so it learns of enforcement at once.
 
     Raises:
         AclNotFound, PermissionDenied: It may not.
     """
-    rights = caller.check().rights
+    access = caller.check()
+    rights, principal = access.rights, access.principal
     reads_services = rights.allows_below(Resource.SERVICE, "", Level.READ)
     if not (reads_services and rights.allows(Resource.NODE, node, Level.WRITE)):
         raise PermissionDenied("the rights of the token have changed")
+    if principal is None:
+        return math.inf
+    # A token that is not in the tables, such as the recovery token, may end at any time.
+    return (principal.expires_ms or math.inf) if principal.topics else 0
 
 
 async def _service_denial(
