@@ -350,28 +350,6 @@ class CatalogView:
         self._access_changed()
         self.hub.publish([ALL])
 
-    def restore(self, frames: Iterable[bytes | memoryview], age_s: float) -> None:
-        """Use a saved content until a server sends a newer one.
-
-        The tables of access control count at once. The view becomes `ready` after
-        `RESTORED_AFTER_S`, unless a server feeds it before.
-
-        Args:
-            frames: A `reset` frame and all frames after it, without their lengths.
-            age_s: Seconds since the content was known to be current.
-
-        Raises:
-            msgspec.DecodeError: A frame is invalid. The view is unchanged.
-        """
-        try:
-            for data in frames:
-                self._take(_frames.decode(data), "")
-        except msgspec.DecodeError:
-            self._building = None
-            raise
-        self._replace_content()
-        self._fresh_at_s = self._clock.monotonic() - age_s
-
     async def restore_in_slices(self, frames: Iterable[bytes | memoryview], age_s: float) -> None:
         """Use a saved content until a server sends a newer one. Other tasks run meanwhile.
 
