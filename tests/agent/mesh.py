@@ -60,7 +60,7 @@ class History:
         self.machine = RegistryMachine()
         self.hub = WatchHub()
         self.epoch = "e1"
-        self.feed = ViewFeed(self.machine, self.hub, lambda: self.epoch)
+        self.feed = ViewFeed(self.machine, epoch=lambda: self.epoch)
         self.feed.on_change(lambda: self.hub.publish((_FEED,)))
         self.machine.on_change(lambda topics, deltas, index: self.hub.publish(topics))
         self.applied: dict[str, object] = {}

@@ -18,7 +18,6 @@ from raftreg.core.delta import COPY_CHARS_MAX, decode_deltas
 from raftreg.core.digest import node_digest
 from raftreg.core.results import TxnResult
 from raftreg.core.snapshot import SnapshotError, Table
-from raftreg.http.reads.watch import WatchHub
 from raftreg.model import Check, Node, Status
 from raftreg.schema import view_frames
 from raftreg.schema.view_frames import content_frames, reset_frame
@@ -50,7 +49,7 @@ class Server:
     def __init__(self, tags: tuple[str, ...], checks: int) -> None:
         self.machine = RegistryMachine()
         self.machine.raise_level(levels.LIMITS - 1)
-        self.feed = ViewFeed(self.machine, WatchHub(), lambda: "epoch")
+        self.feed = ViewFeed(self.machine, epoch=lambda: "epoch")
         self.checks = tuple(
             Check(node="n1", check_id=f"c{number}", service_id="web-1") for number in range(checks)
         )

@@ -1,4 +1,4 @@
-"""/v1/internal: renewals, registrations and views of agents."""
+"""/v1/internal: registrations and views of agents."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import contextlib
 import math
 from collections.abc import Callable, Mapping
 from functools import cache, partial
-from typing import Any
 
 import msgspec
 from aiohttp import HttpVersion11, web
@@ -36,7 +35,7 @@ from raftreg.schema.node_sync import NodeSyncReply, NodeSyncRequest
 from raftreg.schema.servers import IDENTITY_PATH, Identity
 from raftreg.schema.view_frames import DECIDES
 from raftreg.server.api.base import Context, Endpoints, read_body
-from raftreg.server.expiry.renewals import BATCH_MAX, NodeRenewal, Renewal, RenewalResponse
+from raftreg.server.api.renew import MSGPACK
 from raftreg.server.server_list import knows_leader
 from raftreg.server.sync_permissions import FindDenial, permitted
 from raftreg.server.viewfeed.pieces import Coding
@@ -44,10 +43,7 @@ from raftreg.server.viewfeed.stream import ViewStream
 from raftreg.server.viewfeed.writer import ViewWriter
 
 CONFIRM_S = 1.0  #: longest wait for a majority to confirm the state for a new view
-MSGPACK = "application/msgpack"
 
-_json_renewals = JsonDecoder[Renewal](Renewal)
-_msgpack_renewals = MsgpackDecoder[Renewal](Renewal)
 _json_syncs = JsonDecoder[NodeSyncRequest](NodeSyncRequest)
 _msgpack_syncs = MsgpackDecoder[NodeSyncRequest](NodeSyncRequest)
 
@@ -67,64 +63,11 @@ class Internal(Endpoints):
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
         return [
-            web.put("/v1/internal/renew", self.renew),
             web.put("/v1/internal/node-sync", self.node_sync),
             web.get("/v1/internal/view", self.view, allow_head=False),
             web.get("/v1/internal/view-index", self.view_index, allow_head=False),
             web.get(IDENTITY_PATH, self.identity, allow_head=False),
         ]
-
-    @undocumented(needs=BY_HANDLER)
-    async def renew(self, request: web.Request) -> Reply:
-        """Renew the leases of nodes and sessions, up to `BATCH_MAX` of them.
-
-        The response tells for each whether it exists, and for a node whether its agent must
-        register again.
-        """
-        body = await read_body(request, self._context.settings.http.body_bytes_max)
-        try:
-            decoder = _msgpack_renewals if _is_msgpack(request) else _json_renewals
-            renewal = decoder.decode(body)
-        except msgspec.DecodeError as error:
-            raise InvalidRequest(f"Request decode failed: {error}") from error
-        if len(renewal) > BATCH_MAX:
-            raise InvalidRequest(f"at most {BATCH_MAX} renewals per request")
-        for claim in renewal.nodes:
-            authorization_of(request).require(Resource.NODE, claim.name, Level.WRITE)
-        for session_id in renewal.sessions:
-            if session := self._context.machine.state.sessions.get(session_id):
-                told = (Resource.SESSION, session_id)  # its node may be hidden
-                authorization_of(request).require(Resource.SESSION, session.node, Level.WRITE, told)
-        answer = await self._context.renewals.renew(renewal)
-        return Reply(dumps(self._renewal_json(request, renewal, answer)))
-
-    def _renewal_json(
-        self, request: web.Request, renewal: Renewal, answer: RenewalResponse
-    ) -> dict[str, Any]:
-        """Build the response to a renewal. `orders`, `twins` and `id_taken` are for agents."""
-        # The response may cover more leases, since renewals are sent in batches.
-        unknown = "unknown"
-        body_out: dict[str, Any] = {
-            "nodes": {claim.name: answer.nodes.get(claim.name, unknown) for claim in renewal.nodes},
-            "sessions": {name: answer.sessions.get(name, False) for name in renewal.sessions},
-            "index": answer.index,
-        }
-        orders = [order for claim in renewal.nodes for order in answer.orders.get(claim.name, ())]
-        if orders:
-            body_out["orders"] = msgspec.to_builtins(orders)
-        for claim in renewal.nodes:
-            if claim.name in answer.twins:
-                body_out["twins"] = msgspec.to_builtins(answer.twins[claim.name])
-            elif body_out["nodes"][claim.name] == unknown and self._is_id_taken(request, claim):
-                body_out["id_taken"] = True
-        return body_out
-
-    def _is_id_taken(self, request: web.Request, claim: NodeRenewal) -> bool:
-        """Return whether the id in a renewal is that of a node which the caller may not replace."""
-        holder = self._context.machine.state.catalog.node_by_id(claim.id) if claim.id else None
-        return holder is not None and not authorization_of(request).allows(
-            Resource.NODE, holder.name, Level.WRITE
-        )
 
     @undocumented(needs=BY_HANDLER)
     async def node_sync(self, request: web.Request) -> Reply:

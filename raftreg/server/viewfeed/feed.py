@@ -53,7 +53,9 @@ class ViewFeed:
         rows_total: Number of changed rows so far.
     """
 
-    def __init__(self, machine: RegistryMachine, hub: object, epoch: Callable[[], str]) -> None:
+    def __init__(
+        self, machine: RegistryMachine, hub: object = None, epoch: Callable[[], str] = str
+    ) -> None:
         del hub
         self.epoch = epoch
         self.version = 0

@@ -141,7 +141,7 @@ class Rig:
         self.machine = machine = RegistryMachine()
         machine.raise_level(levels.NEWEST)
         self.epoch = "e1"
-        self.feed = ViewFeed(machine, None, lambda: self.epoch)
+        self.feed = ViewFeed(machine, epoch=lambda: self.epoch)
         server = Server(id="6a3f", name="s1", address="127.0.0.1:8300")
         replica = InMemoryReplica(server, machine, ManualClock())
         authorizer = Authorizer(lambda: machine.state.acl, "dc1", Mock(), lambda: 0)
