@@ -43,6 +43,7 @@ from raftreg_agent.fastpath import agent_router
 from raftreg_agent.host_problems import host_problems
 from raftreg_agent.host_rights import HostRights
 from raftreg_agent.joining import check_server, http_address
+from raftreg_agent.lease import ATTEMPT_SHARE
 from raftreg_agent.links import Links
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
@@ -100,7 +101,7 @@ class AgentApp:
             may_be_empty=True,
         )
         self._sync_client = client(attempt_timeout_s=ATTEMPT_S)
-        self._lease_client = client(attempt_timeout_s=settings.lease_ttl_s / 3)
+        self._lease_client = client(attempt_timeout_s=settings.lease_ttl_s * ATTEMPT_SHARE)
         self._request_client = client()
         self._watch_client = client(connections_max=WATCHES_MAX)
         self._clients = (
@@ -118,6 +119,7 @@ class AgentApp:
             lease_client=self._lease_client,
             catalog=lambda: self.view.catalog,
             tunnel=self.links,
+            hosts=self._count_hosts,
         )
         data_dir = Path(settings.data_dir) if settings.data_dir else None
         self.servers = ServerFinder(
@@ -132,7 +134,6 @@ class AgentApp:
             rng=rng,
         )
         self.local.servers = lambda: self.servers.ping_targets
-        self.local.coordinates.hosts = self._count_hosts
         self.proxy_configs = ProxyConfigService(
             self.local,
             Registry(

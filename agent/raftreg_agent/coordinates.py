@@ -136,7 +136,11 @@ class HttpProber:
         for _ in range(PROBES):
             sent_s = self._clock.monotonic()
             response = await client.request(
-                "GET", PING_PATH, params={"node": self._node}, deadline_s=PING_TIMEOUT_S
+                "GET",
+                PING_PATH,
+                params={"node": self._node},
+                deadline_s=PING_TIMEOUT_S,
+                repeat_s=0.0,
             )
             shortest_s = min(shortest_s, self._clock.monotonic() - sent_s)
         answer: _PingAnswer = response.json(_PingAnswer)
@@ -331,7 +335,7 @@ class CoordinateKeeper:
         body = {"Node": self._node, "Segment": "", "Coord": coord_json(coordinate)}
         try:
             await self._client.request(
-                "PUT", UPDATE_PATH, json=body, deadline_s=REPORT_TIMEOUT_S, idempotent=True
+                "PUT", UPDATE_PATH, json=body, deadline_s=REPORT_TIMEOUT_S, repeat_s=0.0
             )
         except (RaftregError, BadAnswer) as error:
             log.debug("coordinate_not_reported", error=error.message)

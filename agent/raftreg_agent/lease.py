@@ -34,6 +34,9 @@ from raftreg_agent.registration.ledger import HostRegistrations, SyncLedger
 from raftreg_agent.registration.registrar import Registrar
 
 RENEW_PATH = "/v1/internal/renew"
+#: Time limit for one server, as a share of the lease. Two of five servers may be silent, and the
+#: third must get the renewal before the lease ends.
+ATTEMPT_SHARE: Final = 0.25
 #: A renewal may take effect twice. Without an id all renewals are equal, and cheaper for servers.
 _NO_REQUEST_ID: Final = {REQUEST_ID_HEADER: ""}
 #: Shortest pause between two renewals, as a share of `renew_s`.
@@ -55,7 +58,7 @@ class LeaseKeeper:
     """Renews the lease of this host.
 
     Args:
-        client: Client for the servers. Its limit for one attempt should be below a third of
+        client: Client for the servers. Its limit for one attempt should be `ATTEMPT_SHARE` of
             `ttl_s`.
         ledger: Computes the digest.
         host: Returns the node's name and id.

@@ -120,6 +120,7 @@ class LocalAgent:
         runners: Runner for each kind of check; None: `default_runners`.
         damping: Settings of flap damping; None: the defaults.
         tunnel: Carries the pings of servers.
+        hosts: Returns the size of the fleet once it is known; None in a server.
 
     Attributes:
         aliases: Updates the alias checks.
@@ -142,6 +143,7 @@ class LocalAgent:
         runners: Mapping[CheckKind, Runner] | None = None,
         damping: Damping | None = None,
         tunnel: Tunnel | None = None,
+        hosts: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
         self.problems = Problems()
         self.settings = settings
@@ -221,8 +223,10 @@ class LocalAgent:
             clock,
             rng,
         )
+        if hosts is not None:
+            self.coordinates.hosts = hosts
         self.certificates = MeshCertificates(client, settings.datacenter, clock, rng)
-        self.reports = ReportForwarder(client, clock, rng)
+        self.reports = ReportForwarder(client, clock, rng, hosts)
         self._changed: list[Callable[[], None]] = []
         self._stopping: list[Callable[[], None]] = []
 

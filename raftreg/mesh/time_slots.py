@@ -17,14 +17,18 @@ class TimeSlots(Generic[T]):
         slot_s: Length of a slot in seconds.
         slots: Number of slots.
         make: Creates the object of a slot.
+
+    Attributes:
+        span_min_s: More slots are kept if they are needed to cover this time.
     """
 
-    __slots__ = ("_make", "_slot_s", "_slots", "_slots_max")
+    __slots__ = ("_make", "_slot_s", "_slots", "_slots_max", "span_min_s")
 
     def __init__(self, slot_s: float, slots: int, make: Callable[[], T]) -> None:
         self._slot_s = slot_s
         self._slots_max = slots
         self._make = make
+        self.span_min_s = 0.0
         self._slots: deque[tuple[int, T]] = deque()
 
     def present(self, now_s: float) -> T:
@@ -49,6 +53,7 @@ class TimeSlots(Generic[T]):
     def _forget(self, now_s: float) -> int:
         """Drop the slots that are too old, and return the number of the present one."""
         number = math.floor(now_s / self._slot_s)
-        while self._slots and self._slots[0][0] <= number - self._slots_max:
+        kept = max(self._slots_max, math.floor(self.span_min_s / self._slot_s) + 1)
+        while self._slots and self._slots[0][0] <= number - kept:
             self._slots.popleft()
         return number

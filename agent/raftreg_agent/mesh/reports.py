@@ -1,9 +1,15 @@
-"""`ReportForwarder`: adds up the call reports of this host's proxies and sends them to a server."""
+"""`ReportForwarder`: adds up the call reports of this host's proxies and sends them to a server.
+
+In a large fleet the leader names a pause after each report (`raftreg.mesh.stats.report_pace`). The
+start of a rollout or a breaker that opens shortens it.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import OrderedDict
+from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Final
 
@@ -23,15 +29,20 @@ from raftreg.mesh.stats.report import (
     ReportBuffer,
     decode_plans,
 )
+from raftreg.mesh.stats.report_pace import PAUSE_MAX_S, REPORT_EVERY_S, ROUTINE_PER_S
 from raftreg.mesh.stats.traffic import KEYS_MAX
 
 PATH: Final = "/v1/internal/mesh/report"
-FORWARD_S: Final = 2.0
+FORWARD_S: Final = REPORT_EVERY_S
 DEADLINE_S: Final = 3.0
 #: Number of proxies whose last report number is kept.
 REPORTERS_MAX: Final = 4096
 #: Retry plans of a service are fetched for this time after a proxy has wanted them.
 WANTED_S: Final = 60.0
+#: Urgent news is sent within this share of the pause. All agents may have it at the same moment.
+EARLY_SHARE: Final = 0.2
+#: Calls by version are not kept for longer: they could count for the next rollout of the service.
+LEGS_S_MAX: Final = 10.0
 _JITTER: Final = 0.1
 
 _log = structlog.get_logger(__name__)
@@ -44,9 +55,17 @@ class ReportForwarder:
         client: Client for the servers.
         clock: Source of time.
         rng: Spreads the reports of many agents.
+        hosts: Returns the size of the fleet, which spreads the first reports; None: it is small.
     """
 
-    def __init__(self, client: RegistryClient, clock: Clock, rng: Random) -> None:
+    def __init__(
+        self,
+        client: RegistryClient,
+        clock: Clock,
+        rng: Random,
+        hosts: Callable[[], Awaitable[int]] | None = None,
+    ) -> None:
+        self._hosts = hosts
         self._client = client
         self._clock = clock
         self._rng = rng
@@ -56,6 +75,10 @@ class ReportForwarder:
         self._plans: dict[str, Plan | None] = {}
         self._breakers = BreakerTable(AGENT_ROWS_MAX)
         self._failing = False
+        self._pause_s = 0.0
+        self._due_s = -math.inf
+        self._was_urgent = False
+        self._legs_since_s = math.inf
 
     def take(self, report: MeshReport) -> MeshPlans:
         """Add a report and return the plans that it asks for. A repeated report is counted once.
@@ -94,12 +117,37 @@ class ReportForwarder:
             self._plans.pop(service, None)
 
     async def run(self) -> None:
-        """Send the sums every two seconds until cancelled."""
+        """Send the sums every two seconds, or after the leader's pause, until cancelled."""
+        if self._hosts is not None:
+            self._pause_s = await self._hosts() / ROUTINE_PER_S
+            self._send_after(self._pause_s * self._rng.random())
         while True:
             await asyncio.sleep(FORWARD_S * (1 + _JITTER * self._rng.random()))
-            self._want(())
-            if self._unsent or self._wanted or self._breakers:
+            if self.is_due():
                 await self.forward()
+
+    def is_due(self) -> bool:
+        """Return whether to send a report now. Call this every `FORWARD_S`."""
+        now_s = self._clock.monotonic()
+        self._want(())
+        has_legs = self._unsent.has_legs
+        is_tripped = any(known.row.is_tripped for known in self._breakers.rows(now_s))
+        if (has_legs or is_tripped) and not self._was_urgent:
+            early_s = self._pause_s * EARLY_SHARE * self._rng.random()
+            self._due_s = min(self._due_s, now_s + early_s - REPORT_EVERY_S)
+        self._was_urgent = has_legs or is_tripped
+        if now_s >= self._due_s:
+            return bool(self._unsent or self._wanted or self._breakers)
+        self._legs_since_s = min(self._legs_since_s, now_s) if has_legs else math.inf
+        if now_s - self._legs_since_s >= LEGS_S_MAX:
+            self._unsent.drop_legs()
+            self._legs_since_s = now_s
+        return False
+
+    def _send_after(self, pause_s: float) -> None:
+        """Make the next report due at the last look before the end of a pause."""
+        self._due_s = self._clock.monotonic() + pause_s - REPORT_EVERY_S
+        self._legs_since_s = math.inf
 
     async def forward(self) -> None:
         """Send the sums since the last time to a server. After a failure they are sent again."""
@@ -109,15 +157,18 @@ class ReportForwarder:
             response = await self._client.request(
                 "PUT", PATH, data=report.encode(), deadline_s=DEADLINE_S
             )
-            plans = decode_plans(response.body).plans
+            answer = decode_plans(response.body)
         except RaftregError as error:
+            self._send_after(self._pause_s * self._rng.random())
             self._unsent.failed(error, self._clock.monotonic())
             if not self._failing:
                 _log.info("reports_not_forwarded", reason=error.message)
             self._failing = True
             return
         self._failing = False
-        self._plans |= {name: plan for name, plan in plans.items() if name in self._wanted}
+        self._plans |= {name: plan for name, plan in answer.plans.items() if name in self._wanted}
+        self._pause_s = min(answer.pause_s or 0.0, PAUSE_MAX_S)
+        self._send_after(self._pause_s)
 
     def _breaker_rows(self, now_s: float) -> tuple[BreakerRow, ...]:
         """Return the latest states of all proxies' breakers, with their present ages."""

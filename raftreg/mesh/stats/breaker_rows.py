@@ -65,6 +65,11 @@ class BreakerRow(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
         """Return whether the bulkhead has no free place."""
         return self.waiting > 0 or self.in_flight >= self.limit
 
+    @property
+    def is_tripped(self) -> bool:
+        """Return whether the breaker is open or half-open."""
+        return self.state is _OPEN or self.state is _HALF_OPEN
+
 
 def urgency(row: BreakerRow) -> int:
     """Return 0 for an open breaker, 1 for a half-open one, 2 for a full bulkhead, 3 for ejections.

@@ -39,15 +39,19 @@ class BreakerTable:
     Args:
         rows_max: Greatest number of rows. When it is exceeded, only the most urgent half is kept,
             until the next reports.
+
+    Attributes:
+        pause_s: Senders are told to pause for this time, which is added to `SILENT_S`.
     """
 
-    __slots__ = ("_rows_max", "_senders", "_size")
+    __slots__ = ("_rows_max", "_senders", "_size", "pause_s")
 
     def __init__(self, rows_max: int) -> None:
         self._rows_max = rows_max
         #: By name; the sender without a report for longest is the first.
         self._senders: dict[str, _Sender] = {}
         self._size = 0
+        self.pause_s = 0.0
 
     def __len__(self) -> int:
         return self._size
@@ -82,7 +86,7 @@ class BreakerTable:
     def _drop_silent(self, now_s: float) -> None:
         while self._senders:
             name, sender = next(iter(self._senders.items()))
-            if now_s - sender.heard_s <= SILENT_S:
+            if now_s - sender.heard_s <= SILENT_S + self.pause_s:
                 return
             self._drop(name)
 

@@ -20,6 +20,12 @@ from raftreg.mesh.stats.breaker_table import BreakerTable
 from raftreg.mesh.stats.breaker_view import BreakersJson, breakers_json
 from raftreg.mesh.stats.instance_view import InstanceCallsView
 from raftreg.mesh.stats.report import SERVICES_MAX, MeshPlans, MeshReport
+from raftreg.mesh.stats.report_pace import (
+    REPORT_EVERY_S,
+    ROUTINE_PER_S,
+    URGENT_PER_S,
+    ReportSchedule,
+)
 from raftreg.mesh.stats.traffic import Report
 from raftreg.mesh.stats.traffic_json import LearnedJson, TrafficJson
 from raftreg.mesh.stats.traffic_view import TrafficSettings, TrafficView
@@ -34,7 +40,7 @@ BREAKERS_MAX: Final = 20_000
 SHARED_S: Final = 0.5
 
 LegsListener = Callable[[str, Sequence[LegRow]], None]
-TrafficListener = Callable[[Report], None]
+TrafficListener = Callable[[Report], bool]
 
 
 _T = TypeVar("_T")
@@ -72,7 +78,8 @@ class CallStatistics:
         now_s: Monotonic time in seconds, as in all methods.
         on_legs: Called for each new report with its reporter and the calls to both versions of
             services in a rollout, if there are any. It must be quick.
-        on_traffic: Called for each new report with its traffic, likewise.
+        on_traffic: Called for each new report with its traffic, likewise. It returns True if it
+            needs the next report of this agent soon.
     """
 
     def __init__(
@@ -88,18 +95,21 @@ class CallStatistics:
         self._legs = LegView(TRAFFIC.slot_s, TRAFFIC.slots)
         self._instances = InstanceCallsView(TRAFFIC.slot_s, TRAFFIC.slots)
         self._breakers = BreakerTable(BREAKERS_MAX)
+        self._routine = ReportSchedule(ROUTINE_PER_S)
+        self._urgent = ReportSchedule(URGENT_PER_S)
         self._retries: dict[str, _ServiceRetries] = {}
         self._shown_traffic = _Shared[TrafficJson]()
         self._shown_breakers = _Shared[BreakersJson]()
 
     def take(self, report: MeshReport, now_s: float, node: str = "") -> MeshPlans:
-        """Add a report, unless it was added before. Return the plans that it asks for.
+        """Add a report, unless it was added before. Return its plans and the next pause.
 
         Args:
             report: The report of an agent.
             now_s: Monotonic time in seconds.
             node: Node of the agent; "": unknown.
         """
+        is_urgent = bool(report.legs) or any(row.is_tripped for row in report.breakers)
         # With the node, so that no agent can use up the numbers of another one's reports.
         if self._traffic.add(f"{node}\0{report.reporter}", report.traffic, now_s):
             for service, seen in report.learned():
@@ -110,9 +120,22 @@ class CallStatistics:
                 self._legs.add(report.legs, now_s)
                 if self._on_legs is not None:
                     self._on_legs(report.reporter, report.legs)
-            if self._on_traffic is not None:
-                self._on_traffic(report.traffic)
-        return self._plans(report.wanted, now_s)
+            if self._on_traffic is not None and self._on_traffic(report.traffic):
+                is_urgent = True
+        pause_s = self._book(now_s, is_urgent=is_urgent)
+        return MeshPlans(
+            plans=self._plans(report.wanted, now_s),
+            pause_s=round(pause_s, 1) if pause_s > REPORT_EVERY_S + 1 else msgspec.UNSET,
+        )
+
+    def _book(self, now_s: float, *, is_urgent: bool) -> float:
+        """Return the seconds until an agent's next report, and keep reports for as long."""
+        schedules = (self._urgent, self._routine) if is_urgent else (self._routine,)
+        pause_s = min(schedules, key=lambda each: each.pause_s(now_s)).book(now_s)
+        longest_s = self._routine.pause_s(now_s)
+        self._traffic.cover(longest_s)
+        self._breakers.pause_s = longest_s - REPORT_EVERY_S
+        return pause_s
 
     def traffic(self, now_s: float, service: str = "") -> TrafficJson:
         """Return the traffic between services in the last seconds.
@@ -194,7 +217,7 @@ class CallStatistics:
         ranked = sorted(self._retries.items(), key=lambda item: -item[1].planner.failures)
         self._retries = dict(ranked[: SERVICES_MAX // 2])
 
-    def _plans(self, wanted: Iterable[str], now_s: float) -> MeshPlans:
+    def _plans(self, wanted: Iterable[str], now_s: float) -> dict[str, Plan | None]:
         """Return the plans of services.
 
         A new leader leaves out services without a plan until there was time for failures: a proxy
@@ -207,4 +230,4 @@ class CallStatistics:
             plan = retries.planner.plan if retries is not None else None
             if plan is not None or settled:
                 plans[service] = plan
-        return MeshPlans(plans=plans)
+        return plans

@@ -125,6 +125,15 @@ class ReportBuffer:
         window = self._window
         return bool(len(window.traffic) or window.recoveries or window.legs or window.instances)
 
+    @property
+    def has_legs(self) -> bool:
+        """True if there are calls to a service in a rollout."""
+        return bool(self._window.legs)
+
+    def drop_legs(self) -> None:
+        """Forget the calls by version. They still count as traffic."""
+        self._window.legs = LegCounts()
+
     def add(
         self,
         calls: Iterable[tuple[Key, Sums]],
@@ -197,9 +206,12 @@ class MeshPlans(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     Attributes:
         plans: Plan by service; None: nothing is better than the default. Services without enough
             failures are missing; proxies keep the plan that they have for them.
+        pause_s: Seconds until the agent's next report, if that is later than usual; see
+            `raftreg.mesh.stats.report_pace`.
     """
 
     plans: Mapping[str, Plan | None] = {}
+    pause_s: float | msgspec.UnsetType = msgspec.UNSET
 
     def encode(self) -> bytes:
         """Encode as JSON."""

@@ -69,6 +69,10 @@ class TrafficView:
         self._slots.present(now_s).merge(report.sums())
         return True
 
+    def cover(self, span_s: float) -> None:
+        """Keep the traffic of at least this time, within which all reporters report."""
+        self._slots.span_min_s = span_s
+
     def recent(
         self, now_s: float, rows_max: int = KEYS_MAX, service: str = ""
     ) -> list[TrafficRowJson]:

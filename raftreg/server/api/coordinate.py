@@ -8,7 +8,6 @@ from aiohttp import web
 
 from raftreg.core import coordinates
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.vivaldi import origin
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import Param, operation
@@ -22,7 +21,6 @@ from raftreg.schema.coordinate_json import (
     DatacenterCoordinatesJson,
     NodeCoordinateJson,
     PingJson,
-    coord_json,
     coordinates_json,
     node_coordinate_of,
 )
@@ -30,6 +28,7 @@ from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.coordinates import CoordinateQueue
+from raftreg.server.fastpath_pings import PING_PATH, UPDATE_PATH, ping_body
 
 BODY_BYTES_MAX = 16 * 1024
 _SEGMENT = Param("segment", "only coordinates of this network segment")
@@ -53,8 +52,8 @@ class CoordinateRoutes(Endpoints):
             web.get("/v1/coordinate/datacenters", self.datacenters),
             web.get("/v1/coordinate/nodes", self.nodes),
             web.get("/v1/coordinate/node/{node:.*}", self.node),
-            web.put("/v1/coordinate/update", self.update),
-            web.get("/v1/internal/ping", self.ping),
+            web.put(UPDATE_PATH, self.update),
+            web.get(PING_PATH, self.ping),
         ]
 
     @operation(
@@ -147,17 +146,9 @@ class CoordinateRoutes(Endpoints):
     )
     async def ping(self, request: web.Request) -> Reply:
         """Return this server's coordinate, and whether the client's node has one."""
-        table = self._context.reads.state.coordinates
-        own = self._context.settings.node
-        known = table.of_node(own)
         client = query_of(request).get("node", "")
         sees_client = authorization_of(request).rights.allows(Resource.NODE, client, Level.READ)
-        body: PingJson = {
-            "Node": own,
-            "Coord": coord_json(known[0].coordinate if known else origin()),
-            "Known": sees_client and client in table.rows,
-        }
-        return Reply(dumps(body))
+        return Reply(ping_body(self._context, client, sees_client=sees_client))
 
 
 def _readable(request: web.Request, rows: list[NodeCoordinate]) -> list[NodeCoordinate]:

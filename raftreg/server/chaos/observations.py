@@ -113,8 +113,11 @@ class Observations:
             return []
         return sorted((each.node, each.instance) for each in victims)
 
-    def _heard(self, report: Report) -> None:
-        """Keep the rows about followed services. Runs in the thread of `records`."""
+    def _heard(self, report: Report) -> bool:
+        """Keep the rows about followed services, and return whether there are any.
+
+        Runs in the thread of `records`.
+        """
         rows = tuple(
             row
             for row in report.rows
@@ -122,6 +125,7 @@ class Observations:
         )
         if rows:
             self._reports.append(msgspec.structs.replace(report, rows=rows))
+        return bool(rows)
 
     def count_calls(self) -> None:
         """Add the reports since the last time to the calls of services whose owners agree.
