@@ -191,6 +191,10 @@ class CatalogRows:
         rows = self._by_status[status]
         return [rows[key] for key in sorted(rows)]
 
+    def count_by_state(self, status: Status) -> int:
+        """Return the number of checks with a status."""
+        return len(self._by_status[status])
+
     def all_services(self) -> list[ServiceInstance]:
         """Return all instances, in table order."""
         return [row for rows in self._services.values() for row in rows.values()]

@@ -35,7 +35,7 @@ class ServerCollector(Collector):
         replica: Gives Raft's status, and its counters if it has any.
         machine: Gives the size of the state.
         hub: Gives the number of blocking queries.
-        leases: Gives the number of leases.
+        leases: Gives the number of leases, the hold on their expiry, and signs of overload.
         expiry: Gives the number of expired keys.
         url_tokens: Gives the number of requests with a token in the URL.
         clock: Source of the time until the root certificate ends.
@@ -63,6 +63,7 @@ class ServerCollector(Collector):
         """Yield all metrics."""
         yield from self._raft()
         yield from self._registry()
+        yield from self._silence()
         yield from self._bridges()
         in_urls = CounterMetricFamily(
             "raftreg_url_tokens", "Requests with a token in the URL", labels=("client",)
@@ -122,7 +123,7 @@ class ServerCollector(Collector):
         for table, number in (
             ("kv", len(state.kv.rows)),
             ("nodes", len(state.catalog.nodes)),
-            ("services", sum(1 for _ in state.catalog.all_services())),
+            ("services", len(state.catalog.all_services())),
             ("sessions", len(state.sessions)),
             ("queries", len(state.queries.rows)),
             ("coordinates", len(state.coordinates.rows)),
@@ -142,7 +143,7 @@ class ServerCollector(Collector):
             )
         checks = GaugeMetricFamily("raftreg_checks", "Checks by status", labels=("status",))
         for status in Status:
-            checks.add_metric((status.value,), len(state.catalog.checks_by_state(status)))
+            checks.add_metric((status.value,), state.catalog.count_by_state(status))
         yield checks
         yield _gauge("watches", "Blocking queries in progress", self._hub.count)
         leases = GaugeMetricFamily(
@@ -160,6 +161,17 @@ class ServerCollector(Collector):
         expired.add_metric(("session",), self._leases.expired_sessions)
         expired.add_metric(("key",), self._expiry.expired_keys)
         yield expired
+
+    def _silence(self) -> Iterator[Metric]:
+        """Yield the silent hosts, the hold on their expiry, and the overload of this server."""
+        watch = self._leases.silence
+        yield _gauge("hosts_silent", "Hosts without a renewal in half a lease", watch.census.silent)
+        yield _gauge("expiry_delay_seconds", "Delay of expiries by a hold", watch.hold.delay_s)
+        yield CounterMetricFamily(
+            "raftreg_expiry_holds", "Holds that began at this server", value=watch.holds_total
+        )
+        is_overloaded = bool(self._leases.overload.reason)
+        yield _gauge("overloaded", "1 while this server has a sign of overload", int(is_overloaded))
 
     def _members(self) -> Iterator[Metric]:
         """Yield the number of nodes with an agent, by role."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftreg.server.disks import DiskReport
+from raftreg.server.expiry.silence import SILENCE, HoldReport, SilenceReport
 from tests.server.conftest import Running
 from tests.ui.browser import Browser
 from tests.ui.test_services import register
@@ -49,6 +50,23 @@ async def test_a_disk_is_nearly_full(
     text = await browser.text("tbody")
     assert "2 GB of 50 GB" in text
     assert "≤ 5 ms" in text
+
+
+async def test_a_hold_and_overload_are_the_first_line(api: Running, browser: Browser) -> None:
+    """The second line gives the reason."""
+    reports = [SilenceReport(overloaded={"s1": "its event loop is late"})]
+
+    async def report(_: None) -> SilenceReport:
+        return reports[-1]
+
+    api.server._context.leader._handlers.insert(0, (SILENCE, report))
+    await browser.open(f"{api.url}/ui/#/cluster")
+    await browser.shows("1 server of 1 overloaded", "h1")
+    reports.append(SilenceReport(HoldReport(reason="of a cut", hosts=20, silent=17, left_s=41)))
+    await browser.shows("17 of 20 hosts are silent", "h1")
+    await browser.shows(
+        "because of a cut. If nothing changes, they begin to leave it in 41 s", "main"
+    )
 
 
 async def test_may_a_server_stop(api: Running, browser: Browser) -> None:

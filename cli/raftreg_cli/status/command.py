@@ -22,7 +22,7 @@ from raftreg_cli.call import Call, with_client
 from raftreg_cli.output import coloured, printable
 from raftreg_cli.status import report as status_report
 from raftreg_cli.status.host import HostReport, host_report, problems_in_stats
-from raftreg_cli.status.report import FailingCheck, Member, Observation
+from raftreg_cli.status.report import ExpiryHold, FailingCheck, Member, Observation
 
 _OUTPUT_CHARS_MAX: Final = 100
 _MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance")
@@ -108,6 +108,7 @@ async def _observe_all(
     leader, nodes, names, critical, warning = (task.result() for task in tasks)
     host, here_s = own_host.result()
     rows = [*_json(critical, []), *_json(warning, [])]
+    hosts = _json(nodes, [])
     known = own["Config"]
     ahead_s, clock_of = _clock(host, here_s, leader)
     silent = tuple(row["Node"] for row in rows if row["CheckID"] == SERF_HEALTH)
@@ -118,11 +119,9 @@ async def _observe_all(
         servers=tuple(_with_lease(server, silent) for server in members.result()),
         leader_address=_json(leader, ""),
         own_problems=problems_in_stats(own) if report is None else report.problems,
-        hosts=len(_json(nodes, [])),
+        hosts=len(hosts),
         silent_hosts=silent,
-        loopback_hosts=tuple(
-            row["Node"] for row in _json(nodes, []) if is_loopback(row["Address"])
-        ),
+        loopback_hosts=tuple(row["Node"] for row in hosts if is_loopback(row["Address"])),
         services=len(_json(names, {})),
         checks=_failing(rows),
         maintenance=tuple(_subject(row) for row in rows if row["CheckID"].startswith(_MAINTENANCE)),
@@ -147,14 +146,16 @@ async def servers(call: Call) -> tuple[Member, ...]:
         health = await _get(call, path, stale=True)
     if health is None:  # agents of version 0.1 don't forward the health of an unhealthy cluster
         health = await _get(call, "/v1/operator/raft/configuration", stale=True)
-    members = (_member(server) for server in _json(health, {}).get("Servers") or ())
+    cluster = _json(health, {})
+    hold = _hold(cluster.get("ExpiryHold"))
+    members = (_member(server, hold) for server in cluster.get("Servers") or ())
     return tuple(sorted(members, key=lambda member: member.name))
 
 
 async def _get(call: Call, path: str, *, stale: bool = False) -> Response | None:
     """Return a response with data, which may have status 429; None after an error."""
     try:
-        return await call.client.request(
+        response = await call.client.request(
             "GET",
             path,
             params={"stale": flag(stale)},
@@ -163,6 +164,8 @@ async def _get(call: Call, path: str, *, stale: bool = False) -> Response | None
         )
     except RaftregError:
         return None
+    # 429 is the health of an unhealthy cluster, or the refusal of a busy server.
+    return response if response.status == 200 or b'"Servers"' in response.body else None
 
 
 async def _host(call: Call) -> tuple[Mapping[str, Any], float]:
@@ -175,7 +178,7 @@ def _json(response: Response | None, otherwise: Any) -> Any:
     return otherwise if response is None else response.json() or otherwise
 
 
-def _member(server: Mapping[str, Any]) -> Member:
+def _member(server: Mapping[str, Any], hold: ExpiryHold | None) -> Member:
     """Convert a server of any of the endpoints that list servers. Some fields may be missing."""
     contact_s = _contact_s(str(server.get("LastContact", "")))
     connected = server.get("SerfStatus", "alive") == "alive"
@@ -192,6 +195,19 @@ def _member(server: Mapping[str, Any]) -> Member:
         store=_store(server),
         copies_at=tuple(server.get("CopiesAt") or ()),
         replacement_at=str(server.get("ReplacementAt", "")),
+        overload=str(server.get("Overload", "")),
+        hold=hold if server.get("Leader") else None,
+    )
+
+
+def _hold(hold: Mapping[str, Any] | None) -> ExpiryHold | None:
+    if hold is None:
+        return None
+    return ExpiryHold(
+        reason=hold["Reason"],
+        hosts=hold["Hosts"],
+        silent=hold["SilentHosts"],
+        left_s=hold["LeftSeconds"],
     )
 
 

@@ -21,6 +21,8 @@ OLD_S: Final = 5.0
 CLOCK_OFF_S: Final = 5.0
 DISK_FREE_MIN: Final = 0.1
 PROBLEMS_MAX: Final = 15
+#: More silent hosts share one line.
+HOSTS_NAMED_MAX: Final = 5
 EMPTY_SERVER: Final = "was started again without its data, and can't vote."
 EMPTY_SERVER_REMEDY: Final = (
     'Start it on its old data directory. If that is lost, see "A majority is gone for good" in '
@@ -30,7 +32,29 @@ COPY_REMEDY: Final = (
     "Stop the copy. To make it a server of its own, move its `raft` directory away and give it "
     "another name."
 )
+HOLD_REMEDY: Final = "Check the network between hosts and servers, and the load of the servers."
+OVERLOAD_REMEDY: Final = "Give it more CPU, or find the clients that keep it busy."
 _LABEL_CHARS: Final = 10
+
+
+class ExpiryHold(msgspec.Struct, frozen=True, kw_only=True):
+    """A hold of the leader on the expiry of silent hosts.
+
+    Attributes:
+        left_s: Seconds until the next silent host leaves discovery, if nothing changes.
+    """
+
+    reason: str
+    hosts: int
+    silent: int
+    left_s: float
+
+    def __str__(self) -> str:
+        when = f"in {duration_text(self.left_s)}" if self.left_s else "now, a few at a time"
+        return (
+            f"{self.silent} of {self.hosts} hosts are silent, and stay in discovery because "
+            f"{self.reason}. If nothing changes, they begin to leave it {when}."
+        )
 
 
 class Member(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,6 +66,8 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
         store: Size and quota of its store; None: unknown.
         copies_at: Addresses of further live processes with its id.
         replacement_at: Address of a server with its name and without its data; "" for none.
+        overload: Its last sign of lasting overload; "" for none.
+        hold: Its hold on expiries; only the leader has one.
     """
 
     id: str
@@ -55,6 +81,8 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     store: StoreUsage | None = None
     copies_at: tuple[str, ...] = ()
     replacement_at: str = ""
+    overload: str = ""
+    hold: ExpiryHold | None = None
 
 
 class FailingCheck(msgspec.Struct, frozen=True, kw_only=True):
@@ -154,6 +182,7 @@ def problems(seen: Observation) -> list[str]:
         *own,
         *_age_problems(seen),
         *_store_problems(seen),
+        *_silent_hosts(seen),
         *_host_problems(seen),
         *_address_problems(seen),
         *(str(check) for check in seen.checks if check.status == "critical"),
@@ -217,6 +246,10 @@ def _server_problems(seen: Observation, server: Member, *, is_critical: bool) ->
         last = seen.leader is not None and is_critical
         risk = " If one more server fails, changes are refused." if last else ""
         yield f"Server {server.name} is {state(server)}.{risk}"
+    if server.hold is not None:
+        yield f"{server.hold} {HOLD_REMEDY}"
+    if server.overload:
+        yield f"Server {server.name} is overloaded: {server.overload}. {OVERLOAD_REMEDY}"
     for address in server.copies_at:
         yield f"A copy of server {server.name} runs at {address}, and is refused. {COPY_REMEDY}"
 
@@ -245,15 +278,25 @@ def _store_problems(seen: Observation) -> Iterator[str]:
         )
 
 
-def _host_problems(seen: Observation) -> Iterator[str]:
-    """Yield the problems of hosts. Dead servers are left out: they are reported as servers."""
+def _silent_hosts(seen: Observation) -> Iterator[str]:
+    """Yield the hosts whose lease has ended. Dead servers are reported as servers instead."""
     servers = {server.name for server in seen.servers if not server.alive}
-    for host in seen.silent_hosts:
-        if host not in servers:
-            yield (
-                f"Host {host} is silent: its services are not found. If it will not return, run "
-                f"`raftreg forget {host}`."
-            )
+    hosts = [host for host in seen.silent_hosts if host not in servers]
+    if len(hosts) > HOSTS_NAMED_MAX:
+        yield (
+            f"{len(hosts)} hosts are silent ({', '.join(hosts[:HOSTS_NAMED_MAX])}, …): their "
+            "services are not found. `raftreg health --state critical` lists them."
+        )
+        return
+    for host in hosts:
+        yield (
+            f"Host {host} is silent: its services are not found. If it will not return, run "
+            f"`raftreg forget {host}`."
+        )
+
+
+def _host_problems(seen: Observation) -> Iterator[str]:
+    """Yield the problems of disks and clock."""
     others = ((each.name, each.disk_free) for each in seen.servers if each.name != seen.asked)
     for name, free in ((seen.asked, seen.disk_free), *others):
         if free is not None and free < DISK_FREE_MIN:
@@ -304,7 +347,9 @@ def _parts(seen: Observation) -> Iterator[str]:
     for server in seen.servers:
         yield _line("", f"{server.name:<{width}}  {state(server)}")
     if seen.is_current:
-        yield _line("Hosts", f"{seen.hosts - len(seen.silent_hosts)} of {seen.hosts} alive")
+        held = sum(server.hold.silent for server in seen.servers if server.hold is not None)
+        alive = max(seen.hosts - len(seen.silent_hosts) - held, 0)
+        yield _line("Hosts", f"{alive} of {seen.hosts} alive")
         yield _line("Services", str(seen.services))
     else:
         for label, count in (("Hosts", seen.hosts), ("Services", seen.services)):

@@ -9,6 +9,8 @@ redundancy zones and upgrade migrations belong to Consul Enterprise.
 
 from __future__ import annotations
 
+import math
+from contextlib import suppress
 from typing import Any, Final, Literal, TypedDict
 
 import msgspec
@@ -18,7 +20,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import ConfigSet
 from raftreg.core.state import State
 from raftreg.durations import format_duration
-from raftreg.errors import InvalidRequest
+from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.http.access import Need
 from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import Consistency, ReadOptions, parse_uint
@@ -32,6 +34,7 @@ from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context, Endpoints
 from raftreg.server.api.status import READ_PARAMS, contact_age_s, last_contact, leaders_status
 from raftreg.server.disks import DiskReport, Disks
+from raftreg.server.expiry.silence import SILENCE, SilenceReport
 from raftreg.server.json.cluster import ClusterHealthJson, ServerHealthJson
 from raftreg.version import CONSUL_API_VERSION
 
@@ -210,9 +213,13 @@ class Autopilot(Endpoints):
         """Return the health of each server; status 429 if any is unhealthy, as in Consul."""
         options = options_of(request, self._datacenter)
         body = await self._health(options)
-        disks = await self._disks.known(stale=options.consistency is Consistency.STALE)
+        stale = options.consistency is Consistency.STALE
+        disks = await self._disks.known(stale=stale)
         for server in body["Servers"]:
             _add_disk(server, disks.get(server["ID"]))
+        if not stale:
+            with suppress(RaftregError):  # the leader may run an earlier version
+                _add_silence(body, await self._context.leader.send(SILENCE, None))
         return Reply(dumps(body, pretty=options.pretty), 200 if body["Healthy"] else 429)
 
     @operation(
@@ -383,6 +390,20 @@ def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:
         server["StoreBytes"] = disk.store.size_bytes
         server["QuotaBytes"] = disk.store.quota_bytes
         server["QuotaByDisk"] = disk.store.by_disk
+
+
+def _add_silence(health: ClusterHealthJson, report: SilenceReport) -> None:
+    """Add overloaded servers and a hold on expiries to the health, if there are any."""
+    for server in health["Servers"]:
+        if server["Name"] in report.overloaded:
+            server["Overload"] = report.overloaded[server["Name"]]
+    if report.hold is not None:
+        health["ExpiryHold"] = {
+            "Reason": report.hold.reason,
+            "Hosts": report.hold.hosts,
+            "SilentHosts": report.hold.silent,
+            "LeftSeconds": math.ceil(report.hold.left_s),
+        }
 
 
 def state_json(health: ClusterHealthJson) -> AutopilotStateJson:

@@ -39,7 +39,8 @@ class ServerHealthJson(TypedDict):
     (fsync) of the last minute took at most `FsyncP99Ms`. With `QuotaByDisk` the quota is below the
     setting, since the disks have no room for more. `CopiesAt` has the addresses of refused
     processes that run on a copy of this server's data. At `ReplacementAt` a new, empty server waits
-    to take the place of this missing one.
+    to take the place of this missing one. `Overload` is the last sign of a server that has been
+    overloaded for some seconds.
     """
 
     ID: str
@@ -61,11 +62,25 @@ class ServerHealthJson(TypedDict):
     QuotaByDisk: NotRequired[bool]
     CopiesAt: NotRequired[list[str]]
     ReplacementAt: NotRequired[str]
+    Overload: NotRequired[str]
+
+
+class ExpiryHoldJson(TypedDict):
+    """Silent hosts stay in discovery. If nothing changes, the next leaves in `LeftSeconds`."""
+
+    Reason: str
+    Hosts: int
+    SilentHosts: int
+    LeftSeconds: int
 
 
 class ClusterHealthJson(TypedDict):
-    """Health of the cluster. `FailureTolerance` is the number of servers that may fail."""
+    """Health of the cluster. `FailureTolerance` is the number of servers that may fail.
+
+    `ExpiryHold` is not in Consul, and missing while leases end on time.
+    """
 
     Healthy: bool
     FailureTolerance: int
     Servers: list[ServerHealthJson]
+    ExpiryHold: NotRequired[ExpiryHoldJson]

@@ -179,6 +179,12 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
             Severity.PROBLEM,
             "There is no leader.",
         ),
+        (
+            _with(servers=(*_MEMBERS[:2], _member(3, overload="its event loop is late"))),
+            "servers-load",
+            Severity.PROBLEM,
+            "Server s3 is overloaded: its event loop is late.",
+        ),
         (_with(servers=_MEMBERS[:1]), "servers-number", Severity.WARNING, "has one server"),
         (
             _with(servers=(*_MEMBERS, _member(4))),

@@ -16,9 +16,12 @@ from structlog.testing import capture_logs
 
 from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
+from raftreg.core import commands
 from raftreg.core.access.commands import AclTokenDelete
-from raftreg.core.commands import Register
+from raftreg.core.commands import NodeSync, Register
+from raftreg.http.overload import OverloadSigns
 from raftreg.model import Node, ServiceInstance, Status
+from raftreg.server.expiry import silence
 from raftreg_agent import access, admission, host_problems
 from raftreg_agent.app import AgentApp
 from raftreg_agent.tokens import TokenKind
@@ -255,3 +258,31 @@ async def test_an_agent_without_the_route_still_gets_its_page(
     async with host(found, own, config_dir=str(tmp_path)) as (app, shell):
         await until_codes(app, "registration_refused")
         await shown(shell, "The registry refuses 1 of the services", "Its log tells why.")
+
+
+async def test_a_hold_and_an_overloaded_server_are_shown(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The silent hosts don't count as alive."""
+    monkeypatch.setattr(silence, "OVERLOAD_REPORTED_S", 0.0)
+    async with server_process(tmp_path) as (parts, http):
+        monkeypatch.setattr(OverloadSigns, "reason", "its event loop is late")
+        for number in range(12):
+            sync = NodeSync(node=Node(name=f"h{number}", address="10.0.0.1"))
+            parts.machine.apply(commands.encode(sync), 0)
+        parts.machine.entry_applied(0)
+
+        async def is_reported() -> bool:
+            async with http.get("/v1/operator/autopilot/health") as response:
+                health = await response.json()
+            return "ExpiryHold" in health and "Overload" in health["Servers"][0]
+
+        await eventually(is_reported)
+        shell = shell_at(parts.settings.local_http, "")
+        status, doctor = await shell.run("status"), await shell.run("doctor")
+        for ran in (status, doctor):
+            assert ran.code == 1
+            assert "of 13 hosts are silent, and stay in discovery because the leader is" in ran.out
+            assert "If nothing changes, they begin to leave it in " in ran.out
+            assert "Server s1 is overloaded: its event loop is late." in ran.out
+        assert "13 of 13 alive" not in status.out

@@ -72,6 +72,11 @@ def test_without_problems() -> None:
             "Host host-2 announces a loopback address: other hosts can't reach its services. Set "
             "`advertise` there, and restart it.",
         ),
+        (
+            _with(silent_hosts=tuple(f"h{number}" for number in range(1_000))),
+            "1000 hosts are silent (h0, h1, h2, h3, h4, …): their services are not found. "
+            "`raftreg health --state critical` lists them.",
+        ),
         (_with(checks=(_CHECK,)), "web-1 on host-2 is critical (web answers): refused"),
         (_with(disk_free=0.04), "The disk of host-1 is nearly full: 4% free."),
         (

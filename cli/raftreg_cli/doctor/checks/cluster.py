@@ -19,6 +19,8 @@ from raftreg_cli.status.report import (
     COPY_REMEDY,
     EMPTY_SERVER,
     EMPTY_SERVER_REMEDY,
+    HOLD_REMEDY,
+    OVERLOAD_REMEDY,
     Member,
     fullest_store,
     state,
@@ -82,6 +84,23 @@ def _missing(facts: Facts) -> Iterator[Finding]:
                 why="The cluster tolerates fewer failures than it could.",
                 fix=f"Start it again. If it will not return, remove it with `raftreg operator raft "
                 f"remove {server.name}`, and add another one.",
+            )
+
+
+def _load(facts: Facts) -> Iterator[Finding]:
+    """Look for overloaded servers, and for a hold on the expiry of hosts."""
+    for server in known(facts.servers):
+        if server.hold is not None:
+            yield Finding(
+                what=str(server.hold),
+                why="Callers may get addresses of dead hosts, and locks of those stay taken.",
+                fix=HOLD_REMEDY,
+            )
+        if server.overload:
+            yield Finding(
+                what=f"Server {server.name} is overloaded: {server.overload}.",
+                why="It answers late or refuses requests, and may miss renewals of leases.",
+                fix=OVERLOAD_REMEDY,
             )
 
 
@@ -233,6 +252,7 @@ def _and(names: list[str]) -> str:
 
 CHECKS: Final = (
     Check("servers-alive", "All servers are alive.", _missing),
+    Check("servers-load", "The servers keep up with the hosts.", _load),
     Check("servers-number", "The number of servers is odd, and more than one.", _number),
     Check("servers-hosts", "Each server has a host of its own.", _same_host),
     Check("servers-zones", "No zone holds most of the servers.", _same_zone),

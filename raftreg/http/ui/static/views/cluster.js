@@ -17,7 +17,17 @@ export function Cluster() {
   <//>`;
 }
 
-function verdictOf({ Healthy, FailureTolerance, Servers }) {
+function verdictOf({ Healthy, FailureTolerance, Servers, ExpiryHold: hold }) {
+  if (hold) {
+    const when = hold.LeftSeconds ? `in ${hold.LeftSeconds} s` : "now";
+    const about = `They stay in discovery because ${hold.Reason}. If nothing changes, they begin to leave it ${when}`;
+    return { status: "critical", text: `${hold.SilentHosts} of ${hold.Hosts} hosts are silent`, about };
+  }
+  const busy = Servers.filter((server) => server.Overload);
+  if (Healthy && busy.length) {
+    const about = busy.map((server) => `${server.Name}: ${server.Overload}`).join("; ");
+    return { status: "warning", text: `${count(busy.length, "server")} of ${Servers.length} overloaded`, about };
+  }
   const bad = Servers.filter((server) => !server.Healthy).length;
   const full = Servers.filter(isNearlyFull).map((server) => server.Name);
   const text = bad
