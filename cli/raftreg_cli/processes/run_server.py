@@ -10,12 +10,14 @@ import structlog
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings, is_loopback
 from raftreg.durable import for_this_process
+from raftreg.raft.api import Role
 from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.node import Timing
 from raftreg.raft.replica import open_replica
 from raftreg.raft.settings import ReplicaSettings
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.reloading import SettingsReloader
+from raftreg_cli.processes.collector import ShortCollections
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 
 _log = structlog.get_logger(__name__)
@@ -41,7 +43,13 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
         reloader=reloader,
         failed=lambda: replica.failed,
     )
-    with for_this_process(settings.agent().data_dir):
+    collections = ShortCollections(clock.monotonic)
+
+    def role_changed(role: Role, _: int) -> None:
+        collections.leads = role is Role.LEADER
+
+    replica.on_role_change(role_changed)
+    with for_this_process(settings.agent().data_dir), collections.installed():
         await run_server_process(parts)
 
 
