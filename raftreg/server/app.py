@@ -91,6 +91,7 @@ from raftreg.server.rollouts.leader import RolloutLeader
 from raftreg.server.rollouts.routes import Rollouts
 from raftreg.server.shared_keys import SharedKeyRequests
 from raftreg.server.viewfeed import ViewFeed
+from raftreg.server.viewfeed.writer import ViewWriter
 from raftreg.server.writes import Writes
 from raftreg.tls.reloading import CertificateCollector
 from raftreg.version import build
@@ -259,7 +260,7 @@ class RegistryServer:
             leader=leader,
             overload=self.overload,
             renewals=RenewalQueue(leader, self.overload, settings.node),
-            feed=ViewFeed(machine, self.hub, self._maintenance.epoch),
+            feed=ViewFeed(machine, epoch=self._maintenance.epoch),
             streams=DeltaStreams(
                 Followed(
                     hub=self.hub,
@@ -272,6 +273,7 @@ class RegistryServer:
             clock=clock,
             new_id=make_id,
         )
+        self._views = ViewWriter(self._context.feed, replica.status, self.authorizer)
         self._near = NearSorter(machine, settings.node)
         self._coordinates = CoordinateQueue(self._context.writes)
         self._extra_routes = list(extra_routes)
@@ -279,6 +281,7 @@ class RegistryServer:
         self._work: asyncio.Task[None] | None = None
         self._http: HttpListener | None = None
         self.metrics.register(self.meter)
+        self.metrics.register(self._views)
         self.metrics.register(QuotaCollector(self.quota))
         self.metrics.register(CertificateCollector(settings))
         self.metrics.register(
@@ -396,7 +399,7 @@ class RegistryServer:
             DiscoveryChains(context, self._issuer),
             Gateways(context),
             ConnectAuthority(context, self._issuer),
-            Internal(context),
+            Internal(context, self._views),
             CallRecordRoutes(context, self.records),
             Rollouts(context, self.records),
             Findings(context),
