@@ -54,6 +54,32 @@ class _Answer(msgspec.Struct, frozen=True):
     id_taken: bool = False
 
 
+class RenewalPace:
+    """Decides the pauses between renewals. Pure.
+
+    A start or an outage brings agents into phase. So the pause after the next timely renewal is
+    shortened at random.
+
+    Args:
+        renew_s: Seconds from the start of a renewal to the start of the next one.
+        rng: Source of jitter.
+    """
+
+    def __init__(self, renew_s: float, rng: Random) -> None:
+        self._renew_s = renew_s
+        self._rng = rng
+        self._in_phase = True
+
+    def pause_s(self, spent_s: float, *, failed: bool) -> float:
+        """Return the seconds to wait after a renewal that took `spent_s`."""
+        pause_s = self._renew_s - spent_s
+        if failed or pause_s <= 0:
+            self._in_phase = True
+        elif self._in_phase:
+            self._in_phase, pause_s = False, pause_s * self._rng.random()
+        return max(pause_s, _PAUSE_SHARE_MIN * self._renew_s)
+
+
 class LeaseKeeper:
     """Renews the lease of this host.
 
@@ -93,7 +119,7 @@ class LeaseKeeper:
         self._host = host
         self._registrar = registrar
         self._clock = clock
-        self._rng = rng
+        self._pace = RenewalPace(renew_s, rng)
         self._resumes = False
         self._renew_s = renew_s
         self._ttl_s = ttl_s
@@ -136,10 +162,7 @@ class LeaseKeeper:
 
         Without permission to register (`admission`) ask for it instead, in the same rhythm. Errors
         are counted, and logged once per outage.
-
-        A start or an outage brings agents into phase, so the next pause has a random length.
         """
-        in_phase = True
         while True:
             started_s = self._clock.monotonic()
             try:
@@ -147,12 +170,8 @@ class LeaseKeeper:
                     await self._renew_when_synced()
             except RaftregError as error:
                 self._failed(error)
-            pause_s = self._renew_s - (self._clock.monotonic() - started_s)
-            if self.failing or pause_s <= 0:
-                in_phase = True
-            elif in_phase:
-                in_phase, pause_s = False, pause_s * self._rng.random()
-            await asyncio.sleep(max(pause_s, _PAUSE_SHARE_MIN * self._renew_s))
+            spent_s = self._clock.monotonic() - started_s
+            await asyncio.sleep(self._pace.pause_s(spent_s, failed=self.failing))
 
     async def _is_admitted(self) -> bool:
         """Return whether this host may register; see `Admission.ask`."""

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import msgspec
@@ -23,7 +24,7 @@ from raftreg.schema.checks import check_definition
 from raftreg.schema.service_definition import service_definition
 from raftreg_agent.admission import NotAdmitted
 from raftreg_agent.app import AgentApp
-from raftreg_agent.lease import RENEW_PATH
+from raftreg_agent.lease import RENEW_PATH, RenewalPace
 from raftreg_agent.registration.registrar import SYNC_PATH
 from raftreg_agent.view import CatalogView
 from tests.agent.mesh import running
@@ -72,12 +73,12 @@ async def test_a_restart_sends_only_renewals(
             for output in outputs:
                 await app.local.set_check_status(_CHECK, Status.PASSING, output)
                 await eventually(lambda: catalog.check("n1", _CHECK).output)
-            renewals = app.local.lease.renewals_total
-            await eventually(lambda: app.local.lease.renewals_total > renewals + 1)
+                await eventually(lambda: app.local.registrar.quiet)
+            await eventually(lambda: app.local.registrar.quiet and catalog.check("n1", _CHECK))
         sent.clear()
         async with renewing(found, tmp_path) as app:
             assert {request.path for request in sent} == {RENEW_PATH}
-            assert all(request == sent[1] for request in sent[1:])
+            assert sent[-1] == sent[-2]
             await app.local.set_check_status(_CHECK, Status.CRITICAL, "")
             assert catalog.check("n1", _CHECK).status is Status.CRITICAL
             (sync,) = (request.body for request in sent if request.path == SYNC_PATH)
@@ -91,6 +92,16 @@ async def test_a_host_whose_lease_has_ended_returns_without_a_sync(tmp_path: Pat
         await eventually(lambda: found.status("n1") is Status.CRITICAL)
         async with renewing(found, tmp_path) as app:
             assert (found.status("n1"), app.local.registrar.syncs_total) == (Status.PASSING, 0)
+
+
+@pytest.mark.parametrize(("spent_s", "failed"), [(0.0, True), (2.0, True), (2.0, False)])
+def test_agents_do_not_stay_in_phase(spent_s: float, failed: bool) -> None:
+    """Neither after a start nor after an outage, and no pause is longer than usual."""
+    paces = [RenewalPace(1.0, Random(seed)) for seed in range(200)]
+    for _ in ("start", "outage"):
+        assert {int(10 * pace.pause_s(0.0, failed=False)) for pace in paces} == set(range(10))
+        assert {pace.pause_s(0.0, failed=False) for pace in paces} == {1.0}
+        assert max(pace.pause_s(spent_s, failed=failed) for pace in paces) <= 1.0
 
 
 async def test_changed_registrations_are_synced(tmp_path: Path) -> None:

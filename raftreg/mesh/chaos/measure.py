@@ -1,7 +1,8 @@
 """Calls to a service as its callers see them, in windows of five seconds. Pure.
 
-Callers report every two seconds, and a window gets what arrives within it. Retries and fallbacks
-count as callers see them: whether these help is the question of an experiment.
+Callers report every two seconds (`raftreg.mesh.stats.report_pace` has the exception), and a window
+gets what arrives within it. Retries and fallbacks count as callers see them: whether these help is
+the question of an experiment.
 """
 
 from __future__ import annotations
