@@ -147,6 +147,8 @@ class CatalogView:
         self._leader_known = False
         self._moves = False
         self._taken_bytes = 0  # since the last pause
+        #: Tables of a replaced catalog. To free all of them at once would block the event loop.
+        self._replaced: list[object] = []
 
     def on_access(self, callback: Callable[[], None]) -> None:
         """Add a callback that runs after each change of `acl` or `refusal`."""
@@ -261,11 +263,16 @@ class CatalogView:
             raise ConnectionLost(f"{stream.address}: the view stream ended")
 
     async def _pause_after(self, size_bytes: int) -> None:
-        """Count a frame that was applied, and let other tasks run after each `SLICE_BYTES`."""
+        """Count a frame that was applied, and let other tasks run after each `SLICE_BYTES`.
+
+        It also frees one table of a replaced catalog.
+        """
         self._taken_bytes += size_bytes
         if self._taken_bytes >= SLICE_BYTES:
             self._taken_bytes = 0
             await asyncio.sleep(PAUSE_S)
+        if self._replaced:
+            self._replaced.pop()
 
     def _take(self, frame: Frame, address: str) -> None:
         """Apply a frame.
@@ -341,6 +348,7 @@ class CatalogView:
         if self._building is None:
             return
         content, self._building = self._building, None
+        self._replaced = [each for each in vars(self.catalog).values() if isinstance(each, dict)]
         self.catalog, self.config = content.catalog, content.config
         if content.has_acl:  # an earlier version must not switch access control off
             self.acl = content.acl

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from random import Random
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -12,7 +14,7 @@ from raftreg.clock import ManualClock
 from raftreg.core.delta import CatalogDelta, encode_deltas
 from raftreg.errors import ConnectionLost
 from raftreg.model import Node
-from raftreg_agent.view import BEHIND_MAX_S, CatalogView, Frame
+from raftreg_agent.view import BACKOFF, BEHIND_MAX_S, SMALL_FLEET, CatalogView, Frame
 
 
 @pytest.fixture
@@ -55,3 +57,40 @@ def test_a_server_without_a_history_is_never_followed(
             view._take(empty, "restoring")
         clock.advance(10 * BEHIND_MAX_S)
     assert set(view.catalog.nodes) == {"far"}
+
+
+@pytest.mark.parametrize("hosts", [SMALL_FLEET, 10_000])
+async def test_a_large_fleet_spreads_its_probes_and_makes_none_in_a_short_election(
+    clock: ManualClock, hosts: int
+) -> None:
+    client = Mock(request=AsyncMock(side_effect=ConnectionLost("no answer")))
+    views = [CatalogView(client, clock, Random(seed)) for seed in range(100)]
+    nodes = dict.fromkeys(map(str, range(hosts)), Mock())
+
+    async def probes_after_beat(last_contact_ms: int | None) -> int:
+        client.request.reset_mock()
+        for each in views:
+            each.catalog.nodes = nodes
+            await each._leave_if_lagging(Frame("beat", last_contact_ms=last_contact_ms), Mock())
+        clock.advance(1.0)
+        return client.request.call_count
+
+    if hosts == SMALL_FLEET:
+        assert await probes_after_beat(None) == len(views)
+        return
+    assert [await probes_after_beat(ms) for ms in (None, 0, 0)] == [0, 0, 0]
+    counts = [await probes_after_beat(None) for _ in range(11)]
+    assert sum(counts) == len(views)
+    assert max(counts) < len(views) / 3
+
+
+async def test_a_large_fleet_spreads_its_requests_for_streams(monkeypatch) -> None:
+    client = Mock(stream=Mock(side_effect=ConnectionLost("no answer")))
+    view = CatalogView(client, ManualClock(), Random(1))
+    view.catalog.nodes = dict.fromkeys(map(str, range(10_000)), Mock())
+    sleep = AsyncMock(side_effect=[None] * 50 + [asyncio.CancelledError])
+    monkeypatch.setattr("raftreg_agent.view.asyncio", Mock(sleep=sleep))
+    with pytest.raises(asyncio.CancelledError):
+        await view.run()
+    assert max(call.args[0] for call in sleep.call_args_list) > 2 * BACKOFF.max_s
+    assert client.stream.call_args.kwargs["repeat_s"] == 0

@@ -17,12 +17,13 @@ import aiohttp
 import msgspec
 import pytest
 
+from raftreg.clock import SystemClock
 from raftreg.core.catalog import Catalog
 from raftreg.core.delta import decode_deltas
 from raftreg.errors import NoLeader, UnknownOutcome
 from raftreg.raft.api import PeerStatus, ReplicaStatus, Role, Server
 from raftreg.server.api.autopilot import health_json
-from tests.server.conftest import Running
+from tests.server.conftest import Running, running
 from tests.support.waiting import eventually
 
 
@@ -461,3 +462,24 @@ async def test_a_shared_content_is_as_new_as_the_state(api: Running) -> None:
         assert view.catalog.index == feed.index
         await _until_beat(frames)
     assert view.catalog.nodes.keys() == {"n1", "n2"}
+
+
+async def test_a_view_over_http_1_0_has_no_chunks(api: Running) -> None:
+    """Some reverse proxies use this version."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", api.server.port)
+    writer.write(b"GET /v1/internal/view HTTP/1.0\r\nHost: s1\r\n\r\n")
+    assert b"chunked" not in await reader.readuntil(b"\r\n\r\n")
+    size = int.from_bytes(await reader.readexactly(4), "big")
+    assert msgspec.msgpack.decode(await reader.readexactly(size))["kind"] == "reset"
+    writer.close()
+
+
+async def test_streams_of_views_count_as_blocking_queries() -> None:
+    async with (
+        running(SystemClock(), watchers_max=1) as api,
+        api.http.get(api.url + "/v1/internal/view") as first,
+    ):
+        assert (first.status, first.headers["Content-Encoding"]) == (200, "gzip")
+        assert (await api.ask("GET", "/v1/internal/view"))[0] == 429
+        first.close()
+        await eventually(lambda: api.server.hub.count == 0)

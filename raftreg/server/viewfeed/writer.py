@@ -55,7 +55,8 @@ class ViewWriter(Collector):
         self._streams: OrderedDict[ViewStream, None] = OrderedDict()
         self._batch: Batch | None = None
         self._batch_until_s = -math.inf
-        self._next_turn: asyncio.Handle | None = None
+        self._timer: asyncio.Handle | None = None
+        self._timer_at_s = math.inf
         #: The next turn is soon, or as soon as the budget allows.
         self._is_busy = False
         feed.on_change(self._wake)
@@ -79,8 +80,6 @@ class ViewWriter(Collector):
         finally:
             del self._streams[stream]
             self._catch_up.remove(stream)
-            if not self._streams:
-                self._plan(None)
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics."""
@@ -95,28 +94,30 @@ class ViewWriter(Collector):
 
     def _wake(self) -> None:
         if self._streams and not self._is_busy:
-            self._plan(0.0, is_busy=True)
-
-    def _plan(self, delay_s: float | None, *, is_busy: bool = False) -> None:
-        """Set the time of the next turn; None: there is none."""
-        if self._next_turn is not None:
-            self._next_turn.cancel()
-        self._next_turn, self._is_busy = None, is_busy
-        if delay_s is not None:
-            loop = asyncio.get_running_loop()
-            self._next_turn = (
-                loop.call_later(delay_s, self._turn) if delay_s else loop.call_soon(self._turn)
-            )
+            self._is_busy = True
+            asyncio.get_running_loop().call_soon(self._turn)
 
     def _turn(self) -> None:
-        delay_s, is_busy = BEAT_S, False
+        delay_s, self._is_busy = BEAT_S, False
+        if not self._streams:
+            return
+        loop = asyncio.get_running_loop()
+        now_s = loop.time()
         with logged_errors("view streams"):
-            turn = Turn(
-                asyncio.get_running_loop().time(), self._authorizer.now_ms(), self._access()
-            )
-            delay_s, is_busy = self._go_round(turn)
+            turn = Turn(now_s, self._authorizer.now_ms(), self._access())
+            delay_s, self._is_busy = self._go_round(turn)
             delay_s = min(delay_s, self._catch_up.serve(turn) or math.inf)
-        self._plan(delay_s, is_busy=is_busy)
+        if now_s + delay_s < self._timer_at_s:  # an earlier timer stays: that saves one per change
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_at_s = (
+                loop.call_later(delay_s, self._on_timer),
+                now_s + delay_s,
+            )
+
+    def _on_timer(self) -> None:
+        self._timer, self._timer_at_s = None, math.inf
+        self._turn()
 
     def _access(self) -> Hashable:
         """Return the value for `Turn.access`."""
