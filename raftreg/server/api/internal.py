@@ -56,9 +56,9 @@ class Internal(Endpoints):
         views: Writes to the streams of views.
     """
 
-    def __init__(self, context: Context, views: ViewWriter | None = None) -> None:
+    def __init__(self, context: Context, views: ViewWriter) -> None:
         super().__init__(context)
-        self._views = views or ViewWriter(context.feed, context.replica.status, context.authorizer)
+        self._views = views
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""

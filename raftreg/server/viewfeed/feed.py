@@ -53,10 +53,7 @@ class ViewFeed:
         rows_total: Number of changed rows so far.
     """
 
-    def __init__(
-        self, machine: RegistryMachine, hub: object = None, epoch: Callable[[], str] = str
-    ) -> None:
-        del hub
+    def __init__(self, machine: RegistryMachine, epoch: Callable[[], str]) -> None:
         self.epoch = epoch
         self.version = 0
         self.rows_total = 0
