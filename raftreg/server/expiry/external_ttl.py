@@ -79,7 +79,7 @@ class ExternalTtls:
         clock: Clock,
         *,
         enabled: bool,
-        delay_s: Callable[[], float] = lambda: 0.0,
+        delay_s: Callable[[], float],
     ) -> None:
         self._delay_s = delay_s
         self._replica = replica

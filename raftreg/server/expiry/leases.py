@@ -85,9 +85,9 @@ class Leases:
         node_ttl_s: float,
         reap_after_s: float,
         session_ttl_multiplier: float,
-        overload: OverloadSigns | None = None,
+        overload: OverloadSigns,
     ) -> None:
-        self.overload = overload or OverloadSigns(clock.monotonic)
+        self.overload = overload
         self._replica = replica
         self._machine = machine
         self._clock = clock

@@ -119,9 +119,7 @@ class RenewalQueue:
         server: Name of this server.
     """
 
-    def __init__(
-        self, leader: LeaderChannel, overload: OverloadSigns | None = None, server: str = ""
-    ) -> None:
+    def __init__(self, leader: LeaderChannel, overload: OverloadSigns, server: str) -> None:
         self._leader = leader
         self._overload = overload
         self._server = server
@@ -225,7 +223,7 @@ class RenewalQueue:
             nodes=tuple([node for renewal, _, _ in batch for node in renewal.nodes]),
             sessions=tuple([session for renewal, _, _ in batch for session in renewal.sessions]),
             server=self._server,
-            overload="" if self._overload is None else self._overload.reason,
+            overload=self._overload.reason,
             repeats=True,
         )
         result: RenewalResponse | RaftregError

@@ -84,12 +84,13 @@ class SilenceWatch:
         self._servers: dict[str, _Overload] = {}
         self._elected_s = self._census_s = self._began_s = -math.inf
         self._late_renewals = 0
-        self._silent_max = 0
+        #: The largest number of silent hosts during this hold, and the reason of the hold then.
+        self._peak = (0, "")
 
     def restart(self) -> None:
         """Forget the hold, since this server's leadership begins or ends."""
         if self.hold.delay_s:
-            self._log_end("this server no longer leads")
+            self._log_end()
         self.hold, self.census = Hold(), Census(hosts=0, silent=0)
         self._elected_s = self._clock.monotonic()
 
@@ -114,17 +115,18 @@ class SilenceWatch:
             new_leader=now_s - self._elected_s < SIGN_S,
         )
         self._census_s, self._late_renewals = now_s, leases.late_renewals
-        was_held_for = self.hold.reason
+        was_held = bool(self.hold.delay_s)
         self.hold.observe(census, now_s)
-        if self.hold.delay_s and not was_held_for:
+        if self.hold.delay_s and not was_held:
             self.holds_total += 1
-            self._began_s, self._silent_max = now_s, 0
+            self._began_s, self._peak = now_s, (0, "")
             _log.warning(
                 "expiries_held", reason=self.hold.reason, silent=census.silent, hosts=census.hosts
             )
-        elif was_held_for and not self.hold.delay_s:
-            self._log_end(was_held_for)
-        self._silent_max = max(self._silent_max, census.silent)
+        elif was_held and not self.hold.delay_s:
+            self._log_end()
+        if census.silent >= self._peak[0]:
+            self._peak = (census.silent, self.hold.reason)
 
     async def report(self, _request: None = None) -> SilenceReport:
         """Answer a request of the kind `SILENCE`."""
@@ -156,12 +158,13 @@ class SilenceWatch:
         servers = self._overloaded().items()
         return next((f"server {name} is overloaded: {it.reason}" for name, it in servers), "")
 
-    def _log_end(self, reason: str) -> None:
+    def _log_end(self) -> None:
+        silent_max, reason = self._peak
         _log.info(
             "expiries_resumed",
-            last_reason=reason,
+            reason=reason,
             held_s=round(self._clock.monotonic() - self._began_s, 1),
             silent=self.census.silent,
-            silent_max=self._silent_max,
+            silent_max=silent_max,
             hosts=self.census.hosts,
         )

@@ -87,12 +87,6 @@ class PendingExpiries:
             if self._outcomes.get(key) is outcome:
                 del self._outcomes[key]
 
-    def settle(self, key: str) -> None:
-        """Wake those that wait for an expiry: the state shows its outcome."""
-        outcome = self._outcomes.pop(key, None)
-        if outcome is not None:
-            outcome.set()
-
     def clear(self) -> None:
         """Forget all expiries and wake everything that waits."""
         for outcome in self._outcomes.values():

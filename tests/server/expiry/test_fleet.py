@@ -110,7 +110,8 @@ async def test_a_cut_empties_nothing_and_shows_everywhere(fleet: Fleet, logs: li
     assert await fleet.dead() == 1
     assert "ExpiryHold" not in await fleet.api.json("GET", "/v1/operator/autopilot/health")
     [began], [ended] = lines(logs, "expiries_held"), lines(logs, "expiries_resumed")
-    assert (began["reason"], began["silent"], ended["silent_max"]) == (reason, 17, 17)
+    assert (began["reason"], began["silent"]) == (reason, 17)
+    assert (ended["reason"], ended["silent_max"], ended["silent"]) == (reason, 17, 1)
 
 
 async def test_a_follower_that_is_overloaded_prolongs_a_hold(fleet: Fleet) -> None:
@@ -174,6 +175,7 @@ async def test_a_tenth_dies_on_time_and_returns_in_few_lines(
     fleet: Fleet, logs: list[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leases, "PROPOSALS_MAX", 7)
+    monkeypatch.setattr(leases, "OUTCOME_TIMEOUT_S", 3600.0)
     await fleet.join(300)
     go_on = fleet.stall_proposals(monkeypatch)
     await fleet.run(3, range(30, 300))
