@@ -138,7 +138,7 @@ class Agent:
             rng=shared.rng,
         )
         finder.client_of = self.client_of
-        finder.is_steady = lambda: self._renewals.is_steady and self.view.is_steady
+        finder.is_steady = lambda: self.is_steady
         members = shared.rng.sample(shared.members, len(shared.members))
         finder.remember(members, spread_s(len(shared.nodes)))
         return finder
@@ -165,6 +165,11 @@ class Agent:
     def is_running(self) -> bool:
         """True between `start` and `stop`."""
         return self._task is not None
+
+    @property
+    def is_steady(self) -> bool:
+        """True while renewals and beats only repeat themselves."""
+        return self._renewals.is_steady and self.view.is_steady
 
     def is_served(self, since_s: float) -> bool:
         """Return whether the lease was renewed and the view was current after a time."""
