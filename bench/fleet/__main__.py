@@ -15,6 +15,7 @@ from bench.fleet.events import EVENTS, measure_all
 from bench.fleet.fleet import Shape
 from bench.fleet.network import CLOCK
 from bench.fleet.outcome import Outcome
+from bench.fleet.worker import drop_logs
 from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.errors import RaftregError
 
@@ -69,6 +70,7 @@ def main(
             outcomes.append(outcome)
 
     raise_descriptor_limit()
+    drop_logs()
     try:
         servers = commit and click.get_current_context().with_resource(checked_out(commit))
         asyncio.run(run(Shape(agents, round(without_links * agents), servers or None)))

@@ -230,6 +230,7 @@ class Agent:
                 links.pacer.links_changed(CLOCK.monotonic())
                 with contextlib.suppress(OSError):
                     (await self._network.open(member.url)).close()
+        links.pacer.spread_s = spread_s(len(self._shared.nodes))
         self._finder.settle()
         if not self.is_running:
             self.start(tasks, RENEW_S * self._shared.rng.random())

@@ -166,7 +166,7 @@ async def _resume(fleet: Fleet, meter: Meter, count: int) -> None:
 
 
 async def _status(fleet: Fleet) -> str:
-    """Return the output of `raftreg status` in one line."""
+    """Return what `raftreg status` says above its warnings, in one line."""
     address = fleet.servers.layout.servers[0].http
     process = await asyncio.create_subprocess_exec(
         *(fleet.shape.servers or Raftreg()).python,
@@ -176,7 +176,7 @@ async def _status(fleet: Fleet) -> str:
         stderr=asyncio.subprocess.STDOUT,
     )
     output, _ = await process.communicate()
-    return " ".join(output.decode().split())
+    return " ".join(output.decode().partition("Warnings")[0].split())
 
 
 async def _overload(keys: int, fleet: Fleet, meter: Meter, scale: float) -> None:

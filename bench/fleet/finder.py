@@ -26,6 +26,7 @@ class RestingFinder(ServerFinder):
 
     client_of: Callable[[str], WireClient]
     is_steady: Callable[[], bool]
+    _listed: object = None
     _rest: asyncio.Timeout | None = None
 
     @property
@@ -54,6 +55,12 @@ class RestingFinder(ServerFinder):
         rest, self._rest = self._rest, None
         if rest is not None and not rest.expired():
             rest.reschedule(asyncio.get_running_loop().time() + LOOK_EVERY_S * self._rng.random())
+
+    def _learn(self) -> bool:
+        if self._view.servers is self._listed:
+            return False  # parsing the list again would cost more than the rest of a look
+        self._listed = self._view.servers
+        return super()._learn()
 
     def _follow_links(self) -> None:
         super()._follow_links()

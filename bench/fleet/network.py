@@ -6,8 +6,10 @@ import asyncio
 import errno
 import socket
 from random import Random
+from typing import cast
 from urllib.parse import urlsplit
 
+from bench.fleet.handshakes import NotingContext
 from bench.fleet.wire import Wire
 from raftreg.client.tls import ClientTls
 from raftreg.clock import SystemClock
@@ -22,7 +24,7 @@ class Network:
 
     Args:
         address: Address of the host.
-        tls: TLS of its connections.
+        tls: TLS of its connections, with a `NotingContext`.
         rng: Source of jitter.
 
     Attributes:
@@ -55,16 +57,14 @@ class Network:
         parts = urlsplit(url)
         assert parts.hostname is not None
         assert parts.port is not None
-        sock = await self._connect(parts.hostname, parts.port)
         secured = TlsTransport(TlsChannel(self._tls.context(), server=False), lambda: wire)
-        raw, _ = await asyncio.get_running_loop().create_connection(lambda: secured, sock=sock)
-        try:
-            await asyncio.shield(secured.ready)
-        except asyncio.CancelledError:
-            raw.abort()
-            raise
+        sock = await self._connect(parts.hostname, parts.port)
+        await asyncio.get_running_loop().create_connection(lambda: secured, sock=sock)
+        await secured.ready
 
     async def _connect(self, host: str, port: int) -> socket.socket:
+        """Connect for the TLS channel that was just created, and make its handshake."""
+        handshake = cast(NotingContext, self._tls.context()).last
         sock = socket.socket()
         try:
             sock.setblocking(False)
@@ -72,6 +72,7 @@ class Network:
             # On loopback the connection is there at once, unless the server's queue is full.
             if sock.connect_ex((host, port)) != errno.EINPROGRESS or not _is_connected(sock):
                 await _until_connected(sock)
+            await handshake.complete(sock)
         except BaseException:
             sock.close()
             raise

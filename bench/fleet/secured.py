@@ -66,7 +66,7 @@ class SecuredRaftreg(Raftreg):
             f'[tls]\nca_file = "{layout.directory}/consul-agent-ca.pem"\nverify_client = true\n'
             f'cert_file = "{cert}"\nkey_file = "{key}"\n'
             f'[acl]\nenabled = true\nenforce = true\nagent_token_file = "{token}"\n'
-            f'initial_management_token_file = "{token}"\n'
+            f'dns_token_file = "{token}"\ninitial_management_token_file = "{token}"\n'
         )
 
     def server_command(self, layout: Plan, host: Host) -> list[str]:

@@ -6,12 +6,13 @@ import asyncio
 import gc
 import logging
 import math
+import ssl
 import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from random import Random
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 import msgspec
 import structlog
@@ -20,6 +21,7 @@ import uvloop
 from bench.fleet import traffic
 from bench.fleet.agent import Agent, Shared
 from bench.fleet.chunks import Chunks
+from bench.fleet.handshakes import NotingContext
 from bench.fleet.hosts import HostRows, name_of, node_of, token_of
 from bench.fleet.network import CLOCK
 from bench.fleet.orders import Order, Report, Setup
@@ -39,7 +41,7 @@ def shared_of(setup: Setup) -> Shared:
     """Return what the agents of a worker have in common."""
     # A check of the server's certificate would cost only the simulator.
     options = TlsOptions(verify=False, client_cert=setup.cert_file, client_key=setup.key_file)
-    context = options.context()
+    context = cast(ssl.SSLContext, NotingContext(options.context()))
     return Shared(
         members=[Member(*server) for server in setup.servers.items()],
         nodes=dict.fromkeys(map(name_of, range(setup.hosts)), node_of(0)),
@@ -199,13 +201,16 @@ async def _serve() -> None:
         sys.exit(0)
 
 
+def drop_logs() -> None:
+    """Keep the agent's parts in this process from logging."""
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
+
+
 def main() -> None:
     """Carry out orders until stdin ends."""
-    structlog.configure(
-        wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL),
-        cache_logger_on_first_use=True,
-    )
+    drop_logs()
     gc.set_threshold(50_000, 10, 1_000)
+    sys.setswitchinterval(0.001)  # for the threads of handshakes
     uvloop.run(_serve())
 
 

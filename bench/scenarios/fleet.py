@@ -11,6 +11,7 @@ from typing import Final
 from bench.fleet.events import CHANGES_PER_S, measure_all
 from bench.fleet.fleet import WHOLE_S_MAX, Shape
 from bench.fleet.outcome import Outcome
+from bench.fleet.worker import drop_logs
 from bench.measurement import RunSettings
 from bench.report import Details, Goal, Row
 
@@ -39,6 +40,7 @@ async def run(settings: RunSettings) -> list[Row]:
     if settings.earlier or sys.platform != "linux":
         settings.say("left out: it needs Linux, and compares with no other commit")
         return []
+    drop_logs()  # of the observer
     rows: list[Row] = []
     for agents, events in _plan(quick=settings.quick).items():
         load_average = os.getloadavg()[0]

@@ -57,6 +57,7 @@ class Requests:
 
     @contextlib.contextmanager
     def recording(self) -> Iterator[None]:
+        """Record the requests of this process during the block."""
         write = LinkStream.write
 
         def record(stream: LinkStream, data: bytes) -> None:
@@ -73,6 +74,7 @@ class Requests:
         return {form for form in forms if form[0] != PROBE_PATH}  # only sent without a leader
 
     def has(self, paths: set[str]) -> bool:
+        """Return whether there was a request for each of some paths."""
         return paths <= {form[0] for form in self.forms()}
 
     def _parse(self, data: bytes) -> Iterator[tuple[str, ...]]:
