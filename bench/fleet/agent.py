@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 
+from bench.fleet import renewals
 from bench.fleet.chunks import Chunks
 from bench.fleet.finder import RestingFinder
 from bench.fleet.hosts import HostRows
@@ -88,7 +89,7 @@ class Agent:
         network = self._network = Network(rows.node.address, tls, rng)
         feeds = FeedTransport(network, shared.chunks)
         self.client = FeedClient(join, feeds, tls, rng, ATTEMPT_S)
-        self._renewals = RenewalClient(join, WireTransport(network), tls, rng, TTL_S / 3)
+        self._renewals = RenewalClient(join, WireTransport(network), tls, rng, renewals.ATTEMPT_S)
         self.watch_client = WireClient(join, WireTransport(network), tls, rng)
         self._clients = (self.client, self._renewals, self.watch_client)
         headers = {AGENT_HEADER: rows.node.name, TOKEN_FROM_HEADER: "agent", TOKEN_HEADER: token}
@@ -118,9 +119,10 @@ class Agent:
             CLOCK,
             rng,
         )
-        self._coordinates.hosts = self._count_hosts
+        self._coordinates.hosts = self.count_hosts
 
-    async def _count_hosts(self) -> int:
+    async def count_hosts(self) -> int:
+        """Return the size of the fleet, once the view is ready."""
         await self.view.ready.wait()
         return len(self._shared.nodes)
 

@@ -1,6 +1,6 @@
 """Decodes the chunks of view streams once for all agents of a process, and times the changes.
 
-Servers send the same bytes to many streams, and compress each piece on its own. So an agent
+Servers send the same bytes to many streams, and compress each chunk on its own. So an agent
 finds what a chunk means by its bytes.
 """
 
@@ -19,7 +19,6 @@ from raftreg_agent.view import LAG_MAX_MS, Frame
 _KEPT_BYTES_MAX: Final = 128 * 1024 * 1024
 _ENTRY_BYTES: Final = 512  #: memory of an entry without its key, about
 _ROWS: Final = frozenset({"deltas", "config", "acl"})
-_END_OF_PIECE: Final = b"\0\0\xff\xff"  #: of a flush of zlib
 _frames = msgspec.msgpack.Decoder(Frame)
 
 
@@ -79,7 +78,7 @@ class Chunks:
     def take(self, data: bytes, now_s: float, *, is_packed: bool) -> Chunk | None:
         """Count bytes that an agent has received, and return their meaning.
 
-        None if they end within a frame or a compressed piece.
+        None if they end within a frame. Compressed chunks never do.
         """
         chunk = self._known.get(data) or self._learn(data, is_packed=is_packed)
         if chunk is not None:
@@ -89,8 +88,6 @@ class Chunks:
         return chunk
 
     def _learn(self, data: bytes, *, is_packed: bool) -> Chunk | None:
-        if is_packed and not data.endswith(_END_OF_PIECE):
-            return None
         plain = zlib.decompressobj(-zlib.MAX_WBITS).decompress(data) if is_packed else data
         chunk, rest = Chunk(), memoryview(plain)
         while rest:

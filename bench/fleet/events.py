@@ -23,6 +23,7 @@ from bench.fleet.renewals import RENEW_S, TTL_S
 from bench.fleet.secured import token_file
 from bench.fleet.traffic import WATCHED_PATH
 from bench.systems import Raftreg
+from raftreg_agent.mesh.reports import FORWARD_S
 
 CHANGES_PER_S: Final = 100
 OVERLOAD_FACTOR: Final = 10
@@ -205,10 +206,13 @@ async def _overload(keys: int, fleet: Fleet, meter: Meter, scale: float) -> None
 
 
 async def _report(fleet: Fleet, meter: Meter, scale: float) -> None:
-    await fleet.order(Order("send_reports", seconds=LOAD_S * scale))
+    await fleet.order(Order("send_reports"))
+    await asyncio.sleep(2 * FORWARD_S)  # the first reports come after a pause
+    await meter.begin()
+    await asyncio.sleep(LOAD_S * scale)
     counts = (await meter.end()).counts
     meter.outcome.figures |= {
-        "reports_per_s": counts.get("reports", 0) / (LOAD_S * scale),
+        "reports_per_s": counts.get("reports", 0) / meter.outcome.seconds,
         "failed": counts.get("reports_failed", 0),
     }
 

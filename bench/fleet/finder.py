@@ -43,6 +43,7 @@ class RestingFinder(ServerFinder):
     def settle(self) -> None:
         """Become an agent that has run for long: it knows all servers, and uses its home."""
         self._known.confirmed, self._known.reached = set(self.members), []
+        self._links_changed, self.due_s = False, CLOCK.monotonic() + _REST_S_MAX
         self._apply()
         home = self.members[0].url
         for client in self._clients:

@@ -146,7 +146,6 @@ class Fleet:
         """
         while (asked_s := CLOCK.monotonic()) - since_s < WHOLE_S_MAX:
             unserved = (await self.order(Order("count", since_s=since_s))).counts["unserved"]
-            print('DBG', round(asked_s-since_s,1), unserved, len(self.observer.dead), self.observer.age_s)
             age_s = self.observer.age_s
             is_current = age_s is not None and CLOCK.monotonic() - age_s > since_s
             if not unserved and is_current and not self.observer.dead:
@@ -208,7 +207,6 @@ async def running_fleet(
         say(f"connecting {shape.agents:,} agents")
         await fleet.order(Order("settle"))
         keeping.cancel()
-        say('DBG')
         yield fleet
 
 

@@ -18,18 +18,17 @@ from bench.fleet.transport import WireClient
 from bench.fleet.wire import Wire, encode
 from raftreg.client.http import Response
 from raftreg.config import AgentSettings
-from raftreg_agent.lease import RENEW_PATH
+from raftreg_agent.lease import ATTEMPT_SHARE, RENEW_PATH
 
 _DEFAULTS = {field.name: field.default for field in msgspec.structs.fields(AgentSettings)}
 RENEW_S: float = _DEFAULTS["renew_s"]
 TTL_S: float = _DEFAULTS["lease_ttl_s"]
+ATTEMPT_S = TTL_S * ATTEMPT_SHARE
 _OK = b':"ok"'
 
 
 class _Series:
-    """Sends a renewal every `RENEW_S`, which is also the time limit for its response.
-
-    A `Receiver` of the responses.
+    """Sends a renewal every `RENEW_S`; a `Receiver` of the responses.
 
     Args:
         wire: The connection.
@@ -47,19 +46,22 @@ class _Series:
         self._wire = wire
         self._request = request
         self._is_ok = False
+        self._sent_s = 0.0
         self.renewed_s = -math.inf
         self.is_late = self.stops = False
         self.done: asyncio.Future[bool] = self._loop.create_future()
 
     def renew(self) -> None:
-        if self.done.done():
-            return
-        if self.is_late or self.stops or self._wire.transport.is_closing():
-            self.done.set_result(not self.is_late)
-            return
-        self.is_late = True
-        self._wire.send(self._request, self)
-        self._loop.call_later(RENEW_S, self.renew)
+        if self.stops or self._wire.transport.is_closing():
+            self._end(is_stopped=True)
+        elif not self.done.done():
+            self.is_late, self._sent_s = True, CLOCK.monotonic()
+            self._wire.send(self._request, self)
+            self._limit = self._loop.call_later(ATTEMPT_S, self._end)
+
+    def _end(self, *, is_stopped: bool = False) -> None:
+        if not self.done.done():
+            self.done.set_result(is_stopped)
 
     def began(self, head: bytes) -> None:
         self._is_ok = head.startswith(b"HTTP/1.1 200")
@@ -69,11 +71,13 @@ class _Series:
             self.stops = True  # the real code asks again, and acts on the response
 
     def ended(self, *, is_complete: bool) -> None:
+        self._limit.cancel()
         self.is_late = False
         if is_complete and self._is_ok:
             self.renewed_s = CLOCK.monotonic()
-        elif not self.done.done():
-            self.done.set_result(False)
+            self._loop.call_later(self._sent_s + RENEW_S - self.renewed_s, self.renew)
+        else:
+            self._end()
 
 
 class RenewalClient(WireClient):

@@ -17,6 +17,7 @@ from raftreg.client.http import Request
 from raftreg.client.stream import Stream
 from raftreg.errors import ConnectionLost
 from raftreg.model import Node
+from raftreg.schema.view_frames import DECIDES
 from raftreg_agent.view import SILENCE_S, CatalogView
 
 _GZIP_HEAD_BYTES = 10  #: RFC 1952, section 2.3
@@ -149,8 +150,10 @@ class FeedClient(WireClient):
 
     @asynccontextmanager
     async def stream(self, path: str, **options: Any) -> AsyncIterator[Stream]:
-        """See `Requester.stream`. `Feed` watches the silence: the stream sees few of the bytes."""
-        async with super().stream(path, **options | {"silence_s": None}) as stream:
+        """See `Requester.stream`."""
+        options["silence_s"] = None  # `Feed` watches it: the stream sees few of the bytes
+        options["params"] |= {DECIDES: ""}  # the view has no rows to count
+        async with super().stream(path, **options) as stream:
             yield stream
 
 

@@ -18,13 +18,13 @@ import msgspec
 import structlog
 import uvloop
 
-from bench.fleet import traffic
 from bench.fleet.agent import Agent, Shared
 from bench.fleet.chunks import Chunks
 from bench.fleet.handshakes import NotingContext
 from bench.fleet.hosts import HostRows, name_of, node_of, token_of
 from bench.fleet.network import CLOCK
 from bench.fleet.orders import Order, Report, Setup
+from bench.fleet.traffic import Reports, watch
 from raftreg.client.tls import ClientTls, TlsOptions
 from raftreg_agent.servers import Member
 
@@ -73,7 +73,7 @@ class Worker:
         self._delays: Counter[int] = Counter()
         self._stalls: list[tuple[float, float]] = []
         self._cpu_s = 0.0
-        self._watches: list[asyncio.Task[None]] = []
+        self._traffic: list[asyncio.Task[None]] = []
         self._next: dict[int, Agent] = {}
         tasks.create_task(self._watch_loop())
 
@@ -89,7 +89,9 @@ class Worker:
 
     async def begin(self, order: Order) -> None:
         """Count from now on."""
-        self._counts, self._delays, self._stalls = Counter(), Counter(), []
+        self._counts.clear()
+        self._delays.clear()
+        self._stalls.clear()
         self._shared.chunks.begin(order.since_s)
         self._cpu_s = time.process_time()
 
@@ -108,8 +110,8 @@ class Worker:
 
     async def settle(self, _: Order) -> None:
         """Bring all agents into the state of a fleet that has run undisturbed for long."""
-        while self._watches:
-            self._watches.pop().cancel()
+        while self._traffic:
+            self._traffic.pop().cancel()
         waiting = iter(self._agents.values())
 
         async def settle() -> None:
@@ -161,13 +163,10 @@ class Worker:
             agents[turn % len(agents)].change()
             self._counts["changes"] += 1
 
-    async def send_reports(self, order: Order) -> None:
-        """Send the reports of sidecars from all hosts for `seconds`."""
-        until_s = CLOCK.monotonic() + order.seconds
-        async with asyncio.TaskGroup() as tasks:
-            async for agent in _in_slices(self._agents.values()):
-                report = traffic.report_of(agent, self._shared.rng)
-                tasks.create_task(traffic.send_reports(agent, report, until_s, self._counts))
+    async def send_reports(self, _: Order) -> None:
+        """Begin to send the reports of sidecars from all hosts. They last until `settle`."""
+        async for agent in _in_slices(self._agents.values()):
+            self._traffic.append(self._tasks.create_task(Reports(agent, self._counts).run()))
 
     async def watch(self, order: Order) -> None:
         """Begin a blocking query on each host within `seconds`. They last until `settle`."""
@@ -175,8 +174,8 @@ class Worker:
         for turn, agent in enumerate(self._agents.values()):
             due_s = began_s + order.seconds * turn / len(self._agents)
             await asyncio.sleep(due_s - CLOCK.monotonic())
-            watching = traffic.watch(agent, self._counts, self._delays)
-            self._watches.append(self._tasks.create_task(watching))
+            watching = watch(agent, self._counts, self._delays)
+            self._traffic.append(self._tasks.create_task(watching))
 
 
 async def _in_slices(items: Iterable[_T]) -> AsyncIterator[_T]:

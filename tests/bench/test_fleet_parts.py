@@ -34,8 +34,9 @@ def test_a_change_is_timed_at_each_agent(is_packed: bool) -> None:
     if is_packed:
         packer = zlib.compressobj(wbits=-zlib.MAX_WBITS)
         data = packer.compress(data) + packer.flush(zlib.Z_FULL_FLUSH)
+    else:
+        assert chunks.take(data[:-1], 10.1, is_packed=False) is None
     chunks.begin(5.0)
-    assert chunks.take(data[:-1], 10.1, is_packed=is_packed) is None
     for now_s in (10.255, 10.255, 10.755):
         chunk = chunks.take(data, now_s, is_packed=is_packed)
         assert chunk is not None
