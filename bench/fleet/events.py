@@ -132,6 +132,7 @@ async def _change(fleet: Fleet, meter: Meter, scale: float) -> None:
     meter.outcome.figures |= {
         "p50_s": delay_s(report.delays, 0.5, expected),
         "p99_s": delay_s(report.delays, 0.99, expected),
+        "arrived": sum(report.delays.values()) / expected,
         "server_mb_per_s": sent_mb / meter.outcome.seconds,
     }
     meter.count_faults(report)

@@ -86,7 +86,7 @@ class HostRows:
         """Change the status of a check, with the time in its output; return its id."""
         row = next(iter(self._checks.values()))
         status = Status.WARNING if row.status is Status.PASSING else Status.PASSING
-        output = f"changed at {now_s:.3f} s"
+        output = f"changed at {now_s:.6f} s"
         self._checks[row.check_id] = msgspec.structs.replace(row, status=status, output=output)
         return row.check_id
 
