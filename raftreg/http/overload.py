@@ -14,12 +14,12 @@ SIGN_S: Final = 3.0
 #: An event loop that is this late, or a connection that waits this long, is a sign.
 LATE_S: Final = 0.25
 _LOOK_EVERY_S: Final = 0.05
-#: Header line of a response for `Overloaded`.
-RETRY_AFTER: Final = b"Retry-After: 1\r\n"
+#: Value of `Retry-After` in a response for `Overloaded`.
+RETRY_AFTER_S: Final = 1
 
 
 class Overloaded(NotProposed):
-    """A server refuses a request without looking at it. Another server may answer.
+    """A server refuses a request, which had no effect. Another server may answer.
 
     Args:
         reason: The sign of overload.

@@ -8,6 +8,7 @@ from typing import ClassVar
 from aiohttp import web
 
 from raftreg.errors import RaftregError
+from raftreg.http.overload import RETRY_AFTER_S, Overloaded
 
 NOT_FOUND_TEXT = "404 page not found"
 INTERNAL_ERROR_TEXT = "Internal error; see the server's log"
@@ -63,6 +64,8 @@ def problem(error: RaftregError, headers: Mapping[str, str] | None = None) -> we
     """
     extra = dict(headers or {})
     extra["X-Raftreg-Error"] = error.code
+    if isinstance(error, Overloaded):
+        extra["Retry-After"] = str(RETRY_AFTER_S)
     return text_response(problem_text(error), error.http_status, extra)
 
 

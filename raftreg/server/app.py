@@ -21,6 +21,7 @@ from raftreg.core.access.rights import EVERYTHING
 from raftreg.core.commands import Command
 from raftreg.core.results import Outcome
 from raftreg.errors import ConfigurationError, NotProposed
+from raftreg.http.admission import Admission
 from raftreg.http.authorizer import AUTHORIZER, Authorizer
 from raftreg.http.fastpath.listener import HttpListener, http_listener
 from raftreg.http.metrics.meter import HttpMeter
@@ -306,14 +307,16 @@ class RegistryServer:
         """
         self._work = tasks.create_task(self._run(), name="registry server")
         settings = self.settings
+        admission = Admission(self._clock.monotonic, self.overload, self.meter)
         router = server_router(
             self._context,
             self.meter,
+            admission,
             lambda work: tasks.create_task(run_logged("fast path", work)),
             self._extra_endpoints,
         )
         self._http = http_listener(
-            settings, self.application(), router, self.meter, self._clock.monotonic, self.overload
+            settings, self.application(), router, self.meter, self._clock.monotonic, admission
         )
         await self._http.setup()
         try:

@@ -16,6 +16,7 @@ from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.shared_keys import ENTRY, KIND
 from raftreg.errors import NotProposed, RaftregError
 from raftreg.http.access import UNCHECKED, AclNotFound, Authorization
+from raftreg.http.admission import Admission
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.catalog import catalog_endpoints, fast_options
 from raftreg.http.fastpath.gate import ReadGate, Spawn
@@ -40,6 +41,8 @@ from raftreg.server.writes import write_head
 
 #: Responses with larger values are not cached.
 KEPT_VALUE_BYTES_MAX: Final = 512
+#: Time that a write takes in the next turn of the loop.
+WRITE_S: Final = 0.00003
 SHARED_KEYS: Final = core_reads.topics_config(KIND)[0]
 _READ_OPTIONS: Final = frozenset({"stale", "consistent", "raw", "index", "wait", "dc"})
 _WRITE_OPTIONS: Final = frozenset({"dc"})
@@ -58,13 +61,18 @@ _log = structlog.get_logger(__name__)
 
 
 def server_router(
-    context: Context, meter: RequestMeter, spawn: Spawn, extra: Sequence[MoreEndpoints] = ()
+    context: Context,
+    meter: RequestMeter,
+    admission: Admission,
+    spawn: Spawn,
+    extra: Sequence[MoreEndpoints] = (),
 ) -> FastRouter:
     """Build the router of the fast path.
 
     Args:
         context: The parts of the server.
         meter: Counts requests.
+        admission: Limits the time for requests.
         spawn: Starts a task of the server.
         extra: More endpoints: those of the agent inside the server.
     """
@@ -74,7 +82,7 @@ def server_router(
     def confirm() -> Awaitable[int]:
         return context.replica.read_index(timeout_s)
 
-    gate = ReadGate(confirm, spawn)
+    gate = ReadGate(confirm, spawn, steps=admission.steps)
 
     authorizer = FastAuthorizer(context.authorizer)
     shared = ReadContext(reads.hub, meter, reads.now, reads.jitter, authorizer, gate)
@@ -94,7 +102,7 @@ def server_router(
         options = fast_options(text, _WRITE_OPTIONS, datacenter)
         if options is None or not is_fast(key) or is_reserved(key):
             return None
-        return WriteKey(shared, context, key, spawn)
+        return WriteKey(shared, context, key, spawn, admission)
 
     renew = RenewRoute(shared, context, ReadGate(confirm, spawn, BATCH_EVERY_S))
     router = FastRouter(
@@ -214,11 +222,15 @@ class WriteKey:
         context: The parts of the server.
         key: The key.
         spawn: Starts a task of the server.
+        admission: Limits the time for requests.
     """
 
-    __slots__ = ("_context", "_key", "_shared", "_spawn")
+    __slots__ = ("_admission", "_context", "_key", "_shared", "_spawn")
 
-    def __init__(self, shared: ReadContext, context: Context, key: str, spawn: Spawn) -> None:
+    def __init__(
+        self, shared: ReadContext, context: Context, key: str, spawn: Spawn, admission: Admission
+    ) -> None:
+        self._admission = admission
         self._shared = shared
         self._context = context
         self._key = key
@@ -233,6 +245,7 @@ class WriteKey:
         if caller.fields.has_request_id:
             return False  # `Writes.run` finds repeated requests
         checked_at = 0 if access is UNCHECKED else authorizer.version
+        self._admission.until_s -= WRITE_S
         # The write may take effect even if the client disconnects.
         self._spawn(self._write(caller, caller.body, checked_at))
         return True
@@ -273,4 +286,6 @@ class WriteKey:
         else:
             body = TRUE if outcome.result is True else FALSE
             response = PreparedResponse(body, 200, JSON, write_head(outcome))
+        if not self._admission.steps.has_time():
+            await self._admission.steps.wait()  # a log entry ends a thousand writes at once
         send_written(self._shared, ROUTE, caller, response)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
+
 from aiohttp import web
 from msgspec.structs import replace
 
@@ -12,9 +15,12 @@ from raftreg.core.effort import ENTRY_MAX, effort
 from raftreg.core.results import Outcome, Refused
 from raftreg.errors import InvalidRequest, RaftregError, Rejected, UnknownOutcome
 from raftreg.http.access import authorization_of
+from raftreg.http.admission import BURST_S, WAITING_KEPT
+from raftreg.http.overload import Overloaded
 from raftreg.http.params import parse_uint
 from raftreg.raft.api import ReplicaAPI, RequestId
 from raftreg.raft.dedup import owned
+from raftreg.raft.entries import BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.quota import Quota
 
@@ -24,6 +30,8 @@ PROPOSER_CHARS_MAX = 64
 PROPOSAL_TIMEOUT_S = 5.0
 #: As long as a proposal waits for a leader.
 _LEVEL_WAIT_S = 4.0
+#: Log entries that the writes in flight may fill. Each takes a round of replication.
+ENTRIES_MAX = 4.0
 
 
 class RefusedByRules(RaftregError):
@@ -40,6 +48,39 @@ class RefusedByRules(RaftregError):
         self.http_status = refused.http_status  # type: ignore[misc]
 
 
+class WritesInFlight:
+    """Limits the writes that wait for the log, so that none waits long.
+
+    As for requests (`raftreg.http.admission`), a short burst or a few clients are not limited.
+    """
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._entries = 0.0
+        self._full_since_s = math.inf
+
+    def add(self, entries: float) -> None:
+        """Count a write that fills this share of a log entry.
+
+        Raises:
+            Overloaded: The writes in flight have been above the limit for `BURST_S`.
+        """
+        if self._entries > ENTRIES_MAX and self._count > WAITING_KEPT:
+            now_s = asyncio.get_running_loop().time()
+            self._full_since_s = min(self._full_since_s, now_s)
+            if now_s - self._full_since_s >= BURST_S:
+                raise Overloaded("it gets more writes than the cluster can commit")
+        self._count += 1
+        self._entries += entries
+
+    def remove(self, entries: float) -> None:
+        """Take back `add`, when the write has ended."""
+        self._count -= 1
+        self._entries -= entries
+        if self._entries < ENTRIES_MAX / 8:
+            self._full_since_s = math.inf
+
+
 class Writes:
     """Proposes commands.
 
@@ -54,6 +95,7 @@ class Writes:
         self, replica: ReplicaAPI, machine: RegistryMachine, timeout_s: float, quota: Quota
     ) -> None:
         self._quota = quota
+        self._in_flight = WritesInFlight()
         self._replica = replica
         self._machine = machine
         self._timeout_s = timeout_s
@@ -72,7 +114,7 @@ class Writes:
         Raises:
             InvalidRequest: The request id is malformed.
             RefusedByRules: The state machine refused the command, or would for a limit.
-            NoLeader, NotProposed, StoreFull, TooLarge: Nothing was proposed.
+            NoLeader, NotProposed, Overloaded, StoreFull, TooLarge: Nothing was proposed.
             UnknownOutcome: The command was proposed and may still take effect.
         """
         text = request.headers.get(REQUEST_ID_HEADER)
@@ -110,13 +152,17 @@ class Writes:
         if refused is not None:
             raise RefusedByRules(refused)
         data, load = commands.encode(command), effort(state, command) / ENTRY_MAX
-        reserved_bytes = self._quota.reserve(command, len(data))
+        entries = max(load, len(data) / BATCH_BYTES_MAX, 1 / BATCH_PROPOSALS_MAX)
+        self._in_flight.add(entries)
+        reserved_bytes = 0
         try:
+            reserved_bytes = self._quota.reserve(command, len(data))
             outcome = await self._replica.propose(
                 data, timeout_s=self._timeout_s, request_id=request_id, load=load
             )
         finally:
             self._quota.release(reserved_bytes)
+            self._in_flight.remove(entries)
         if not isinstance(outcome, Outcome):
             raise UnknownOutcome(
                 "this request id was used before and its result is no longer kept: the write may "

@@ -10,11 +10,14 @@ passes all others unchanged to an aiohttp protocol of its own. It has three stat
 
 Responses keep the order of requests: the fast path starts no request before aiohttp has answered
 all of its own, and requests behind one in progress wait in a bounded buffer.
+
+On a server each request needs admission first (`raftreg.http.admission`).
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 from collections.abc import Callable
 from typing import Final, Protocol, cast
@@ -22,6 +25,7 @@ from typing import Final, Protocol, cast
 import structlog
 from aiohttp.web_protocol import RequestHandler
 
+from raftreg.http.admission import REASON, Admission
 from raftreg.http.fastpath.access import SentToken
 from raftreg.http.fastpath.head import (
     HEAD_BYTES_MAX,
@@ -30,8 +34,10 @@ from raftreg.http.fastpath.head import (
     may_become_request,
     read_line,
 )
+from raftreg.http.fastpath.responses import refusal
 from raftreg.http.fastpath.router import BODY_BYTES_MAX, FastRoute, FastRouter, HeaderCache
 from raftreg.http.link import asks_for_link
+from raftreg.http.turns import TurnBudget
 
 #: Bytes that may wait behind a request in progress before reading pauses. The largest request that
 #: must be complete before it is answered has to fit.
@@ -40,8 +46,13 @@ BUFFER_BYTES_MAX: Final = HEAD_BYTES_MAX + BODY_BYTES_MAX
 REQUESTS_PER_TURN_MAX: Final = 64
 #: Bytes of a body that must arrive within `keepalive_s`, or the connection is closed.
 UPLOAD_BYTES_MIN: Final = 4096
+#: Time that aiohttp will spend on a request before the handler's steps wait for their turn.
+FRAMEWORK_S: Final = 0.0001
 _HEAD_END: Final = b"\r\n\r\n"
 _NO_FIELDS: Final = HeaderFields(0, gzip=False, fast=False, token=SentToken())
+#: The budget of an agent, which admits all requests.
+_UNLIMITED: Final = TurnBudget(lambda: 0.0)
+_UNLIMITED.until_s = math.inf
 
 _log = structlog.get_logger(__name__)
 
@@ -53,11 +64,13 @@ class ConnectionOwner(Protocol):
         router: Router of the fast path.
         fast_path: False leaves all requests to aiohttp.
         now: Returns monotonic seconds.
+        admission: Decides when requests start; None starts them at once.
     """
 
     router: FastRouter
     fast_path: bool
     now: Callable[[], float]
+    admission: Admission | None
 
     def new_aiohttp_protocol(self) -> RequestHandler:
         """Return a new protocol of aiohttp."""
@@ -93,11 +106,14 @@ class Connection(asyncio.Protocol):
         "_aiohttp",
         "_arrived_bytes",
         "_body_left_bytes",
+        "_budget",
         "_buffer",
         "_closing",
         "_eof",
         "_handed_over",
         "_headers",
+        "_is_admitted",
+        "_is_refused",
         "_known_headers",
         "_known_lines",
         "_owner",
@@ -130,6 +146,9 @@ class Connection(asyncio.Protocol):
         self._buffer = b""  # received, and not processed yet
         self._arrived_bytes = 0  # since the last progress, see `sweep`
         self._body_left_bytes = 0  # of the request that is passed on to aiohttp
+        self._budget = owner.admission or _UNLIMITED
+        self._is_admitted = False  # the next request has waited for its admission
+        self._is_refused = False  # the body is dropped, and not passed on
         self._handed_over = False
         self._write_paused = False
         self._read_paused = False
@@ -181,7 +200,9 @@ class Connection(asyncio.Protocol):
             self._receive(data)
             return
         self.body = b""
-        if not self._serve(route, fields):
+        now_s = self.began_s = self._owner.now()
+        is_admitted = now_s < self._budget.until_s or self._is_open()
+        if self._body_left_bytes or not is_admitted or not self._serve(route, fields):
             self._receive(data)
 
     def eof_received(self) -> bool:
@@ -248,6 +269,40 @@ class Connection(asyncio.Protocol):
         self.on_gone = on_gone
         return True
 
+    # -- called by the admission ---------------------------------------------------------------
+
+    def start_waiting(self) -> None:
+        """Start the request that has waited; see `Waiting.start_waiting`."""
+        self.busy = False
+        transport = self._transport
+        if transport is None:
+            return
+        self._is_admitted = True
+        self._process()
+        if self._eof and not self.eof_received():
+            transport.close()
+
+    def refuse_waiting(self) -> str:
+        """Refuse the request that has waited; see `Waiting.refuse_waiting`.
+
+        The connection is closed afterwards only if the end of the request is unknown.
+        """
+        if self._transport is None:
+            self.busy = False
+            return ""
+        assert self._headers is not None
+        data = self._buffer
+        line_end, size = data.find(b"\r\n"), data.find(_HEAD_END) + len(_HEAD_END)
+        line = read_line(data[:line_end])
+        fields = self._headers.read(data[line_end:size], has_route=False)
+        if line is None or fields is None:
+            self._buffer, self._closing = b"", True
+        else:
+            self._buffer, self._body_left_bytes = data[size:], fields.length_bytes
+            self._is_refused = True
+        self.reply(refusal(REASON, is_last=self._closing, has_body=not data.startswith(b"HEAD ")))
+        return "other" if line is None else line.method.decode("ascii")
+
     # -- called by the listener ----------------------------------------------------------------
 
     def finish(self) -> None:
@@ -295,7 +350,6 @@ class Connection(asyncio.Protocol):
         self.fields = fields
         self.gzip = fields.gzip
         self.token = fields.token
-        self.began_s = self._owner.now()
         try:
             if route.serve(self):
                 return True
@@ -366,8 +420,9 @@ class Connection(asyncio.Protocol):
         if self._body_left_bytes:
             piece = self._take(self._body_left_bytes)
             self._body_left_bytes -= len(piece)
-            assert self._aiohttp is not None
-            self._aiohttp.data_received(piece)
+            if not self._is_refused:
+                assert self._aiohttp is not None
+                self._aiohttp.data_received(piece)
             return True
         if self._write_paused and self._aiohttp is None:
             return False
@@ -376,9 +431,27 @@ class Connection(asyncio.Protocol):
             data = self._buffer = escape_target(data)
         end = data.find(_HEAD_END, 0, HEAD_BYTES_MAX)
         if end >= 0:
-            return self._start_request(data, end + len(_HEAD_END))
+            return self._admit(data) and self._start_request(data, end + len(_HEAD_END))
         if len(data) >= HEAD_BYTES_MAX or not may_become_request(data):
             self._hand_over()
+        return False
+
+    def _is_open(self) -> bool:
+        return self._owner.admission is None or self._owner.admission.is_open()
+
+    def _admit(self, data: bytes) -> bool:
+        """Return whether the request at the beginning of `data` may start. Otherwise it waits."""
+        if self._is_admitted:
+            self._is_admitted = False
+            return True
+        now_s = self.began_s = self._owner.now()
+        # A refusal must not overtake a response of aiohttp, whose handlers wait for time anyway.
+        if now_s < self._budget.until_s or self._is_open() or not self._may_answer():
+            return True
+        assert self._owner.admission is not None
+        start = data.find(b" ") + 1
+        self.busy = True
+        self._owner.admission.add(self, data[start : start + 64].decode("latin-1"))
         return False
 
     def _start_request(self, data: bytes, size: int) -> bool:
@@ -411,7 +484,7 @@ class Connection(asyncio.Protocol):
         if read_line(line) is None:
             self._hand_over()
             return False
-        self._body_left_bytes = fields.length_bytes
+        self._body_left_bytes, self._is_refused = fields.length_bytes, False
         self._aiohttp_protocol().data_received(self._take(size))
         return True
 
@@ -426,16 +499,16 @@ class Connection(asyncio.Protocol):
         return True
 
     def _may_use_fast_path(self, fields: HeaderFields) -> bool:
-        """Return whether the fast path may answer now.
-
-        It must not overtake a response of aiohttp.
-        """
-        aiohttp = self._aiohttp
+        """Return whether the fast path may answer a request with these fields now."""
         return (
             fields.fast
             and fields.length_bytes <= BODY_BYTES_MAX
-            and (aiohttp is None or (_is_waiting(aiohttp) and not self._write_paused))
+            and (self._aiohttp is None or self._may_answer())
         )
+
+    def _may_answer(self) -> bool:
+        """Return whether a response that is written now would overtake none of aiohttp."""
+        return self._aiohttp is None or (_is_waiting(self._aiohttp) and not self._write_paused)
 
     def _take(self, size_bytes: int) -> bytes:
         """Remove up to `size_bytes` bytes from the start of the buffer, and return them."""
@@ -458,6 +531,7 @@ class Connection(asyncio.Protocol):
         The first call makes it. It then writes to the same transport as this connection.
         """
         self.progressed = True
+        self._budget.until_s -= FRAMEWORK_S
         if self._aiohttp is None:
             assert self._transport is not None
             self._aiohttp = self._owner.new_aiohttp_protocol()

@@ -15,6 +15,7 @@ import structlog
 
 from raftreg.errors import RaftregError
 from raftreg.http.fastpath.router import Caller
+from raftreg.http.turns import StepQueue
 
 #: Starts a coroutine in the task group of the application.
 Spawn = Callable[[Coroutine[Any, Any, None]], object]
@@ -45,6 +46,7 @@ class ReadGate:
         confirm: Returns when the state is at least as new as at the call, else raises RaftregError.
         spawn: Starts a coroutine in the task group of the application.
         every_s: Shortest time between two confirmations, on average over a second.
+        steps: Gives time to answer a batch; None answers it at once.
     """
 
     def __init__(
@@ -52,11 +54,13 @@ class ReadGate:
         confirm: Callable[[], Awaitable[object]],
         spawn: Spawn,
         every_s: float = 0.0,
+        steps: StepQueue | None = None,
     ) -> None:
         self._confirm = confirm
         self._spawn = spawn
         self._every_s = every_s
         self._next_s = -math.inf
+        self._steps = steps
         self._waiting: list[tuple[Confirmed, Caller]] = []
         self._running = False
 
@@ -104,7 +108,10 @@ class ReadGate:
             for _, caller in batch:
                 caller.abort()
             return
+        steps = self._steps
         for route, caller in batch:
+            if steps is not None and not steps.has_time():
+                await steps.wait()
             try:
                 route.confirmed(caller, failure)
             except Exception:  # noqa: BLE001 - the other callers still get their answers

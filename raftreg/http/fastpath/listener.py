@@ -22,6 +22,7 @@ from raftreg.config.binding import listen_on_all, listening_sockets
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
+from raftreg.http.admission import Admission
 from raftreg.http.edge import ConnectionKind, Edge, connection_kind, edge_of
 from raftreg.http.fastpath.acceptor import ACCEPTED_PER_TURN_MAX, Acceptor
 from raftreg.http.fastpath.connection import Connection
@@ -71,7 +72,7 @@ def http_listener(
     router: FastRouter,
     meter: RequestMeter,
     now: Callable[[], float],
-    overload: OverloadSigns | None = None,
+    admission: Admission | None = None,
 ) -> HttpListener:
     """Make the listener of a process.
 
@@ -81,7 +82,7 @@ def http_listener(
         router: Router of the fast path; not used if `http.fast_path` is off.
         meter: Counts responses that no route gives.
         now: Returns monotonic seconds.
-        overload: See `HttpListener`.
+        admission: See `HttpListener`.
 
     Raises:
         ConfigurationError: A certificate file can't be used.
@@ -97,7 +98,7 @@ def http_listener(
         edge=edge_of(settings, meter, now),
         addresses=settings,
         tls=certificate_files(settings).incoming if secure else None,
-        overload=overload,
+        admission=admission,
     )
 
 
@@ -113,7 +114,8 @@ class HttpListener:
         edge: Checks requests before they are routed. None accepts all of them.
         addresses: Addresses and ports to listen on. A port of 0 takes any free one.
         tls: Returns the TLS context for a new connection. None: no HTTPS.
-        overload: Signs of overload of a server. None on an agent, which accepts no links.
+        admission: Decides when the requests of a server start. None on an agent, which starts
+            all at once, and accepts no links.
 
     Attributes:
         router: Router of the fast path.
@@ -134,7 +136,7 @@ class HttpListener:
         edge: Edge | None = None,
         addresses: ProcessSettings | None = None,
         tls: Callable[[], ssl.SSLContext] | None = None,
-        overload: OverloadSigns | None = None,
+        admission: Admission | None = None,
     ) -> None:
         self.router = router or FastRouter(())
         self.now = now
@@ -146,12 +148,12 @@ class HttpListener:
         self.https_port = -1
         self._addresses = addresses or ProcessSettings()
         self._tls = tls
-        self._is_server = overload is not None
+        self.admission = admission
         limits = partial(
-            ConnectionLimits, self._settings, descriptor_limit(), server=self._is_server
+            ConnectionLimits, self._settings, descriptor_limit(), server=admission is not None
         )
         self._limits, self._stream_limits = limits(), limits(streams=True)
-        self._overload = overload or OverloadSigns(now)
+        self._overload = OverloadSigns(now) if admission is None else admission.signs
         self._handshake_queue = HandshakeQueue(now, self._overload)
         self.links = AcceptedLinks(self._new_stream, self._limits.release)
         #: One cache for each kind of connection, since the accepted hosts differ.
@@ -211,6 +213,8 @@ class HttpListener:
         if self._edge is not None:
             # Outside the application, whose middleware does not see all requests.
             self.server.request_handler = self._edge.before(self.server.request_handler)
+        if self.admission is not None:
+            self.server.request_handler = self.admission.paced(self.server.request_handler)
         self._is_listening = True
         at = self._addresses
         port = at.http_port if port is None else port
@@ -278,16 +282,11 @@ class HttpListener:
 
     async def stop(self) -> None:
         """Finish the requests in progress, and close all connections."""
-        while self._acceptors:
-            await self._acceptors.pop().close()
-        await stop_accepting(self._unix_listeners)
-        self._unix_listeners.clear()
-        self._is_listening = False
-        if self._unix_socket:
-            remove_unix_socket(self._unix_socket)
-            self._unix_socket = ""
+        await self._stop_listening()
         for connection in list(self._connections):
             connection.finish()
+        if self.admission is not None:
+            self.admission.refuse_all()
         with suppress(TimeoutError):
             async with asyncio.timeout(SHUTDOWN_S):
                 await self._all_answered()
@@ -303,6 +302,16 @@ class HttpListener:
         if self._sweeper is not None:
             self._sweeper.cancel()
             self._sweeper = None
+
+    async def _stop_listening(self) -> None:
+        while self._acceptors:
+            await self._acceptors.pop().close()
+        await stop_accepting(self._unix_listeners)
+        self._unix_listeners.clear()
+        self._is_listening = False
+        if self._unix_socket:
+            remove_unix_socket(self._unix_socket)
+            self._unix_socket = ""
 
     async def _all_answered(self) -> None:
         """Wait until the fast path has no request in progress.
@@ -348,7 +357,7 @@ class HttpListener:
 
     def upgrade(self, connection: Connection, transport: asyncio.Transport) -> bool:
         """Turn a connection into a link, which counts as one; see `ConnectionOwner.upgrade`."""
-        if not self._is_server or connection.is_stream:
+        if self.admission is None or connection.is_stream:
             return False
         self._connections.discard(connection)
         self.links.add(transport, connection.client, self.now())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
@@ -23,6 +24,7 @@ from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import blocking_index
 from raftreg.http.reads.watch import ALL, WatchHub
 from raftreg.http.reply import JSON, head_bytes, header
+from raftreg.http.turns import TurnBudget
 
 _log = structlog.get_logger(__name__)
 
@@ -73,7 +75,8 @@ class ReadContext:
         self.authorizer = authorizer
         self.gate = gate
         self.dates = DateLine()
-        self._woken: list[Woken] = []
+        self._woken: deque[Woken] = deque()
+        self._budget = TurnBudget(now)
 
     def wake(self, woken: Woken) -> None:
         """Schedule a check of a blocked query.
@@ -86,16 +89,17 @@ class ReadContext:
 
     def _look(self) -> None:
         """Check the queries that were woken, but not all in one turn of the event loop."""
-        woken, self._woken = self._woken, []
-        rest = woken[WOKEN_PER_TURN_MAX:]
-        if rest:
-            self._woken = rest
-            asyncio.get_running_loop().call_soon(self._look)
-        for blocked in woken[:WOKEN_PER_TURN_MAX]:
+        woken = self._woken
+        for _ in range(min(len(woken), WOKEN_PER_TURN_MAX)):
+            if not self._budget.has_time():
+                break
             try:
-                blocked.look()
+                woken[0].look()
             except Exception:  # noqa: BLE001 - the other queries still get their answers
                 _log.exception("fast_path_failed")
+            woken.popleft()  # only now, so that `wake` schedules no second call
+        if woken:
+            asyncio.get_running_loop().call_soon(self._look)
 
 
 class ReadRoute(ABC):

@@ -8,12 +8,13 @@ depends on the caller's token.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from typing import Final
 
 from aiohttp.helpers import rfc822_formatted_time
 
 from raftreg.errors import RaftregError
-from raftreg.http.overload import RETRY_AFTER, Overloaded
+from raftreg.http.overload import RETRY_AFTER_S, Overloaded
 from raftreg.http.problems import INTERNAL_ERROR_TEXT, problem_text
 from raftreg.http.reads.discovery import INDEX_LINE
 from raftreg.http.reply import TEXT, head_bytes
@@ -104,9 +105,27 @@ def prepared_error(error: RaftregError, head: bytes = b"") -> PreparedResponse:
         head: Further header lines, each ended by CRLF.
     """
     if isinstance(error, Overloaded):
-        head += RETRY_AFTER
+        head += b"Retry-After: %d\r\n" % RETRY_AFTER_S
     head += b"X-Raftreg-Error: %b\r\n" % error.code.encode("ascii")
     return PreparedResponse(problem_text(error).encode(), error.http_status, TEXT, head)
+
+
+def refusal(reason: str, *, is_last: bool, has_body: bool) -> bytes:
+    """Return the response to a request that an overloaded server does not admit.
+
+    Args:
+        reason: The sign of overload.
+        is_last: The connection is closed afterwards.
+        has_body: False for a HEAD request.
+    """
+    date = b"Date: %b\r\n" % rfc822_formatted_time().encode("ascii")
+    whole = _refusal(reason, b"Connection: close\r\n" if is_last else b"").at(date)
+    return whole if has_body else whole[: whole.index(b"\r\n\r\n") + 4]
+
+
+@cache
+def _refusal(reason: str, head: bytes) -> PreparedResponse:
+    return prepared_error(Overloaded(reason), head)
 
 
 #: Response to an unexpected exception, which the route logs.
