@@ -22,7 +22,7 @@ from jepsen_like.http import Endpoint, HttpClient
 from raftreg import errors
 from raftreg.core.results import Refused
 from raftreg.errors import RaftregError
-from raftreg.http import problems
+from raftreg.http import overload, problems
 from raftreg.server.writes import RefusedByRules
 from tests.jepsen.workload_rig import registry
 from tests.support.ports import free_port
@@ -251,7 +251,7 @@ def _told(error: RaftregError) -> Response:
 
 _KINDS = {
     name: kind
-    for module in (errors, problems)
+    for module in (errors, overload, problems)
     for name, kind in vars(module).items()
     if isinstance(kind, type) and issubclass(kind, RaftregError) and kind is not RaftregError
 }
