@@ -24,6 +24,7 @@ from raftreg_cli.status import report as status_report
 from raftreg_cli.status.host import HostReport, host_report, problems_in_stats
 from raftreg_cli.status.report import ExpiryHold, FailingCheck, Member, Observation
 
+_HEALTH: Final = "/v1/operator/autopilot/health"
 _OUTPUT_CHARS_MAX: Final = 100
 _MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance")
 #: Time limit for one part of the output, so that the others are still shown.
@@ -119,6 +120,7 @@ async def _observe_all(
         servers=tuple(_with_lease(server, silent) for server in members.result()),
         leader_address=_json(leader, ""),
         own_problems=problems_in_stats(own) if report is None else report.problems,
+        lacks_lists=None in (nodes, names, critical, warning),
         hosts=len(hosts),
         silent_hosts=silent,
         loopback_hosts=tuple(row["Node"] for row in hosts if is_loopback(row["Address"])),
@@ -140,10 +142,9 @@ async def servers(call: Call) -> tuple[Member, ...]:
     leader = await _get(call, "/v1/status/leader")
     if leader is None:
         return ()
-    path = "/v1/operator/autopilot/health"
-    health = await _get(call, path) if _json(leader, "") else None
+    health = await _get(call, _HEALTH) if _json(leader, "") else None
     if health is None:
-        health = await _get(call, path, stale=True)
+        health = await _get(call, _HEALTH, stale=True)
     if health is None:  # agents of version 0.1 don't forward the health of an unhealthy cluster
         health = await _get(call, "/v1/operator/raft/configuration", stale=True)
     cluster = _json(health, {})
@@ -153,13 +154,13 @@ async def servers(call: Call) -> tuple[Member, ...]:
 
 
 async def _get(call: Call, path: str, *, stale: bool = False) -> Response | None:
-    """Return a response with data, which may have status 429; None after an error."""
+    """Return a response with data; None after an error. Unhealthy servers are no error."""
     try:
         response = await call.client.request(
             "GET",
             path,
             params={"stale": flag(stale)},
-            accept=(200, 429),
+            accept=(200, 429) if path == _HEALTH else (200,),
             deadline_s=min(call.client.timeout_s, _PART_S_MAX),
         )
     except RaftregError:

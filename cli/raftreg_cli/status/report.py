@@ -112,6 +112,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         own_problems: Problems that `asked` reports about its host.
         failure_code: Exit code of the error by which all that needs a permission is unknown; 0 for
             none.
+        lacks_lists: A request for the hosts, services or checks has failed.
         hosts: Number of hosts in the catalog.
         silent_hosts: Hosts whose agents do not renew their leases.
         loopback_hosts: Hosts that announce a loopback address.
@@ -132,6 +133,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     leader_address: str = ""
     own_problems: tuple[HostProblem, ...] = ()
     failure_code: int = 0
+    lacks_lists: bool = False
     hosts: int = 0
     silent_hosts: tuple[str, ...] = ()
     loopback_hosts: tuple[str, ...] = ()
@@ -154,7 +156,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     def is_current(self) -> bool:
         """True if the data on hosts and services follow the leader."""
         is_frozen = self.age_s > OLD_S or self.reports("view_frozen", "view_empty")
-        return self.leader is not None and not is_frozen
+        return self.leader is not None and not is_frozen and not self.lacks_lists
 
     def reports(self, *codes: str) -> bool:
         """Return whether the host reports a problem with one of these codes."""
@@ -255,7 +257,9 @@ def _server_problems(seen: Observation, server: Member, *, is_critical: bool) ->
 
 
 def _age_problems(seen: Observation) -> Iterator[str]:
-    """Yield that the data are old although there is a leader, unless the host tells it itself."""
+    """Yield that the data are old or missing despite a leader, unless the host says why."""
+    if seen.leader is not None and seen.lacks_lists and not seen.reports("view_empty"):
+        yield f"{seen.asked} did not list all hosts, services and checks: it may be overloaded."
     if seen.leader is not None and seen.age_s > OLD_S and not seen.reports("view_frozen"):
         yield (
             f"The data of {seen.asked} are {duration_text(seen.age_s)} old: DNS and stale reads "

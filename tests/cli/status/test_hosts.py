@@ -14,11 +14,13 @@ import dns.message
 import pytest
 from structlog.testing import capture_logs
 
+from raftreg.client.api import RegistryClient
 from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
 from raftreg.core import commands
 from raftreg.core.access.commands import AclTokenDelete
 from raftreg.core.commands import NodeSync, Register
+from raftreg.errors import NotProposed
 from raftreg.http.overload import OverloadSigns
 from raftreg.model import Node, ServiceInstance, Status
 from raftreg.server.expiry import silence
@@ -275,7 +277,8 @@ async def test_a_hold_and_an_overloaded_server_are_shown(
         async def is_reported() -> bool:
             async with http.get("/v1/operator/autopilot/health") as response:
                 health = await response.json()
-            return "ExpiryHold" in health and "Overload" in health["Servers"][0]
+            hosts = health.get("ExpiryHold", {}).get("Hosts")
+            return hosts == 13 and "Overload" in health["Servers"][0]
 
         await eventually(is_reported)
         shell = shell_at(parts.settings.local_http, "")
@@ -286,3 +289,20 @@ async def test_a_hold_and_an_overloaded_server_are_shown(
             assert "If nothing changes, they begin to leave it in " in ran.out
             assert "Server s1 is overloaded: its event loop is late." in ran.out
         assert "13 of 13 alive" not in status.out
+
+
+async def test_refused_lists_are_not_shown_as_empty(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request = RegistryClient.request
+
+    async def refuse(client: RegistryClient, method: str, path: str, **options: Any) -> Any:
+        if path == "/v1/catalog/nodes" and 429 not in options.get("accept", ()):
+            raise NotProposed("this server is overloaded")
+        return await request(client, method, path, **options)
+
+    async with server_process(tmp_path) as (parts, _):
+        monkeypatch.setattr(RegistryClient, "request", refuse)
+        status = await shell_at(parts.settings.local_http, "").run("status")
+        assert (status.code, "it may be overloaded" in status.out) == (1, True), status
+        assert "Hosts     unknown" in status.out

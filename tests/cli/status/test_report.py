@@ -77,6 +77,10 @@ def test_without_problems() -> None:
             "1000 hosts are silent (h0, h1, h2, h3, h4, …): their services are not found. "
             "`raftreg health --state critical` lists them.",
         ),
+        (
+            _with(lacks_lists=True),
+            "host-1 did not list all hosts, services and checks: it may be overloaded.",
+        ),
         (_with(checks=(_CHECK,)), "web-1 on host-2 is critical (web answers): refused"),
         (_with(disk_free=0.04), "The disk of host-1 is nearly full: 4% free."),
         (
