@@ -8,7 +8,7 @@ waiters: it is notified of each change of a key under `p`.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from typing import Protocol, TypeVar
 
@@ -17,6 +17,9 @@ from raftreg.errors import RaftregError
 from raftreg.http.problems import TooManyWatches
 
 WATCHERS_MAX = 100_000
+#: Calls of `WatchHub.wait` that return in one turn of the event loop. Each may take 0.3 ms to
+#: respond, and a new root certificate wakes a query of every host.
+WAKES_PER_TURN_MAX = 128
 KV, KV_TREE, KV_PREFIX, ALL = "kv", "kv-tree", "kv-prefix", "all"
 
 
@@ -44,22 +47,50 @@ class Waiter(Protocol):
 class _Waiter:
     """A blocking query that awaits a future."""
 
-    __slots__ = ("topics", "woken")
+    __slots__ = ("_changed", "_turns", "topics", "woken")
 
-    def __init__(self, topics: tuple[Topic, ...], woken: asyncio.Future[bool]) -> None:
+    def __init__(
+        self, topics: tuple[Topic, ...], woken: asyncio.Future[bool], turns: _Turns
+    ) -> None:
         self.topics = topics
         self.woken = woken
+        self._turns = turns
+        self._changed = False
 
     def wake(self) -> None:
-        self.end(changed=True)
+        if not self._changed:
+            self._changed = True
+            self._turns.end(self)
 
-    def end(self, *, changed: bool) -> None:
+    def end(self) -> None:
         if not self.woken.done():
-            self.woken.set_result(changed)
+            self.woken.set_result(self._changed)
 
     def fail(self, reason: RaftregError) -> None:
         if not self.woken.done():
             self.woken.set_exception(reason)
+
+
+class _Turns:
+    """Ends waits, at most `WAKES_PER_TURN_MAX` in a turn of the event loop."""
+
+    def __init__(self) -> None:
+        self._ended = 0  # in this turn
+        self._later: deque[_Waiter] = deque()
+
+    def end(self, waiter: _Waiter) -> None:
+        if self._ended >= WAKES_PER_TURN_MAX:
+            self._later.append(waiter)
+            return
+        if not self._ended:
+            waiter.woken.get_loop().call_soon(self._next_turn)
+        self._ended += 1
+        waiter.end()
+
+    def _next_turn(self) -> None:
+        self._ended = 0
+        for _ in range(min(len(self._later), WAKES_PER_TURN_MAX)):
+            self.end(self._later.popleft())
 
 
 class WatchHub:
@@ -75,6 +106,7 @@ class WatchHub:
         # Number of watched prefixes by length. A changed key is looked up once for each length.
         self._prefix_lengths: Counter[int] = Counter()
         self._count = 0
+        self._turns = _Turns()
         self._closed: RaftregError | None = None
 
     @property
@@ -100,9 +132,9 @@ class WatchHub:
             RaftregError: The hub was closed; this is the error given to `close`.
         """
         loop = asyncio.get_running_loop()
-        waiter = _Waiter((*topics, (ALL, "")), loop.create_future())
+        waiter = _Waiter((*topics, (ALL, "")), loop.create_future(), self._turns)
         self.join(waiter)
-        timer = loop.call_later(max(timeout_s, 0.0), lambda: waiter.end(changed=False))
+        timer = loop.call_later(max(timeout_s, 0.0), waiter.end)
         try:
             return await waiter.woken
         finally:

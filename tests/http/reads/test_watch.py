@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from raftreg.core.changes import Topic, covers
 from raftreg.errors import NotProposed
 from raftreg.http.problems import TooManyWatches
-from raftreg.http.reads.watch import WatchHub
+from raftreg.http.reads.watch import WAKES_PER_TURN_MAX, WatchHub
 
 _keys = st.text(alphabet="ab/", max_size=4)
 _published = st.one_of(
@@ -41,6 +41,20 @@ def test_the_hub_wakes_the_covered_waiters(waiting: list[Topic], published: Topi
         return woken
 
     assert asyncio.run(run()) == [covers(topic, published) for topic in waiting]
+
+
+async def test_many_waiters_are_woken_over_several_turns() -> None:
+    """Their responses would otherwise hold the event loop."""
+    hub = WatchHub()
+    async with asyncio.TaskGroup() as tasks:
+        count = 5 * WAKES_PER_TURN_MAX + 1
+        waits = [tasks.create_task(hub.wait((("kv", "a"),), 60.0)) for _ in range(count)]
+        await asyncio.sleep(0)
+        hub.publish((("all", ""),))
+        while before := hub.count:
+            await asyncio.sleep(0)
+            assert before - hub.count <= WAKES_PER_TURN_MAX
+    assert all(wait.result() for wait in waits)
 
 
 async def test_a_wait_ends_at_its_timeout() -> None:
