@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -232,14 +232,30 @@ class ServerFinder:
             self._rounds, self.due_s, self._was_in_contact = 0, 0.0, in_contact
         self._tend_links()
         if self._clock.monotonic() >= self.due_s:
-            await (self._confirm(self._to_ask()) if in_contact else self._search())
             await self._save()
+            await self._learn_during(
+                self._confirm(self._to_ask()) if in_contact else self._search()
+            )
             backoff = CONFIRM_BACKOFF if in_contact else SEARCH_BACKOFF
             self.due_s = self._clock.monotonic() + backoff.delay_s(self._rounds, self._rng)
             self._rounds += 1
         elif in_contact and self._clock.monotonic() >= self._return_s:
             self._return_s = self._next_return_s()
             await self._return_home()
+
+    async def _learn_during(self, questions: Coroutine[None, None, object]) -> None:
+        """Ask servers. If the list changes meanwhile, save it, and ask its members instead.
+
+        A server that has gone takes `ASK_S`; the other known servers may be replaced in that time.
+        """
+        async with asyncio.TaskGroup() as tasks:
+            asking = tasks.create_task(questions)
+            while not asking.done():
+                await asyncio.wait([asking], timeout=LOOK_EVERY_S)
+                if self._learn():
+                    asking.cancel()
+                    await self._save()
+                    asking = tasks.create_task(self._confirm(self._to_ask()))
 
     def _next_return_s(self) -> float:
         return self._clock.monotonic() + RETURN_EVERY_S * (0.5 + self._rng.random())

@@ -133,6 +133,20 @@ async def test_the_list_replaces_join_and_follows_the_members(server):
         assert not rig.client.uses(a.url)
 
 
+async def test_a_silent_server_does_not_delay_a_new_list(server, tmp_path, monkeypatch):
+    """All servers that the agent knows may be replaced before a question times out."""
+    monkeypatch.setattr(servers, "ASK_S", 3600)
+    a, b = await server("a"), await server("b")
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        gone = ListedServer("gone", f"127.0.0.1:{silent.getsockname()[1]}")
+        async with finding([a.url], tmp_path) as rig:
+            rig.address, rig.servers = a.url, (a.listed, gone)
+            await eventually(lambda: a.asked)
+            rig.servers = (a.listed, gone, b.listed)
+            await uses(rig, a, b)
+            assert b.url in (tmp_path / FILE_NAME).read_text()
+
+
 async def test_an_address_of_another_server_is_not_used(server):
     """After a move, a server of another cluster may get the address."""
     a, b = await server("a"), await server("stranger")
