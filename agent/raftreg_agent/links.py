@@ -262,7 +262,7 @@ class Links:
                 raw, _ = await loop.create_connection(lambda: first, sock=sock)
                 on_failure.callback(raw.abort)
                 if isinstance(first, TlsTransport):
-                    await first.ready
+                    await asyncio.shield(first.ready)
                 transport = await upgrade.done
             now_s = self._clock.monotonic()
             if transport is None:
