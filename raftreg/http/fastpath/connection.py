@@ -279,6 +279,7 @@ class Connection(asyncio.Protocol):
             return
         self._is_admitted = True
         self._process()
+        self._is_admitted = False
         if self._eof and not self.eof_received():
             transport.close()
 
@@ -431,7 +432,9 @@ class Connection(asyncio.Protocol):
             data = self._buffer = escape_target(data)
         end = data.find(_HEAD_END, 0, HEAD_BYTES_MAX)
         if end >= 0:
-            return self._admit(data) and self._start_request(data, end + len(_HEAD_END))
+            now_s = self.began_s = self._owner.now()
+            is_admitted = now_s < self._budget.until_s or self._admit(data)
+            return is_admitted and self._start_request(data, end + len(_HEAD_END))
         if len(data) >= HEAD_BYTES_MAX or not may_become_request(data):
             self._hand_over()
         return False
@@ -444,9 +447,8 @@ class Connection(asyncio.Protocol):
         if self._is_admitted:
             self._is_admitted = False
             return True
-        now_s = self.began_s = self._owner.now()
         # A refusal must not overtake a response of aiohttp, whose handlers wait for time anyway.
-        if now_s < self._budget.until_s or self._is_open() or not self._may_answer():
+        if self._is_open() or not self._may_answer():
             return True
         assert self._owner.admission is not None
         start = data.find(b" ") + 1
@@ -465,14 +467,17 @@ class Connection(asyncio.Protocol):
             False if more bytes are needed, or aiohttp has taken over the connection.
         """
         line_end = data.find(b"\r\n")
-        line = data[:line_end]
+        line, block = data[:line_end], data[line_end:size]
+        known = self._known_lines.get(line)
         assert self._headers is not None
-        fields = self._headers.read(data[line_end:size], has_route=line in self._known_lines)
+        fields = self._known_headers.get(block) or self._headers.read(block, has_route=bool(known))
         if fields is None:
             if size < len(data) or not self._upgrade(data):
                 self._hand_over()
             return False
-        route = self._owner.router.route(line) if self._may_use_fast_path(fields) else None
+        route = (
+            (known or self._owner.router.route(line)) if self._may_use_fast_path(fields) else None
+        )
         if route is not None:
             whole = size + fields.length_bytes
             if len(data) < whole:
