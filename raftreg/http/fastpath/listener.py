@@ -119,6 +119,7 @@ class HttpListener:
 
     Attributes:
         router: Router of the fast path.
+        admission: See the argument.
         fast_path: False if all requests are left to aiohttp.
         port, https_port: Ports of the listener once it listens; -1 without one.
         links: The links of agents.

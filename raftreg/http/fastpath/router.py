@@ -134,8 +134,8 @@ class HeaderCache:
             fields = self.known.get(block)
         if fields is None:
             fields = read_fields(block, self._accepts_host)
-            is_useful = fields is not None and (has_route or not fields.has_request_id)
-            if fields is not None and is_useful and len(block) <= BLOCK_KEPT_BYTES_MAX:
+            fits = len(block) <= BLOCK_KEPT_BYTES_MAX
+            if fields is not None and fits and (has_route or not fields.has_request_id):
                 self._keep(block, fields)
         return fields
 
