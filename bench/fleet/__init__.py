@@ -7,6 +7,8 @@ syncs, pings and view. Three things are replaced, so that one core carries 10,00
 * `renewals`: a timer repeats the last renewal for as long as the response is "ok";
 * `view`: an agent keeps the index of its view, but no rows.
 
+TLS handshakes run in threads (`handshakes`), and only some agents connect at a time (`turns`).
+
 The agents run in worker processes (`worker`), which take `orders` from `fleet`. `events` does
 something to a fleet, and `outcome` measures the effect. docs/sizing.md has the results.
 """

@@ -15,6 +15,7 @@ from bench.fleet.hosts import HostRows
 from bench.fleet.network import CLOCK, Network
 from bench.fleet.renewals import RENEW_S, TTL_S, RenewalClient
 from bench.fleet.transport import WireClient, WireTransport
+from bench.fleet.turns import Turns
 from bench.fleet.view import FeedClient, FeedTransport, IndexView
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import TOKEN_HEADER
@@ -44,6 +45,7 @@ class Shared:
         tls: TLS of connections to servers.
         rng: Source of jitter and ids.
         chunks: Decodes the view streams.
+        turns: Says when an agent may connect.
     """
 
     members: Sequence[Member]
@@ -51,6 +53,7 @@ class Shared:
     tls: ClientTls
     rng: Random
     chunks: Chunks
+    turns: Turns
 
 
 class _Prober(HttpProber):
@@ -86,7 +89,7 @@ class Agent:
         self._is_new = True
         self._task: asyncio.Task[None] | None = None
         tls, rng, join = shared.tls, shared.rng, [member.url for member in shared.members]
-        network = self._network = Network(rows.node.address, tls, rng)
+        network = self._network = Network(rows.node.address, tls, rng, shared.turns)
         feeds = FeedTransport(network, shared.chunks)
         self.client = FeedClient(join, feeds, tls, rng, ATTEMPT_S)
         self._renewals = RenewalClient(join, WireTransport(network), tls, rng, renewals.ATTEMPT_S)
@@ -219,6 +222,7 @@ class Agent:
         task.cancel()
         await self._network.links.close()
         await asyncio.wait([task])
+        self._network.end_turn()
         for client in self._clients:
             await client.close()
 

@@ -124,7 +124,7 @@ class Fleet:
             _send(worker, order)
         counts: Counter[str] = Counter()
         delays: Counter[int] = Counter()
-        stalls = []
+        stalls, waits = [], []
         for worker in self._workers:
             assert worker.stdout is not None
             if not (line := await worker.stdout.readline()):
@@ -133,7 +133,8 @@ class Fleet:
             counts.update(report.counts)
             delays.update(report.delays)
             stalls += report.stalls
-        return Report(counts=dict(counts), delays=delays, stalls=stalls)
+            waits += report.waits
+        return Report(counts=dict(counts), delays=delays, stalls=stalls, waits=waits)
 
     async def until_whole(self, since_s: float) -> float:
         """Wait until no host is dead, and each agent has renewed and has a current view.

@@ -12,6 +12,9 @@ import ssl
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
+from bench.fleet.turns import Turns
+from raftreg.clock import SystemClock
+
 #: A handshake that has begun does not wait behind those that have not.
 _BEGINNING: Final = ThreadPoolExecutor(1)
 _CONTINUING: Final = ThreadPoolExecutor(1)
@@ -26,20 +29,27 @@ class Handshake:
     ) -> None:
         self._tls, self._incoming, self._outgoing = tls, incoming, outgoing
 
-    async def complete(self, sock: socket.socket) -> None:
+    async def complete(self, sock: socket.socket, turns: Turns) -> None:
         """Exchange all messages but the last one, which the channel sends.
 
         Raises:
             OSError: The connection or the handshake has failed.
         """
         loop = asyncio.get_running_loop()
-        await loop.run_in_executor(_BEGINNING, self._step)
+        await self._step_in(_BEGINNING, turns)
         while True:
             await loop.sock_sendall(sock, self._outgoing.read())
             if not self._incoming.write(await loop.sock_recv(sock, _READ_BYTES)):
                 raise ConnectionResetError("closed during the TLS handshake")
-            if await loop.run_in_executor(_CONTINUING, self._step):
+            if await self._step_in(_CONTINUING, turns):
                 return
+
+    async def _step_in(self, thread: ThreadPoolExecutor, turns: Turns) -> bool:
+        began_s = SystemClock.monotonic()
+        try:
+            return await asyncio.get_running_loop().run_in_executor(thread, self._step)
+        finally:
+            turns.waited(began_s)
 
     def _step(self) -> bool:
         try:

@@ -10,6 +10,7 @@ from typing import cast
 from urllib.parse import urlsplit
 
 from bench.fleet.handshakes import NotingContext
+from bench.fleet.turns import Turns
 from bench.fleet.wire import Wire
 from raftreg.client.tls import ClientTls
 from raftreg.clock import SystemClock
@@ -26,17 +27,28 @@ class Network:
         address: Address of the host.
         tls: TLS of its connections, with a `NotingContext`.
         rng: Source of jitter.
+        turns: Says when the host may connect.
 
     Attributes:
         links: The links.
     """
 
-    def __init__(self, address: str, tls: ClientTls, rng: Random) -> None:
+    def __init__(self, address: str, tls: ClientTls, rng: Random, turns: Turns) -> None:
+        self._turns = turns
         self.links = Links(tls, CLOCK, rng, self._connect)
         self._address = address
         self._tls = tls
         self._sockets: list[socket.socket] = []
         self._silenced: list[socket.socket] = []
+
+    async def wait_for_turn(self) -> None:
+        """Suspend a host without a connection until it may connect."""
+        if not self._open_sockets():
+            await self._turns.take(self)
+
+    def end_turn(self) -> None:
+        """Let another host connect."""
+        self._turns.end(self)
 
     async def open(self, url: str) -> Wire:
         """Open a connection to a server.
@@ -65,18 +77,24 @@ class Network:
     async def _connect(self, host: str, port: int) -> socket.socket:
         """Connect for the TLS channel that was just created, and make its handshake."""
         handshake = cast(NotingContext, self._tls.context()).last
+        if self.links.count and self._turns.is_busy:
+            raise ConnectionRefusedError("the simulator is busy")
         sock = socket.socket()
+        self._turns.handshakes += 1
         try:
             sock.setblocking(False)
             sock.bind((self._address, 0))
             # On loopback the connection is there at once, unless the server's queue is full.
             if sock.connect_ex((host, port)) != errno.EINPROGRESS or not _is_connected(sock):
                 await _until_connected(sock)
-            await handshake.complete(sock)
+            await handshake.complete(sock, self._turns)
         except BaseException:
             sock.close()
             raise
+        finally:
+            self._turns.handshakes -= 1
         self._sockets = [*self._open_sockets(), sock]
+        self.end_turn()
         return sock
 
     def _open_sockets(self) -> list[socket.socket]:

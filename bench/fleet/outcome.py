@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -12,7 +12,7 @@ import psutil
 
 from bench.fleet.fleet import Fleet
 from bench.fleet.network import CLOCK
-from bench.fleet.orders import DELAY_STEP_S, Order, Report
+from bench.fleet.orders import DELAY_STEP_S, Order, Period, Report
 from bench.fleet.renewals import RENEW_S, TTL_S
 
 _ELECTED: Final = re.compile(rb"role_changed.*role\W+leader")
@@ -34,6 +34,7 @@ class Outcome(msgspec.Struct, kw_only=True):
         server_mb, server_files: Resident memory and open files at the end, of the largest server.
         simulator_cores: CPU time per second of all workers.
         simulator_lag_s: Longest delay of a worker's loop.
+        handshake_lag_s: Longest time that an agent has waited for the simulator to connect it.
         figures: What else the event measures, by name.
         note: What else the event tells.
     """
@@ -50,6 +51,7 @@ class Outcome(msgspec.Struct, kw_only=True):
     server_files: int = 0
     simulator_cores: float = 0.0
     simulator_lag_s: float = 0.0
+    handshake_lag_s: float = 0.0
     figures: dict[str, float] = {}
     note: str = ""
 
@@ -65,6 +67,7 @@ class Outcome(msgspec.Struct, kw_only=True):
             f"{self.server_mb} MB",
             f"{self.server_files} files",
             f"simulator {self.simulator_cores:.2f} cores, {self.simulator_lag_s:.2f} s late",
+            f"its handshakes {self.handshake_lag_s:.1f} s late" * bool(self.handshake_lag_s),
             f"took {self.seconds:.0f} s",
             self.note,
         ]
@@ -128,7 +131,8 @@ class Meter:
     def count_faults(self, report: Report) -> None:
         """Put the deaths, elections and stalls until now into the outcome."""
         outcome, servers = self.outcome, self._servers
-        outcome.simulator_lag_s = max((end - start for start, end in report.stalls), default=0.0)
+        outcome.simulator_lag_s = _longest_s(report.stalls)
+        outcome.handshake_lag_s = _longest_s(report.waits)
         logs = b"".join(map(self._log_of, servers.servers))
         outcome.elections = len(_ELECTED.findall(logs))
         deaths = self._fleet.observer.deaths
@@ -137,7 +141,7 @@ class Meter:
         if self._fleet.observer.resets_total != self._resets:  # a whole copy hides short deaths
             logged = sum(int(more or 1) for more in _LEASE_LOST.findall(logs))
             outcome.false_deaths = max(len(false_s), logged - len(self.killed))
-        outcome.starved_deaths = sum(was_starved(report.stalls, at_s) for at_s in false_s)
+        outcome.starved_deaths = sum(was_starved(report, at_s) for at_s in false_s)
 
     def _log_of(self, name: str) -> bytes:
         with self._servers.processes[name].log.open("rb") as log:
@@ -145,10 +149,18 @@ class Meter:
             return log.read()
 
 
-def was_starved(stalls: list[tuple[float, float]], at_s: float) -> bool:
-    """Return whether the simulator was late for a whole renewal shortly before a host's death."""
-    since_s = at_s - 2 * TTL_S
-    return sum(max(min(end, at_s) - max(start, since_s), 0) for start, end in stalls) >= RENEW_S
+def was_starved(report: Report, at_s: float) -> bool:
+    """Return whether the simulator held agents up for a whole renewal shortly before a death."""
+
+    def overlaps_s(periods: list[Period]) -> Iterator[float]:
+        return (max(min(end, at_s) - max(start, at_s - 2 * TTL_S), 0) for start, end in periods)
+
+    longest_wait_s = max(overlaps_s(report.waits), default=0)
+    return sum(overlaps_s(report.stalls)) + longest_wait_s >= RENEW_S
+
+
+def _longest_s(periods: list[Period]) -> float:
+    return max((end - start for start, end in periods), default=0.0)
 
 
 def delay_s(delays: Mapping[int, int], share: float, expected: float) -> float:

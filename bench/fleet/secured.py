@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import resource
 import subprocess
 from pathlib import Path
 from typing import Final
@@ -12,7 +11,6 @@ from raftreg.clock import new_id
 from raftreg_cli.demo.plan import Host, Plan
 
 HTTPS_PORT: Final = 8501
-_OTHER_FILES: Final = 500  #: that a server needs besides its HTTP connections
 
 
 def https_url(host: Host) -> str:
@@ -60,9 +58,8 @@ class SecuredRaftreg(Raftreg):
         token.touch(0o600)
         token.write_text(self.secret)
         cert, key = certificate_of(layout, "server")
-        connections = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _OTHER_FILES
         (layout.directory / "server.toml").write_text(
-            f"https_port = {HTTPS_PORT}\n[http]\nconnections_max = {connections}\n"
+            f"https_port = {HTTPS_PORT}\n"
             f'[tls]\nca_file = "{layout.directory}/consul-agent-ca.pem"\nverify_client = true\n'
             f'cert_file = "{cert}"\nkey_file = "{key}"\n'
             f'[acl]\nenabled = true\nenforce = true\nagent_token_file = "{token}"\n'

@@ -23,8 +23,9 @@ from bench.fleet.chunks import Chunks
 from bench.fleet.handshakes import NotingContext
 from bench.fleet.hosts import HostRows, name_of, node_of, token_of
 from bench.fleet.network import CLOCK
-from bench.fleet.orders import Order, Report, Setup
+from bench.fleet.orders import Order, Period, Report, Setup
 from bench.fleet.traffic import Reports, watch
+from bench.fleet.turns import Turns
 from raftreg.client.tls import ClientTls, TlsOptions
 from raftreg_agent.servers import Member
 
@@ -48,6 +49,7 @@ def shared_of(setup: Setup) -> Shared:
         tls=ClientTls(enabled=True, context=lambda: context),
         rng=Random(),
         chunks=Chunks(),
+        turns=Turns(),
     )
 
 
@@ -71,7 +73,8 @@ class Worker:
             self._agents[number] = agent
         self._counts: Counter[str] = Counter()
         self._delays: Counter[int] = Counter()
-        self._stalls: list[tuple[float, float]] = []
+        self._stalls: list[Period] = []
+        self._waits = self._shared.turns.waits
         self._cpu_s = 0.0
         self._traffic: list[asyncio.Task[None]] = []
         self._next: dict[int, Agent] = {}
@@ -92,6 +95,7 @@ class Worker:
         self._counts.clear()
         self._delays.clear()
         self._stalls.clear()
+        self._waits.clear()
         self._shared.chunks.begin(order.since_s)
         self._cpu_s = time.process_time()
 
@@ -100,7 +104,8 @@ class Worker:
         chunks = self._shared.chunks
         own = {"cpu_s": time.process_time() - self._cpu_s, "view_bytes": chunks.received_bytes}
         delays = self._delays + chunks.delays()
-        return Report(counts={**self._counts, **own}, delays=dict(delays), stalls=self._stalls)
+        counts = {**self._counts, **own}
+        return Report(counts=counts, delays=dict(delays), stalls=self._stalls, waits=self._waits)
 
     async def count(self, order: Order) -> Report:
         """Return the counts, with the running agents that were not served after `since_s`."""
@@ -159,7 +164,7 @@ class Worker:
         self._shared.rng.shuffle(agents)
         for turn in range(math.ceil(order.per_s * order.seconds)):
             due_s = began_s + (turn + self._shared.rng.random()) / order.per_s
-            await asyncio.sleep(due_s - CLOCK.monotonic())
+            await _until(due_s)
             agents[turn % len(agents)].change()
             self._counts["changes"] += 1
 
@@ -173,9 +178,15 @@ class Worker:
         began_s = CLOCK.monotonic()
         for turn, agent in enumerate(self._agents.values()):
             due_s = began_s + order.seconds * turn / len(self._agents)
-            await asyncio.sleep(due_s - CLOCK.monotonic())
+            await _until(due_s)
             watching = watch(agent, self._counts, self._delays)
             self._traffic.append(self._tasks.create_task(watching))
+
+
+async def _until(due_s: float) -> None:
+    """Wait for a time. If it has passed, go on at once, so that a busy loop lowers no rate."""
+    if (left_s := due_s - CLOCK.monotonic()) > 0:
+        await asyncio.sleep(left_s)
 
 
 async def _in_slices(items: Iterable[_T]) -> AsyncIterator[_T]:

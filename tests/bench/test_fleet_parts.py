@@ -9,6 +9,7 @@ import pytest
 
 from bench.fleet.chunks import Chunks
 from bench.fleet.hosts import HostRows
+from bench.fleet.orders import Report
 from bench.fleet.outcome import Outcome, delay_s, was_starved
 from bench.fleet.view import Feed
 from bench.scenarios.fleet import summary
@@ -66,9 +67,10 @@ async def test_a_copy_that_is_not_complete_is_not_resumed() -> None:
 
 
 def test_only_a_recent_and_long_stall_of_the_simulator_excuses_a_death() -> None:
-    assert was_starved([(96.0, 96.6), (98.0, 98.6)], 100.0)
-    assert not was_starved([(98.0, 98.3)], 100.0)
-    assert not was_starved([(10.0, 20.0), (100.5, 110.0)], 100.0)
+    assert was_starved(Report(stalls=[(96.0, 96.6), (98.0, 98.6)]), 100.0)
+    assert was_starved(Report(waits=[(98.0, 103.0)]), 100.0)
+    assert not was_starved(Report(stalls=[(98.0, 98.3)], waits=[(98.0, 98.3)] * 9), 100.0)
+    assert not was_starved(Report(stalls=[(10.0, 20.0), (100.5, 110.0)]), 100.0)
 
 
 def test_one_false_death_in_one_run_misses_the_goal() -> None:
