@@ -34,6 +34,8 @@ from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.registrar import Registrar
 from raftreg_agent.servers import LINKS_KEPT, Member
 
+_BUSY_S = 0.01
+
 
 @dataclass(frozen=True)
 class Shared:
@@ -163,7 +165,6 @@ class Agent:
         """Become an agent that has registered its rows, and has run for long."""
         self._ledger.presume(self.rows, CLOCK.monotonic())
         self._lease.admission.granted.set()
-        self._coordinates.rounds = YOUNG_ROUNDS + 1
         self._is_new = False
 
     @property
@@ -232,12 +233,15 @@ class Agent:
         links = self._network.links
         for member in self._finder.members[:LINKS_KEPT]:
             if self.has_links and member.url not in links:
+                while self._shared.turns.is_busy:  # noqa: ASYNC110 - few agents wait here
+                    await asyncio.sleep(_BUSY_S)
                 links.pacer.spread_s = 0
                 links.pacer.links_changed(CLOCK.monotonic())
                 with contextlib.suppress(OSError):
                     (await self._network.open(member.url)).close()
         links.pacer.spread_s = spread_s(len(self._shared.nodes))
         self._finder.settle()
+        self._coordinates.rounds = YOUNG_ROUNDS + 1
         if not self.is_running:
             self.start(tasks, RENEW_S * self._shared.rng.random())
 

@@ -46,6 +46,8 @@ async def measure_all(
     scale: float,
     parent: Path | None,
     say: Callable[[str], None],
+    *,
+    settles: bool = True,
 ) -> AsyncIterator[Outcome]:
     """Set up a fleet, let events happen to it one after the other, and yield their outcomes.
 
@@ -55,13 +57,15 @@ async def measure_all(
         scale: Factor for `LOAD_S` and `FAULT_S`.
         parent: See `cluster`.
         say: Prints a line about the progress.
+        settles: False saves time: later events find the fleet whole, but its links as they are.
 
     Raises:
         RaftregError: The fleet can't be set up, or does not recover from an event.
     """
     async with running_fleet(shape, parent, say) as fleet:
-        for event in events:
-            await fleet.settle()
+        for position, event in enumerate(events):
+            if settles or not position:
+                await fleet.settle()
             say(event)
             meter = Meter(fleet, event)
             await meter.begin()

@@ -28,7 +28,7 @@ from raftreg.http.reply import AGENT_HEADER
 from raftreg_cli.supervise import die_with_parent
 
 #: Longest wait for a fleet to become whole.
-WHOLE_S_MAX: Final = 180.0
+WHOLE_S_MAX: Final = 300.0
 #: Files that a worker has for each agent: a link to each server, and one to spare.
 _FILES: Final = 4
 _FILES_WITHOUT_LINKS: Final = 10

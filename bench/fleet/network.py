@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
+from collections.abc import Callable
 from random import Random
 from typing import cast
 from urllib.parse import urlsplit
@@ -15,9 +16,20 @@ from bench.fleet.wire import Wire
 from raftreg.client.tls import ClientTls
 from raftreg.clock import SystemClock
 from raftreg.tls.transport import TlsChannel, TlsTransport
-from raftreg_agent.links import CONNECT_S, Links
+from raftreg_agent.links import CONNECT_S, DialPacer, Links
 
 CLOCK = SystemClock()
+
+
+class _Pacer(DialPacer):
+    """Also lets a dial wait while `is_held` returns True."""
+
+    def __init__(self, rng: Random, is_held: Callable[[], bool]) -> None:
+        super().__init__(rng)
+        self._is_held = is_held
+
+    def allows(self, now_s: float, *, is_served: bool) -> bool:
+        return not self._is_held() and super().allows(now_s, is_served=is_served)
 
 
 class Network:
@@ -36,6 +48,7 @@ class Network:
     def __init__(self, address: str, tls: ClientTls, rng: Random, turns: Turns) -> None:
         self._turns = turns
         self.links = Links(tls, CLOCK, rng, self._connect)
+        self.links.pacer = _Pacer(rng, lambda: self.links.count > 0 and turns.is_busy)
         self._address = address
         self._tls = tls
         self._sockets: list[socket.socket] = []
@@ -77,8 +90,6 @@ class Network:
     async def _connect(self, host: str, port: int) -> socket.socket:
         """Connect for the TLS channel that was just created, and make its handshake."""
         handshake = cast(NotingContext, self._tls.context()).last
-        if self.links.count and self._turns.is_busy:
-            raise ConnectionRefusedError("the simulator is busy")
         sock = socket.socket()
         self._turns.handshakes += 1
         try:

@@ -13,9 +13,9 @@ from typing import Final
 from bench.fleet.orders import Period
 from raftreg.clock import SystemClock
 
-CONNECTING_MAX: Final = 128
+CONNECTING_MAX: Final = 32
 #: Handshakes in progress from which on an agent that has a link gets no further one.
-SPARE_HANDSHAKES_MAX: Final = 48
+SPARE_HANDSHAKES_MAX: Final = 16
 _LONG_WAIT_S: Final = 0.25
 
 

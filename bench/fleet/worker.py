@@ -25,12 +25,10 @@ from bench.fleet.hosts import HostRows, name_of, node_of, token_of
 from bench.fleet.network import CLOCK
 from bench.fleet.orders import Order, Period, Report, Setup
 from bench.fleet.traffic import Reports, watch
-from bench.fleet.turns import Turns
+from bench.fleet.turns import SPARE_HANDSHAKES_MAX, Turns
 from raftreg.client.tls import ClientTls, TlsOptions
 from raftreg_agent.servers import Member
 
-#: Agents that `settle` handles at a time, so that the servers set the pace of the handshakes.
-_SETTLING: Final = 24
 _LOOK_S: Final = 0.05
 _STALL_S: Final = 0.05  #: the loop counts as late above this
 _SLICE: Final = 20  #: agents that are handled in one turn of the loop
@@ -123,8 +121,7 @@ class Worker:
             async for agent in _in_slices(waiting):
                 await agent.settle(self._tasks)
 
-        await asyncio.gather(*(settle() for _ in range(_SETTLING)))
-        gc.freeze()  # a full collection would stall the loop for seconds
+        await asyncio.gather(*(settle() for _ in range(SPARE_HANDSHAKES_MAX)))
 
     async def silence(self, order: Order) -> None:
         """Let hosts lose their network."""
@@ -139,7 +136,6 @@ class Worker:
         """Create the next processes of agents. That takes long, and is no part of the event."""
         chosen = _in_slices(self._chosen(order).items())
         self._next = {number: agent.restarted() async for number, agent in chosen}
-        gc.freeze()
 
     async def restart(self, order: Order, *, has_view: bool = True) -> None:
         """Replace the agents of `prepare` within `seconds`. They have saved their views."""
@@ -203,7 +199,6 @@ async def _serve() -> None:
     await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
     async with asyncio.TaskGroup() as tasks:
         worker = Worker(msgspec.json.decode(await orders.readline(), type=Setup), tasks)
-        gc.freeze()
         async for line in orders:
             order = msgspec.json.decode(line, type=Order)
             report = await getattr(worker, order.action)(order) or Report()
@@ -219,7 +214,7 @@ def drop_logs() -> None:
 def main() -> None:
     """Carry out orders until stdin ends."""
     drop_logs()
-    gc.set_threshold(50_000, 10, 1_000)
+    gc.set_threshold(10_000, 2, 1 << 30)  # a full collection would stall the loop for seconds
     sys.setswitchinterval(0.001)  # for the threads of handshakes
     uvloop.run(_serve())
 

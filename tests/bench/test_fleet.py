@@ -42,11 +42,12 @@ PATHS.add(host_rights.DENIALS_PATH)
 
 @pytest.mark.timeout(900)
 async def test_no_healthy_host_of_a_thousand_is_declared_dead(tmp_path: Path) -> None:
-    outcomes = [each async for each in measure_all(Shape(1000), EVENTS, 0.2, tmp_path, print)]
-    told = "\n".join(map(str, outcomes))
+    happening = measure_all(Shape(1000), EVENTS, 0.2, tmp_path, print, settles=False)
+    outcomes = [each async for each in happening]
+    print(*outcomes, sep="\n")
     assert [each.event for each in outcomes] == EVENTS
-    assert all(each.false_deaths == each.starved_deaths for each in outcomes), told
-    assert all(math.isfinite(s) for each in outcomes for s in each.figures.values()), told
+    assert all(each.false_deaths == each.starved_deaths for each in outcomes)
+    assert all(math.isfinite(s) for each in outcomes for s in each.figures.values())
 
 
 class Requests:
