@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from bench.fleet.network import CLOCK
 from bench.fleet.transport import WireClient
@@ -85,6 +85,10 @@ class RestingFinder(ServerFinder):
                     await asyncio.get_running_loop().create_future()
             finally:
                 self._rest = None
+
+    async def _confirm(self, members: Iterable[Member]) -> bool:
+        asked = list(members)
+        return bool(asked) and await super()._confirm(asked)  # else it only applies the same URLs
 
     async def _addresses(self, seed: str) -> list[str]:
         return [seed]  # it is an IP address

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from bench.fleet.network import CLOCK
+from bench.fleet.timers import TIMERS
 from bench.fleet.transport import WireClient
 from bench.fleet.wire import Wire, encode
 from raftreg.client.http import Response
@@ -42,14 +43,13 @@ class _Series:
     """
 
     def __init__(self, wire: Wire, request: bytes) -> None:
-        self._loop = asyncio.get_running_loop()
         self._wire = wire
         self._request = request
         self._is_ok = False
         self._sent_s = 0.0
         self.renewed_s = -math.inf
         self.is_late = self.stops = False
-        self.done: asyncio.Future[bool] = self._loop.create_future()
+        self.done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
     def renew(self) -> None:
         if self.stops or self._wire.transport.is_closing():
@@ -57,7 +57,13 @@ class _Series:
         elif not self.done.done():
             self.is_late, self._sent_s = True, CLOCK.monotonic()
             self._wire.send(self._request, self)
-            self._limit = self._loop.call_later(ATTEMPT_S, self._end)
+            TIMERS.call_at(self._sent_s + ATTEMPT_S, self._check)
+
+    def _check(self) -> None:
+        if self.is_late:
+            self._end()
+        else:
+            TIMERS.call_at(self._sent_s + RENEW_S, self.renew)
 
     def _end(self, *, is_stopped: bool = False) -> None:
         if not self.done.done():
@@ -71,11 +77,9 @@ class _Series:
             self.stops = True  # the real code asks again, and acts on the response
 
     def ended(self, *, is_complete: bool) -> None:
-        self._limit.cancel()
         self.is_late = False
         if is_complete and self._is_ok:
             self.renewed_s = CLOCK.monotonic()
-            self._loop.call_later(self._sent_s + RENEW_S - self.renewed_s, self.renew)
         else:
             self._end()
 

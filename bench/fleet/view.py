@@ -11,6 +11,7 @@ from typing import Any
 
 from bench.fleet.chunks import Chunks
 from bench.fleet.network import CLOCK, Network
+from bench.fleet.timers import TIMERS
 from bench.fleet.transport import WireClient, WireTransport
 from bench.fleet.wire import encode, headers_of, status_of
 from raftreg.client.http import Request
@@ -80,8 +81,9 @@ class Feed:
 
     def ended(self, *, is_complete: bool) -> None:
         """See `Receiver`."""
-        self._has_ended = self.passes_beat = True
-        self._pass(b"")
+        if not self._has_ended:
+            self._has_ended = self.passes_beat = True
+            self._pass(b"")
 
     def _pass(self, data: bytes) -> None:
         self._output += data
@@ -90,11 +92,10 @@ class Feed:
 
     def watch(self) -> None:
         """End the stream once nothing has arrived for `SILENCE_S`."""
-        left_s = self._heard_s + SILENCE_S - CLOCK.monotonic()
-        if left_s <= 0:
+        if CLOCK.monotonic() >= self._heard_s + SILENCE_S:
             self.ended(is_complete=False)
         elif not self._has_ended:
-            asyncio.get_running_loop().call_later(left_s + 0.001, self.watch)
+            TIMERS.call_at(self._heard_s + SILENCE_S, self.watch)
 
     async def until_head(self) -> bool:
         """Wait for the head of the response; return False if the connection has ended before."""

@@ -44,7 +44,7 @@ PATHS.add(host_rights.DENIALS_PATH)
 async def test_no_healthy_host_of_a_thousand_is_declared_dead(tmp_path: Path) -> None:
     happening = measure_all(Shape(1000), EVENTS, 0.2, tmp_path, print, settles=False)
     outcomes = [each async for each in happening]
-    print(*outcomes, sep="\n")
+    print(*outcomes, sep="\n")  # noqa: T201 - pytest shows it after a failure
     assert [each.event for each in outcomes] == EVENTS
     assert all(each.false_deaths == each.starved_deaths for each in outcomes)
     assert all(math.isfinite(s) for each in outcomes for s in each.figures.values())
