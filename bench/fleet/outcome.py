@@ -137,10 +137,13 @@ class Meter:
         outcome.elections = len(_ELECTED.findall(logs))
         deaths = self._fleet.observer.deaths
         false_s = [at_s for name, at_s in deaths.items() if name not in self.killed]
-        outcome.false_deaths = len(false_s)
         if self._fleet.observer.resets_total != self._resets:  # a whole copy hides short deaths
+            # Their times are unknown, so any stall may explain them.
             logged = sum(int(more or 1) for more in _LEASE_LOST.findall(logs))
-            outcome.false_deaths = max(len(false_s), logged - len(self.killed))
+            ends_s = [end_s for _, end_s in (*report.stalls, *report.waits)]
+            worst_s = next((at_s for at_s in ends_s if was_starved(report, at_s)), self.began_s)
+            false_s += [worst_s] * (logged - len(self.killed) - len(false_s))
+        outcome.false_deaths = len(false_s)
         outcome.starved_deaths = sum(was_starved(report, at_s) for at_s in false_s)
 
     def _log_of(self, name: str) -> bytes:
