@@ -198,8 +198,10 @@ class Agent:
         await asyncio.sleep(delay_s)
         is_new, self._is_new = self._is_new, False
         async with asyncio.TaskGroup() as tasks:
-            for run in (self._registrar.run, self._lease.run, self.view.run, self._finder.run):
+            for run in (self._registrar.run, self._lease.run, self.view.run):
                 tasks.create_task(run())
+            if self.has_links:  # agents without them only call the addresses of `join`
+                tasks.create_task(self._finder.run())
             if is_new:
                 tasks.create_task(self._report_denials())
             else:

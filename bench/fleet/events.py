@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import resource
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -33,7 +34,7 @@ LOAD_S: Final = 10.0
 FAULT_S: Final = 30.0
 _CALIBRATION_S: Final = 3.0
 _CALIBRATION_CLIENTS: Final = 96
-_FLOOD_CLIENTS: Final = 3000
+_FLOOD_CLIENTS: Final = 12_000
 _LOOK_S: Final = 0.05
 
 #: Gets the fleet, a meter that has begun, and a factor for its durations. Ends the meter.
@@ -197,8 +198,9 @@ async def _overload(keys: int, fleet: Fleet, meter: Meter, scale: float) -> None
     )
     send = partial(run_module, "bench.fleet.flood", result=dict[str, int])
     carried = max((await send(flood)).get("200", 0), 1) / flood.seconds
+    clients = min(_FLOOD_CLIENTS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] * 3 // 4)
     flood = msgspec.structs.replace(
-        flood, clients=_FLOOD_CLIENTS, per_s=OVERLOAD_FACTOR * carried, seconds=FAULT_S * scale
+        flood, clients=clients, per_s=OVERLOAD_FACTOR * carried, seconds=FAULT_S * scale
     )
     counts = await send(flood)
     meter.outcome.figures |= {

@@ -78,11 +78,13 @@ class Fleet:
     def setup_of(self, numbers: range) -> Setup:
         """Return the settings of a worker with some hosts."""
         cert, key = certificate_of(self.servers.layout, "client")
+        hosts = self.servers.layout.servers
+        listed = {server.https: server.id for server in self.observer.servers}
         return Setup(
             hosts=self.shape.agents,
             numbers=list(numbers),
             without_links=self.shape.without_links,
-            servers={server.id: server.https for server in self.observer.servers},
+            servers={listed.get(https_url(host), host.name): https_url(host) for host in hosts},
             secret=self.secret,
             cert_file=str(cert),
             key_file=str(key),
@@ -94,7 +96,9 @@ class Fleet:
         """Start the workers. Their agents begin with the view that the observer has."""
         urls = set(map(https_url, self.servers.layout.servers))
         async with asyncio.timeout(WHOLE_S_MAX):
-            while {server.https for server in self.observer.servers} != urls:  # noqa: ASYNC110
+            await self.observer.ready.wait()
+            # Earlier versions list no servers.
+            while not self.shape.servers and {s.https for s in self.observer.servers} != urls:  # noqa: ASYNC110
                 await asyncio.sleep(_LOOK_S)
         for first in range(self.shape.workers):
             worker = await asyncio.create_subprocess_exec(
