@@ -27,7 +27,7 @@ PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help env demo test test-all test-python test-tools test-lowest check fmt bench fuzz sim jepsen jepsen-full jepsen-prove lock clean
+.PHONY: help env demo test test-all test-python test-tools test-lowest check fmt bench fuzz sim fleet jepsen jepsen-full jepsen-prove lock clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -109,6 +109,11 @@ fuzz: $(VENV)/.dev ## bytes thrown at every decoder, requests at the API (ARGS="
 
 sim: $(VENV)/.dev ## simulated clusters under faults (SEEDS= how many, SEED= replays one)
 	@$(BIN)/python -m tests.sim $(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(ARGS)
+
+fleet: $(VENV)/.dev ## no healthy host of 1,000 simulated agents dies in failures (AGENTS=10000)
+	@echo "==> running a simulated fleet"
+	@$(BIN)/python -m bench.fleet --agents $(or $(AGENTS),1000) --scale 0.3 \
+	  leader-kill tenth-dies cut servers-restart agents-restart overload
 
 jepsen: $(VENV)/.dev ## real clusters under real faults: each workload, each nemesis; minutes
 	@$(BIN)/python -m jepsen_like matrix --short $(if $(SEED),--seed $(SEED)) $(ARGS)

@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 import sys
-from pathlib import Path
+from typing import BinaryIO
 
 import click
 import msgspec
 
-from bench.earlier import checked_out
-from bench.fleet.events import EVENTS, measure_all
-from bench.fleet.fleet import Shape
+from bench.fleet.events import EVENTS
 from bench.fleet.network import CLOCK
-from bench.fleet.outcome import Outcome
-from bench.fleet.worker import drop_logs
-from raftreg.config.descriptors import raise_descriptor_limit
+from bench.fleet.run import Job, outcomes
 from raftreg.errors import RaftregError
 
 
@@ -41,7 +36,7 @@ from raftreg.errors import RaftregError
 @click.option(
     "--json",
     "json_file",
-    type=click.Path(dir_okay=False, writable=True, path_type=Path),
+    type=click.File("wb"),
     help="Also write the results to this file, as one line of JSON for each.",
 )
 def main(
@@ -51,36 +46,34 @@ def main(
     scale: float,
     without_links: float,
     commit: str | None,
-    json_file: Path | None,
+    json_file: BinaryIO | None,
 ) -> None:
-    """Measure three real servers with simulated agents. Without EVENTS, all of them happen."""
+    """Measure three real servers with simulated agents. Without EVENTS, all of them happen.
+
+    The exit code is 1 if a healthy host was declared dead.
+    """
     began_s = CLOCK.monotonic()
-    outcomes: list[Outcome] = []
+    names = [name for name in events or EVENTS for _ in range(runs)]
+    job = Job(agents, names, scale, round(without_links * agents), commit or "")
 
     def say(what: str) -> None:
         print(f"{CLOCK.monotonic() - began_s:4.0f} s: {what}", file=sys.stderr)
 
-    async def run(shape: Shape) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-        names = [name for name in events or EVENTS for _ in range(runs)]
-        async for outcome in measure_all(shape, names, scale, None, say):
+    async def count_false_deaths() -> int:
+        deaths = 0
+        async for outcome in outcomes(job, say):
             print(outcome, flush=True)
-            outcomes.append(outcome)
+            deaths += outcome.false_deaths
+            if json_file is not None:
+                json_file.write(msgspec.json.encode(outcome) + b"\n")
+                json_file.flush()
+        return deaths
 
-    raise_descriptor_limit()
-    drop_logs()
     try:
-        servers = commit and click.get_current_context().with_resource(checked_out(commit))
-        asyncio.run(run(Shape(agents, round(without_links * agents), servers or None)))
+        if deaths := asyncio.run(count_false_deaths()):
+            raise click.ClickException(f"{deaths} healthy hosts were declared dead")
     except RaftregError as error:
         raise click.ClickException(error.message) from error
-    except asyncio.CancelledError:
-        raise click.Abort from None
-    finally:
-        if json_file is not None:
-            json_file.write_bytes(msgspec.json.Encoder().encode_lines(outcomes))
 
 
 if __name__ == "__main__":

@@ -15,7 +15,6 @@ from bench.fleet.hosts import HostRows
 from bench.fleet.network import CLOCK, Network
 from bench.fleet.renewals import RENEW_S, TTL_S, RenewalClient
 from bench.fleet.transport import WireClient, WireTransport
-from bench.fleet.turns import Turns
 from bench.fleet.view import FeedClient, FeedTransport, IndexView
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import TOKEN_HEADER
@@ -34,8 +33,6 @@ from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.registrar import Registrar
 from raftreg_agent.servers import LINKS_KEPT, Member
 
-_BUSY_S = 0.01
-
 
 @dataclass(frozen=True)
 class Shared:
@@ -47,7 +44,6 @@ class Shared:
         tls: TLS of connections to servers.
         rng: Source of jitter and ids.
         chunks: Decodes the view streams.
-        turns: Says when an agent may connect.
     """
 
     members: Sequence[Member]
@@ -55,7 +51,6 @@ class Shared:
     tls: ClientTls
     rng: Random
     chunks: Chunks
-    turns: Turns
 
 
 class _Prober(HttpProber):
@@ -91,7 +86,7 @@ class Agent:
         self._is_new = True
         self._task: asyncio.Task[None] | None = None
         tls, rng, join = shared.tls, shared.rng, [member.url for member in shared.members]
-        network = self._network = Network(rows.node.address, tls, rng, shared.turns)
+        network = self._network = Network(rows.node.address, tls, rng)
         feeds = FeedTransport(network, shared.chunks)
         self.client = FeedClient(join, feeds, tls, rng, ATTEMPT_S)
         self._renewals = RenewalClient(join, WireTransport(network), tls, rng, renewals.ATTEMPT_S)
@@ -225,7 +220,6 @@ class Agent:
         task.cancel()
         await self._network.links.close()
         await asyncio.wait([task])
-        self._network.end_turn()
         for client in self._clients:
             await client.close()
 
@@ -235,8 +229,6 @@ class Agent:
         links = self._network.links
         for member in self._finder.members[:LINKS_KEPT]:
             if self.has_links and member.url not in links:
-                while self._shared.turns.is_busy:  # noqa: ASYNC110 - few agents wait here
-                    await asyncio.sleep(_BUSY_S)
                 links.pacer.spread_s = 0
                 links.pacer.links_changed(CLOCK.monotonic())
                 with contextlib.suppress(OSError):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import os
 import resource
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -47,8 +46,6 @@ async def measure_all(
     scale: float,
     parent: Path | None,
     say: Callable[[str], None],
-    *,
-    settles: bool = True,
 ) -> AsyncIterator[Outcome]:
     """Set up a fleet, let events happen to it one after the other, and yield their outcomes.
 
@@ -58,15 +55,13 @@ async def measure_all(
         scale: Factor for `LOAD_S` and `FAULT_S`.
         parent: See `cluster`.
         say: Prints a line about the progress.
-        settles: False saves time: later events find the fleet whole, but its links as they are.
 
     Raises:
         RaftregError: The fleet can't be set up, or does not recover from an event.
     """
     async with running_fleet(shape, parent, say) as fleet:
-        for position, event in enumerate(events):
-            if settles or not position:
-                await fleet.settle()
+        for event in events:
+            await fleet.settle()
             say(event)
             meter = Meter(fleet, event)
             await meter.begin()
@@ -151,7 +146,7 @@ async def _lose(share: float, fleet: Fleet, meter: Meter, _: float) -> None:
     deaths = fleet.observer.deaths
     while not names <= deaths.keys() and CLOCK.monotonic() - meter.began_s < WHOLE_S_MAX:  # noqa: ASYNC110
         await asyncio.sleep(_LOOK_S)
-    last_s = max(deaths.get(name, math.inf) for name in names)
+    last_s = max(deaths.get(name, CLOCK.monotonic()) for name in names)
     meter.outcome.figures["gone_s"] = last_s - meter.began_s
     await _resume(fleet, meter, count)
 

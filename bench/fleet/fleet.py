@@ -128,7 +128,7 @@ class Fleet:
             _send(worker, order)
         counts: Counter[str] = Counter()
         delays: Counter[int] = Counter()
-        stalls, waits = [], []
+        lag_s = 0.0
         for worker in self._workers:
             assert worker.stdout is not None
             if not (line := await worker.stdout.readline()):
@@ -136,9 +136,8 @@ class Fleet:
             report = msgspec.json.decode(line, type=Report)
             counts.update(report.counts)
             delays.update(report.delays)
-            stalls += report.stalls
-            waits += report.waits
-        return Report(counts=dict(counts), delays=delays, stalls=stalls, waits=waits)
+            lag_s = max(lag_s, report.lag_s)
+        return Report(counts=dict(counts), delays=delays, lag_s=lag_s)
 
     async def until_whole(self, since_s: float) -> float:
         """Wait until no host is dead, and each agent has renewed and has a current view.
@@ -147,7 +146,10 @@ class Fleet:
             since_s: Only renewals and beats after this monotonic time count.
 
         Returns:
-            The seconds since then; infinity if it takes longer than `WHOLE_S_MAX`.
+            The seconds since then.
+
+        Raises:
+            BenchFailure: It takes longer than `WHOLE_S_MAX`.
         """
         while (asked_s := CLOCK.monotonic()) - since_s < WHOLE_S_MAX:
             unserved = (await self.order(Order("count", since_s=since_s))).counts["unserved"]
@@ -159,7 +161,10 @@ class Fleet:
             await asyncio.sleep(
                 max(self.shape.agents / 10_000, _LOOK_S, CLOCK.monotonic() - asked_s)
             )
-        return math.inf
+        dead = len(self.observer.dead)
+        raise BenchFailure(
+            f"the fleet is not whole after {WHOLE_S_MAX:.0f} s: {dead} hosts are dead"
+        )
 
     async def settle(self) -> None:
         """Bring the fleet into the state in which it is minutes after the last event.
@@ -169,8 +174,7 @@ class Fleet:
         """
         await self.order(Order("settle"))
         for _ in range(2):  # a view moves at its next beat
-            if math.isinf(await self.until_whole(CLOCK.monotonic())):
-                raise BenchFailure(f"the fleet is not whole after {WHOLE_S_MAX:.0f} s")
+            await self.until_whole(CLOCK.monotonic())
 
 
 def _send(worker: asyncio.subprocess.Process, message: Setup | Order) -> None:

@@ -5,31 +5,16 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-from collections.abc import Callable
 from random import Random
-from typing import cast
 from urllib.parse import urlsplit
 
-from bench.fleet.handshakes import NotingContext
-from bench.fleet.turns import Turns
 from bench.fleet.wire import Wire
 from raftreg.client.tls import ClientTls
 from raftreg.clock import SystemClock
 from raftreg.tls.transport import TlsChannel, TlsTransport
-from raftreg_agent.links import CONNECT_S, DialPacer, Links
+from raftreg_agent.links import CONNECT_S, Links
 
 CLOCK = SystemClock()
-
-
-class _Pacer(DialPacer):
-    """Also lets a dial wait while `is_held` returns True."""
-
-    def __init__(self, rng: Random, is_held: Callable[[], bool]) -> None:
-        super().__init__(rng)
-        self._is_held = is_held
-
-    def allows(self, now_s: float, *, is_served: bool) -> bool:
-        return not self._is_held() and super().allows(now_s, is_served=is_served)
 
 
 class Network:
@@ -37,31 +22,19 @@ class Network:
 
     Args:
         address: Address of the host.
-        tls: TLS of its connections, with a `NotingContext`.
+        tls: TLS of its connections.
         rng: Source of jitter.
-        turns: Says when the host may connect.
 
     Attributes:
         links: The links.
     """
 
-    def __init__(self, address: str, tls: ClientTls, rng: Random, turns: Turns) -> None:
-        self._turns = turns
+    def __init__(self, address: str, tls: ClientTls, rng: Random) -> None:
         self.links = Links(tls, CLOCK, rng, self._connect)
-        self.links.pacer = _Pacer(rng, lambda: self.links.count > 0 and turns.is_busy)
         self._address = address
         self._tls = tls
         self._sockets: list[socket.socket] = []
         self._silenced: list[socket.socket] = []
-
-    async def wait_for_turn(self) -> None:
-        """Suspend a host without a connection until it may connect."""
-        if not self._open_sockets():
-            await self._turns.take(self)
-
-    def end_turn(self) -> None:
-        """Let another host connect."""
-        self._turns.end(self)
 
     async def open(self, url: str) -> Wire:
         """Open a connection to a server.
@@ -88,24 +61,18 @@ class Network:
         await secured.ready
 
     async def _connect(self, host: str, port: int) -> socket.socket:
-        """Connect for the TLS channel that was just created, and make its handshake."""
-        handshake = cast(NotingContext, self._tls.context()).last
+        """Connect from the address of this host."""
         sock = socket.socket()
-        self._turns.handshakes += 1
         try:
             sock.setblocking(False)
             sock.bind((self._address, 0))
             # On loopback the connection is there at once, unless the server's queue is full.
             if sock.connect_ex((host, port)) != errno.EINPROGRESS or not _is_connected(sock):
                 await _until_connected(sock)
-            await handshake.complete(sock, self._turns)
         except BaseException:
             sock.close()
             raise
-        finally:
-            self._turns.handshakes -= 1
         self._sockets = [*self._open_sockets(), sock]
-        self.end_turn()
         return sock
 
     def _open_sockets(self) -> list[socket.socket]:

@@ -9,8 +9,6 @@ import msgspec
 #: Delays are counted in steps of this length.
 DELAY_STEP_S: Final = 0.01
 
-#: Start and end, in monotonic seconds.
-Period = tuple[float, float]
 #: See the methods of `Worker` with these names.
 Action = Literal[
     "begin", "report", "count", "settle", "silence", "resume", "prepare", "restart", "replace",
@@ -67,11 +65,9 @@ class Report(msgspec.Struct, kw_only=True):
     Attributes:
         counts: Numbers by name, which add up over all workers.
         delays: Number of arrivals by their delay, in steps of `DELAY_STEP_S`.
-        stalls: The periods in which the worker's loop was late.
-        waits: The long periods in which an agent has waited for the worker to connect it.
+        lag_s: Longest delay of a worker's loop.
     """
 
     counts: dict[str, float] = {}
     delays: dict[int, int] = {}
-    stalls: list[Period] = []
-    waits: list[Period] = []
+    lag_s: float = 0.0

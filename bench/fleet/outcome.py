@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import math
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 import msgspec
 import psutil
 
-from bench.fleet.fleet import Fleet
+from bench.fleet.fleet import WHOLE_S_MAX, Fleet
 from bench.fleet.network import CLOCK
-from bench.fleet.orders import DELAY_STEP_S, Order, Period, Report
-from bench.fleet.renewals import RENEW_S, TTL_S
+from bench.fleet.orders import DELAY_STEP_S, Order, Report
 
 _ELECTED: Final = re.compile(rb"role_changed.*role\W+leader")
 _LEASE_LOST: Final = re.compile(rb"lease_lost.*(?:host-|more_hosts\W+(\d+))")
@@ -27,14 +25,12 @@ class Outcome(msgspec.Struct, kw_only=True):
         agents: Size of the fleet.
         seconds: Its duration.
         false_deaths: Hosts that were declared dead although the event has not killed them.
-        starved_deaths: Those of them that the simulator itself may have kept from renewing.
         elections: Number of times that a server has become the leader.
         leader_cores, follower_cores: CPU time per second of the server that leads at the end, and
             the mean of the others.
         server_mb, server_files: Resident memory and open files at the end, of the largest server.
         simulator_cores: CPU time per second of all workers.
         simulator_lag_s: Longest delay of a worker's loop.
-        handshake_lag_s: Longest time that an agent has waited for the simulator to connect it.
         figures: What else the event measures, by name.
         note: What else the event tells.
     """
@@ -43,7 +39,6 @@ class Outcome(msgspec.Struct, kw_only=True):
     agents: int
     seconds: float = 0.0
     false_deaths: int = 0
-    starved_deaths: int = 0
     elections: int = 0
     leader_cores: float = 0.0
     follower_cores: float = 0.0
@@ -51,23 +46,18 @@ class Outcome(msgspec.Struct, kw_only=True):
     server_files: int = 0
     simulator_cores: float = 0.0
     simulator_lag_s: float = 0.0
-    handshake_lag_s: float = 0.0
     figures: dict[str, float] = {}
     note: str = ""
 
     def __str__(self) -> str:
-        starved = f" ({self.starved_deaths} while the simulator starved)" * bool(
-            self.starved_deaths
-        )
         parts = [
-            f"{self.false_deaths} false deaths{starved}",
+            f"{self.false_deaths} false deaths",
             f"{self.elections} elections",
             *(f"{name} {round(value, 2):g}" for name, value in self.figures.items()),
             f"cores {self.leader_cores:.2f} / {self.follower_cores:.2f}",
             f"{self.server_mb} MB",
             f"{self.server_files} files",
             f"simulator {self.simulator_cores:.2f} cores, {self.simulator_lag_s:.2f} s late",
-            f"its handshakes {self.handshake_lag_s:.1f} s late" * bool(self.handshake_lag_s),
             f"took {self.seconds:.0f} s",
             self.note,
         ]
@@ -131,20 +121,13 @@ class Meter:
     def count_faults(self, report: Report) -> None:
         """Put the deaths, elections and stalls until now into the outcome."""
         outcome, servers = self.outcome, self._servers
-        outcome.simulator_lag_s = _longest_s(report.stalls)
-        outcome.handshake_lag_s = _longest_s(report.waits)
+        outcome.simulator_lag_s = report.lag_s
         logs = b"".join(map(self._log_of, servers.servers))
         outcome.elections = len(_ELECTED.findall(logs))
-        deaths = self._fleet.observer.deaths
-        false_s = [at_s for name, at_s in deaths.items() if name not in self.killed]
+        outcome.false_deaths = len(self._fleet.observer.deaths.keys() - self.killed)
         if self._fleet.observer.resets_total != self._resets:  # a whole copy hides short deaths
-            # Their times are unknown, so any stall may explain them.
             logged = sum(int(more or 1) for more in _LEASE_LOST.findall(logs))
-            ends_s = [end_s for _, end_s in (*report.stalls, *report.waits)]
-            worst_s = next((at_s for at_s in ends_s if was_starved(report, at_s)), self.began_s)
-            false_s += [worst_s] * (logged - len(self.killed) - len(false_s))
-        outcome.false_deaths = len(false_s)
-        outcome.starved_deaths = sum(was_starved(report, at_s) for at_s in false_s)
+            outcome.false_deaths = max(outcome.false_deaths, logged - len(self.killed))
 
     def _log_of(self, name: str) -> bytes:
         with self._servers.processes[name].log.open("rb") as log:
@@ -152,25 +135,11 @@ class Meter:
             return log.read()
 
 
-def was_starved(report: Report, at_s: float) -> bool:
-    """Return whether the simulator held agents up for a whole renewal shortly before a death."""
-
-    def overlaps_s(periods: list[Period]) -> Iterator[float]:
-        return (max(min(end, at_s) - max(start, at_s - 2 * TTL_S), 0) for start, end in periods)
-
-    longest_wait_s = max(overlaps_s(report.waits), default=0)
-    return sum(overlaps_s(report.stalls)) + longest_wait_s >= RENEW_S
-
-
-def _longest_s(periods: list[Period]) -> float:
-    return max((end - start for start, end in periods), default=0.0)
-
-
 def delay_s(delays: Mapping[int, int], share: float, expected: float) -> float:
-    """Return the delay of a share of the expected arrivals; infinity if fewer have come."""
+    """Return the delay of a share of the expected arrivals; `WHOLE_S_MAX` if fewer have come."""
     left = share * expected
     for step in sorted(delays):
         left -= delays[step]
         if left <= 0:
             return (step + 1) * DELAY_STEP_S
-    return math.inf
+    return WHOLE_S_MAX

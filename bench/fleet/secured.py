@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
+from bench.fleet.slow_clock import ONE_CORE
 from bench.systems import Raftreg
 from raftreg.clock import new_id
 from raftreg_cli.demo.plan import Host, Plan
@@ -67,5 +68,9 @@ class SecuredRaftreg(Raftreg):
         )
 
     def server_command(self, layout: Plan, host: Host) -> list[str]:
-        """Return the command line `raftreg server …`."""
-        return [*super().server_command(layout, host), f"--config={layout.directory}/server.toml"]
+        """Return the command line `raftreg server …`, for one core."""
+        return [
+            *ONE_CORE,
+            *super().server_command(layout, host),
+            f"--config={layout.directory}/server.toml",
+        ]

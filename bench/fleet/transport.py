@@ -6,7 +6,7 @@ import asyncio
 import gzip
 from collections.abc import Sequence
 from random import Random
-from typing import Any, cast
+from typing import cast
 
 from bench.fleet.network import CLOCK, Network
 from bench.fleet.wire import Wire, encode, headers_of, status_of
@@ -44,13 +44,12 @@ class WireTransport:
         network: Opens them.
 
     Attributes:
-        network: See the argument.
         last: The request that was sent last; None before the first.
     """
 
     def __init__(self, network: Network) -> None:
         self.last: Request | None = None
-        self.network = network
+        self._network = network
         self._idle: dict[str, tuple[Wire, asyncio.TimerHandle]] = {}
 
     def idle(self, url: str) -> Wire | None:
@@ -71,7 +70,7 @@ class WireTransport:
             return wire
         try:
             async with asyncio.timeout(CONNECT_S):
-                return await self.network.open(url)
+                return await self._network.open(url)
         except OSError as error:
             raise Unreachable(f"{url}: {error}") from None
 
@@ -131,8 +130,3 @@ class WireClient(RegistryClient):
         super().__init__(urls, token="", tls=tls, clock=CLOCK, rng=rng, attempt_timeout_s=attempt_s)
         self._wires = wires
         self._transport = cast(HttpTransport, wires)
-
-    async def request(self, method: str, path: str, **options: Any) -> Response:
-        """See `Requester.request`. Its time limits begin with the turn of the host."""
-        await self._wires.network.wait_for_turn()
-        return await super().request(method, path, **options)

@@ -152,7 +152,6 @@ class FeedClient(WireClient):
     @asynccontextmanager
     async def stream(self, path: str, **options: Any) -> AsyncIterator[Stream]:
         """See `Requester.stream`."""
-        await self._wires.network.wait_for_turn()
         options["silence_s"] = None  # `Feed` watches it: the stream sees few of the bytes
         options["params"] |= {DECIDES: ""}  # the view has no rows to count
         async with super().stream(path, **options) as stream:

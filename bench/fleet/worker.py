@@ -6,13 +6,12 @@ import asyncio
 import gc
 import logging
 import math
-import ssl
 import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from random import Random
-from typing import Final, TypeVar, cast
+from typing import Final, TypeVar
 
 import msgspec
 import structlog
@@ -20,17 +19,15 @@ import uvloop
 
 from bench.fleet.agent import Agent, Shared
 from bench.fleet.chunks import Chunks
-from bench.fleet.handshakes import NotingContext
 from bench.fleet.hosts import HostRows, name_of, node_of, token_of
 from bench.fleet.network import CLOCK
-from bench.fleet.orders import Order, Period, Report, Setup
+from bench.fleet.orders import Order, Report, Setup
 from bench.fleet.traffic import Reports, watch
-from bench.fleet.turns import SPARE_HANDSHAKES_MAX, Turns
 from raftreg.client.tls import ClientTls, TlsOptions
 from raftreg_agent.servers import Member
 
 _LOOK_S: Final = 0.05
-_STALL_S: Final = 0.05  #: the loop counts as late above this
+_SETTLING: Final = 32  #: agents that open their links at a time, between events
 _SLICE: Final = 20  #: agents that are handled in one turn of the loop
 
 _T = TypeVar("_T")
@@ -40,14 +37,15 @@ def shared_of(setup: Setup) -> Shared:
     """Return what the agents of a worker have in common."""
     # A check of the server's certificate would cost only the simulator.
     options = TlsOptions(verify=False, client_cert=setup.cert_file, client_key=setup.key_file)
-    context = cast(ssl.SSLContext, NotingContext(options.context()))
+    context = options.context()
+    # The system's OpenSSL may prefer P-384, with which a handshake takes four times as long.
+    context.set_ecdh_curve("prime256v1")
     return Shared(
         members=[Member(*server) for server in setup.servers.items()],
         nodes=dict.fromkeys(map(name_of, range(setup.hosts)), node_of(0)),
         tls=ClientTls(enabled=True, context=lambda: context),
         rng=Random(),
         chunks=Chunks(),
-        turns=Turns(),
     )
 
 
@@ -71,8 +69,7 @@ class Worker:
             self._agents[number] = agent
         self._counts: Counter[str] = Counter()
         self._delays: Counter[int] = Counter()
-        self._stalls: list[Period] = []
-        self._waits = self._shared.turns.waits
+        self._lag_s = 0.0
         self._cpu_s = 0.0
         self._traffic: list[asyncio.Task[None]] = []
         self._next: dict[int, Agent] = {}
@@ -82,8 +79,7 @@ class Worker:
         while True:
             due_s = CLOCK.monotonic() + _LOOK_S
             await asyncio.sleep(_LOOK_S)
-            if (now_s := CLOCK.monotonic()) - due_s > _STALL_S:
-                self._stalls.append((due_s, now_s))
+            self._lag_s = max(self._lag_s, CLOCK.monotonic() - due_s)
 
     def _chosen(self, order: Order) -> dict[int, Agent]:
         return {n: agent for n, agent in self._agents.items() if order.first <= n < order.last}
@@ -92,8 +88,7 @@ class Worker:
         """Count from now on."""
         self._counts.clear()
         self._delays.clear()
-        self._stalls.clear()
-        self._waits.clear()
+        self._lag_s = 0.0
         self._shared.chunks.begin(order.since_s)
         self._cpu_s = time.process_time()
 
@@ -103,7 +98,7 @@ class Worker:
         own = {"cpu_s": time.process_time() - self._cpu_s, "view_bytes": chunks.received_bytes}
         delays = self._delays + chunks.delays()
         counts = {**self._counts, **own}
-        return Report(counts=counts, delays=dict(delays), stalls=self._stalls, waits=self._waits)
+        return Report(counts=counts, delays=dict(delays), lag_s=self._lag_s)
 
     async def count(self, order: Order) -> Report:
         """Return the counts, with the running agents that were not served after `since_s`."""
@@ -121,7 +116,7 @@ class Worker:
             async for agent in _in_slices(waiting):
                 await agent.settle(self._tasks)
 
-        await asyncio.gather(*(settle() for _ in range(SPARE_HANDSHAKES_MAX)))
+        await asyncio.gather(*(settle() for _ in range(_SETTLING)))
 
     async def silence(self, order: Order) -> None:
         """Let hosts lose their network."""
@@ -215,7 +210,6 @@ def main() -> None:
     """Carry out orders until stdin ends."""
     drop_logs()
     gc.set_threshold(10_000, 2, 1 << 30)  # a full collection would stall the loop for seconds
-    sys.setswitchinterval(0.001)  # for the threads of handshakes
     uvloop.run(_serve())
 
 

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import os
 import resource
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from bench.fleet.events import CHANGES_PER_S, measure_all
-from bench.fleet.fleet import WHOLE_S_MAX, Shape
+from bench.fleet.events import CHANGES_PER_S
 from bench.fleet.outcome import Outcome
-from bench.fleet.worker import drop_logs
+from bench.fleet.run import Job, outcomes
+from bench.fleet.slow_clock import why_unavailable
 from bench.measurement import RunSettings
 from bench.report import Details, Goal, Row
 
@@ -37,22 +36,20 @@ _ROWS: Final[dict[str, tuple[str, str, str, Goal | None]]] = {
 
 async def run(settings: RunSettings) -> list[Row]:
     """Measure each size that the limit of open files allows."""
-    if settings.earlier or sys.platform != "linux":
-        settings.say("left out: it needs Linux, and compares with no other commit")
+    if reason := "it compares with no other commit" if settings.earlier else why_unavailable():
+        settings.say(f"left out: {reason}")
         return []
-    drop_logs()  # of the observer
     rows: list[Row] = []
     for agents, events in _plan(quick=settings.quick).items():
         load_average = os.getloadavg()[0]
         repeated = [event for event in events for _ in range(settings.repeats)]
         scale = 0.2 if settings.quick else 1.0
-        outcomes = []
-        async for outcome in measure_all(
-            Shape(agents), repeated, scale, settings.directory, settings.say
-        ):
+        job = Job(agents, repeated, scale, directory=str(settings.directory or ""))
+        found = []
+        async for outcome in outcomes(job, settings.say):
             settings.say(str(outcome))
-            outcomes.append(outcome)
-        rows += [row.under(load_average, None) for row in summary(outcomes)]
+            found.append(outcome)
+        rows += [row.under(load_average, None) for row in summary(found)]
     return rows
 
 
@@ -65,12 +62,12 @@ def _plan(*, quick: bool) -> dict[int, list[str]]:
     return dict(sorted((plan | {min(EVENTS_AT, largest): ["idle", *_ROWS]}).items()))
 
 
-def summary(outcomes: Sequence[Outcome]) -> list[Row]:
+def summary(found: Sequence[Outcome]) -> list[Row]:
     """Return the rows for the outcomes of one fleet. The first has all outcomes as its details."""
-    events = dict.fromkeys(each.event for each in outcomes)
-    rows = [row for event in events for row in _rows([o for o in outcomes if o.event == event])]
-    title = f"Fleet of {outcomes[0].agents:,} agents"
-    details = Details(title, ("event",), [(str(each),) for each in outcomes])
+    events = dict.fromkeys(each.event for each in found)
+    rows = [row for event in events for row in _rows([o for o in found if o.event == event])]
+    title = f"Fleet of {found[0].agents:,} agents"
+    details = Details(title, ("event",), [(str(each),) for each in found])
     return [rows[0].with_details(details), *rows[1:]]
 
 
@@ -80,7 +77,7 @@ def _rows(runs: Sequence[Outcome]) -> Iterator[Row]:
     note = f"simulator up to {max(run.simulator_lag_s for run in runs):.2f} s late"
 
     def row(name: str, unit: str, of: Callable[[Outcome], float], goal: Goal | None) -> Row:
-        samples = [min(of(run), WHOLE_S_MAX) if unit == "s" else of(run) for run in runs]
+        samples = [of(run) for run in runs]
         return Row(
             name=f"{agents:,} agents, {name}", unit=unit, samples=samples, goal=goal, note=note
         )

@@ -1,10 +1,9 @@
-"""Simulated fleets against three real servers, with TLS and access control."""
+"""A simulated agent behaves like a real one. `make fleet` runs a thousand of them."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import parse_qs
@@ -14,7 +13,6 @@ import pytest
 
 from bench.fleet import agent as simulated
 from bench.fleet.agent import Agent
-from bench.fleet.events import measure_all
 from bench.fleet.fleet import Fleet, Shape, running_fleet
 from bench.fleet.hosts import HostRows, token_of
 from bench.fleet.orders import Order
@@ -34,20 +32,9 @@ from raftreg_agent.view import PROBE_PATH, VIEW_PATH
 from tests.agent.mesh import running
 from tests.support.waiting import eventually
 
-EVENTS = ["leader-kill", "tenth-dies", "cut", "servers-restart", "agents-restart"]
 #: What an agent sends after a restart and one change.
 PATHS = {RENEW_PATH, VIEW_PATH, IDENTITY_PATH, PING_PATH, UPDATE_PATH, SYNC_PATH}
 PATHS.add(host_rights.DENIALS_PATH)
-
-
-@pytest.mark.timeout(900)
-async def test_no_healthy_host_of_a_thousand_is_declared_dead(tmp_path: Path) -> None:
-    happening = measure_all(Shape(1000), EVENTS, 0.2, tmp_path, print, settles=False)
-    outcomes = [each async for each in happening]
-    print(*outcomes, sep="\n")  # noqa: T201 - pytest shows it after a failure
-    assert [each.event for each in outcomes] == EVENTS
-    assert all(each.false_deaths == each.starved_deaths for each in outcomes)
-    assert all(math.isfinite(s) for each in outcomes for s in each.figures.values())
 
 
 class Requests:

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-import math
+import os
+import subprocess
+import sys
 import zlib
 
 import pytest
 
 from bench.fleet.chunks import Chunks
+from bench.fleet.fleet import WHOLE_S_MAX
 from bench.fleet.hosts import HostRows
-from bench.fleet.orders import Report
-from bench.fleet.outcome import Outcome, delay_s, was_starved
+from bench.fleet.outcome import Outcome, delay_s
+from bench.fleet.slow_clock import ONE_CORE, slow_clock, why_unavailable
 from bench.fleet.view import Feed
 from bench.scenarios.fleet import summary
+from raftreg.clock import SystemClock
 from raftreg.core.delta import CatalogDelta
 from raftreg.schema.view_frames import deltas_frame, frame, reset_frame
 
@@ -44,7 +48,7 @@ def test_a_change_is_timed_at_each_agent(is_packed: bool) -> None:
         assert chunk.index == 7
     assert chunks.delays() == {25: 2, 75: 1}
     assert delay_s(chunks.delays(), 0.5, 3) == pytest.approx(0.26)
-    assert delay_s(chunks.delays(), 0.99, 4) == math.inf, "a change has not arrived"
+    assert delay_s(chunks.delays(), 0.99, 4) == WHOLE_S_MAX, "a change has not arrived"
 
 
 async def test_the_view_gets_only_the_beats_that_it_acts_on() -> None:
@@ -66,18 +70,27 @@ async def test_a_copy_that_is_not_complete_is_not_resumed() -> None:
     assert feed.index == 9
 
 
-def test_only_a_recent_and_long_stall_of_the_simulator_excuses_a_death() -> None:
-    assert was_starved(Report(stalls=[(96.0, 96.6), (98.0, 98.6)]), 100.0)
-    assert was_starved(Report(waits=[(98.0, 103.0)]), 100.0)
-    assert not was_starved(Report(stalls=[(98.0, 98.3)], waits=[(98.0, 98.3)] * 9), 100.0)
-    assert not was_starved(Report(stalls=[(10.0, 20.0), (100.5, 110.0)]), 100.0)
+@pytest.mark.skipif(bool(why_unavailable()), reason=why_unavailable())
+def test_a_process_with_one_core_uses_no_more_cpu_time_than_passes_on_the_slow_clock() -> None:
+    burn = (
+        "import time; began, used = time.monotonic(), time.process_time()\n"
+        "while time.process_time() - used < 0.1: time.monotonic()\n"
+        "print(began, time.monotonic())"
+    )
+    with slow_clock() as clock:
+        clock.set_speed(0.25)
+        command = [*ONE_CORE, sys.executable, "-c", burn]
+        output = subprocess.check_output(command, env=os.environ | clock.environment)
+    first_s, last_s = map(float, output.split())
+    # A slower machine only widens these margins.
+    assert last_s - first_s >= 0.095
+    assert SystemClock.monotonic() - last_s >= 3 * 0.095
 
 
 def test_one_false_death_in_one_run_misses_the_goal() -> None:
     runs = [
         Outcome(event="cut", agents=5000, false_deaths=deaths, figures={"whole_s": whole_s})
-        for deaths, whole_s in ((0, 2.0), (1, math.inf), (0, 3.0))
+        for deaths, whole_s in ((0, 2.0), (1, 9.0), (0, 3.0))
     ]
-    whole, deaths = summary(runs)
-    assert all(map(math.isfinite, whole.samples)), "JSON has no infinity"
+    _, deaths = summary(runs)
     assert deaths.reached is False
