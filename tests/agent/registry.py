@@ -81,6 +81,7 @@ async def registry(**fields: Any) -> AsyncIterator[Registry]:
         server.metrics.register(AgentCollector(local))
         await replica.start()
         await server.start(tasks)
+        server.overload.stop()  # a busy machine must not change the responses
         await local.start(tasks)
         try:
             yield Registry(machine, local, settings.local_http, server)

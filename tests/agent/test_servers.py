@@ -229,7 +229,7 @@ async def test_another_join_counts_once_one_of_its_servers_answers(server):
 
 async def test_a_client_tries_every_address_of_a_name(server, names):
     found = await server("a", host="127.0.0.3")
-    names["servers.test"] = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
+    names["servers.test"] = ["127.0.0.5", "127.0.0.4", "127.0.0.3"]  # other tests use 127.0.0.1
     async with RegistryClient([found.url.replace("127.0.0.3", "servers.test")]) as client:
         assert (await client.request("GET", IDENTITY_PATH)).json()["id"] == "a"
 

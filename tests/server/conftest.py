@@ -101,6 +101,7 @@ async def running(clock: Clock, **given: Any) -> AsyncIterator[Running]:
     async with asyncio.TaskGroup() as tasks:
         await server.start(tasks)
         server.overload.stop()  # a busy machine must not change the responses
+        server.overload.stop()  # a busy machine must not change the responses
         await replica.start()
         connector = aiohttp.TCPConnector(limit=0)
         async with aiohttp.ClientSession(connector=connector) as http:

@@ -156,7 +156,7 @@ class ChaosLeader:
             self._seen.hear(node.name, node.chaos)
             if node.chaos is not None and node.chaos.killed:
                 self._note_kills(node.chaos.killed)
-            if self._runs and (found := self._orders(node.name, now_s)):
+            if found := self._orders(node.name, now_s):
                 orders[node.name] = found
         return msgspec.structs.replace(response, orders=orders) if orders else response
 
