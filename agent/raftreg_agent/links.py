@@ -132,6 +132,8 @@ class Links:
     Attributes:
         pacer: Decides when to dial.
         on_change: Called when a link was opened or lost.
+        is_current: Returns whether a linked server shows that it hears the leader. In a large fleet
+            a request then dials no other server: a slow cluster must not get more handshakes.
         dials_total: Number of dials.
     """
 
@@ -140,6 +142,7 @@ class Links:
     ) -> None:
         self.pacer = DialPacer(rng)
         self.on_change: Callable[[], None] = lambda: None
+        self.is_current: Callable[[], bool] = lambda: False
         self.dials_total = 0
         self._tls = tls
         self._clock = clock
@@ -165,10 +168,11 @@ class Links:
 
     async def open(self, url: str, factory: Factory) -> asyncio.Protocol | None:
         """Open a stream to a server; see `Tunnel.open`."""
-        now_s = self._clock.monotonic()
-        if self._tasks is None or now_s < self._without_link_until_s.get(url, now_s):
+        if self._is_plain(url):
             return None
-        dial = None if url in self else self._dial_if_allowed(url, now_s)
+        if not (self.pacer.spread_s and self._open and self.is_current()):
+            self.dial(url)
+        dial = self._dials.get(url)
         if url not in self._open:
             if dial is None:
                 raise ConnectionRefusedError("not tried yet: connections to servers are paced")
@@ -181,6 +185,18 @@ class Links:
         known.look(now_s := self._clock.monotonic())
         known.asked_s, known.used_s = min(known.asked_s, now_s), now_s
         return await known.link.open(factory)
+
+    def dial(self, url: str) -> None:
+        """Begin to dial a server, unless it needs no dial, or the pacer lets it wait."""
+        if url in self or url in self._dials or self._is_plain(url):
+            return
+        now_s = self._clock.monotonic()
+        if self.pacer.allows(now_s, is_served=self._is_served(now_s)):
+            assert self._tasks is not None
+            self.dials_total += 1
+            self.pacer.began(url, now_s)
+            dial = self._dials[url] = self._tasks.create_task(self._try_dial(url), name="link")
+            dial.add_done_callback(lambda _: self._dialled(url))
 
     def failed(self, url: str) -> None:
         """Ask a server for a link again: it may restart with another version. See `Tunnel`."""
@@ -213,15 +229,9 @@ class Links:
             known.link.transport.abort()
         await asyncio.gather(asyncio.sleep(0), *dials, return_exceptions=True)
 
-    def _dial_if_allowed(self, url: str, now_s: float) -> asyncio.Task[Exception | None] | None:
-        """Return the dial to a server, which may be under way; None if it has to wait."""
-        if url not in self._dials and self.pacer.allows(now_s, is_served=self._is_served(now_s)):
-            assert self._tasks is not None
-            self.dials_total += 1
-            self.pacer.began(url, now_s)
-            dial = self._dials[url] = self._tasks.create_task(self._try_dial(url), name="link")
-            dial.add_done_callback(lambda _: self._dialled(url))
-        return self._dials.get(url)
+    def _is_plain(self, url: str) -> bool:
+        until_s = self._without_link_until_s.get(url, -math.inf)
+        return self._tasks is None or self._clock.monotonic() < until_s
 
     def _is_served(self, now_s: float) -> bool:
         for known in self._open.values():

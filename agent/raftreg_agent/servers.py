@@ -45,6 +45,8 @@ LOOK_EVERY_S: Final = 0.5
 ASK_S: Final = 2.0
 #: Mean time between two attempts to return to the first member.
 RETURN_EVERY_S: Final = 300.0
+#: A view of this age has missed no beat. A lease of 3 s still has time for a third server then.
+CURRENT_S: Final = 1.75
 #: Links that stay open when they are idle: the one in use, and one in reserve.
 LINKS_KEPT: Final = 2
 #: Waits between searches without contact, and between questions to servers that have not answered.
@@ -145,7 +147,7 @@ class ServerFinder:
         self._view = view
         self._links = links
         self._links_changed = False
-        links.on_change = self._follow_links
+        links.on_change, links.is_current = self._follow_links, self._is_current
         self._in_contact = in_contact
         self._tls = tls
         self._path = None if data_dir is None else data_dir / FILE_NAME
@@ -265,6 +267,10 @@ class ServerFinder:
             self._links.pacer.spread_s = spread_s(hosts)
         self._links.tend(self.urls[:LINKS_KEPT])
 
+    def _is_current(self) -> bool:
+        age_s = self._view.age_s
+        return age_s is not None and age_s < CURRENT_S and self._view.address in self._links
+
     def _follow_links(self) -> None:
         self._links_changed = True
         self._apply()
@@ -380,6 +386,7 @@ class ServerFinder:
 
     async def _ask(self, url: str) -> Identity | None:
         """Return the server at a URL; None if nothing answers, or an agent, or an older version."""
+        self._links.dial(url)
         try:
             async with RegistryClient(
                 [url], token="", tls=self._tls, tunnel=self._links, clock=self._clock, rng=self._rng

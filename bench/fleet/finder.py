@@ -94,10 +94,7 @@ class RestingFinder(ServerFinder):
         return [seed]  # it is an IP address
 
     async def _ask(self, url: str) -> Identity | None:
-        links = self._links
-        may_dial = links.pacer.allows(CLOCK.monotonic(), is_served=self._in_contact())
-        if links.count and url not in links and not may_dial:
-            return None  # the request would fail at once
+        self._links.dial(url)
         try:
             async with self.client_of(url) as client:
                 response = await client.request("GET", IDENTITY_PATH, deadline_s=ASK_S, repeat_s=0)

@@ -26,7 +26,7 @@ from bench.failure import BenchFailure
 #: Put this before a command to give its process one core.
 ONE_CORE: Final = ("env", "BENCH_ONE_CORE=1")
 #: The clock slows down while the main thread of a process runs or waits for a core this much.
-BUSY_SHARE: Final = 0.8
+BUSY_SHARE: Final = 0.85
 SPEED_MIN: Final = 0.02
 _STEP_S: Final = 0.02
 _STEPS_PER_LISTING: Final = 10
@@ -42,7 +42,7 @@ def why_unavailable() -> str:
 
 def next_speed(speed: float, busy_share: float) -> float:
     """Return the speed for the next step, after one in which the busiest process had this share."""
-    return max(speed * 0.75, SPEED_MIN) if busy_share > BUSY_SHARE else min(speed * 1.05, 1.0)
+    return max(speed * 0.65, SPEED_MIN) if busy_share > BUSY_SHARE else min(speed * 1.25, 1.0)
 
 
 class SlowClock:

@@ -212,3 +212,19 @@ def test_an_agent_of_a_large_fleet_waits_for_one_server_before_it_dials_the_next
     assert pacer.allows(50.0, is_served=False)
     pacer.ended("a")  # it has failed
     assert pacer.allows(1.0, is_served=True)
+
+
+@pytest.mark.usefixtures("patient")
+async def test_in_a_large_fleet_no_request_dials_while_the_view_is_current():
+    async with (
+        registry() as one,
+        registry() as other,
+        linked(one.address) as (client, links, _),
+    ):
+        await client.request("GET", LEADER)
+        links.pacer.spread_s, links.is_current = 50, lambda: True
+        url = f"http://{other.address}"
+        with pytest.raises(ConnectionRefusedError, match="paced"):
+            await links.open(url, asyncio.Protocol)
+        links.is_current = lambda: False
+        assert await links.open(url, asyncio.Protocol) is not None

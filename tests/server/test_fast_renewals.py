@@ -12,6 +12,8 @@ from raftreg.core.access.commands import AclTokenDelete
 from raftreg.core.access.records import Mode
 from raftreg.errors import NoLeader
 from raftreg.http.overload import SIGN_S
+from raftreg.server.api.renew import CONFIRMED_S
+from raftreg.server.expiry import renewals
 from tests.http.fastpath_server import comparable, serving
 from tests.server.access_rig import MANAGEMENT, put_token, token, turn_on
 from tests.support.waiting import eventually
@@ -125,6 +127,30 @@ async def test_a_server_that_lags_renews_only_by_confirmed_tables():
         replica.read_index = learns_of_deletion
         answer, is_fast = await ask(server, request(RENEW, renewal("a"), "gone"))
         assert (answer.endswith(b"ACL not found"), is_fast) == (True, True)
+
+
+async def test_a_busy_server_renews_by_tables_that_were_confirmed_lately(monkeypatch):
+    monkeypatch.setattr(renewals, "BUSY_PER_S", 0)
+    async with with_hosts(Mode.ENFORCE) as (server, secret):
+        context = server.server._context
+        server.server.authorizer.lags = lambda: True
+        await ask(server, request(RENEW, renewal("a"), secret))
+        rounds, read_index = [], context.replica.read_index
+
+        async def counted(*args):
+            rounds.append(args)
+            return await read_index(*args)
+
+        async def rounds_of_a_renewal():
+            rounds.clear()
+            answer, _ = await ask(server, request(RENEW, renewal("a"), secret))
+            assert answer.startswith(b"HTTP/1.1 200")
+            return len(rounds)
+
+        context.replica.read_index = counted
+        assert await rounds_of_a_renewal() == 1  # that of the leader for the lease
+        server.clock.advance(CONFIRMED_S)
+        assert await rounds_of_a_renewal() == 2
 
 
 async def test_request_ids_share_a_cached_block_and_still_find_repeated_writes():

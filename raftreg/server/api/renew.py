@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from functools import partial
 from typing import Any, Final
 
@@ -24,6 +25,9 @@ from raftreg.server.expiry.renewals import BATCH_MAX, NodeRenewal, Renewal, Rene
 
 PATH: Final = "/v1/internal/renew"
 MSGPACK: Final = "application/msgpack"
+#: A follower with many renewals decides by tables of access control that were confirmed this long
+#: ago. A confirmation for each would double their delay when the servers are busy.
+CONFIRMED_S: Final = 2.0
 
 # Attributes of an enum are slow in Python 3.11.
 _NODE: Final = Resource.NODE
@@ -61,14 +65,16 @@ class RenewRoute:
     Args:
         shared: Parts that all requests of the fast path share.
         context: The parts of the server.
-        gate: Confirms the tables of access control, which a follower needs for each renewal. It
+        gate: Confirms the tables of access control, which a follower needs for renewals. It
             should be paced: each confirmation costs a round of Raft messages.
     """
 
-    __slots__ = ("_body_bytes_max", "_context", "_gate", "_shared")
+    __slots__ = ("_body_bytes_max", "_confirmed_s", "_context", "_gate", "_joined_s", "_shared")
 
     def __init__(self, shared: ReadContext, context: Context, gate: ReadGate) -> None:
         self._gate = gate
+        #: Start of the last renewal that has asked for a confirmation, and of one that got it.
+        self._joined_s = self._confirmed_s = -math.inf
         self._shared = shared
         self._context = context
         self._body_bytes_max = context.settings.http.body_bytes_max
@@ -83,15 +89,28 @@ class RenewRoute:
         if access is None or caller.fields.is_msgpack or len(caller.body) > self._body_bytes_max:
             return False
         authorizer = self._context.authorizer
-        if access is not UNCHECKED and authorizer.lags() and authorizer.mode is Mode.ENFORCE:
+        if (
+            access is not UNCHECKED
+            and not self._is_confirmed(caller.began_s)
+            and authorizer.lags()
+            and authorizer.mode is Mode.ENFORCE
+        ):
+            self._joined_s = caller.began_s
             self._gate.join(self, caller)  # see `Authorizer.catch_up`
         else:
             self._submit(caller, access)
         return True
 
+    def _is_confirmed(self, now_s: float) -> bool:
+        """Return whether a renewal needs no confirmation. Some get one early, for the others."""
+        is_recent = now_s - self._confirmed_s < CONFIRMED_S
+        is_due = now_s - self._joined_s >= CONFIRMED_S / 4
+        return is_recent and not is_due and self._context.renewals.is_busy
+
     def confirmed(self, caller: Caller, error: RaftregError | None) -> None:
         """Go on with up-to-date tables of access control; see `Confirmed.confirmed`."""
         if error is None:
+            self._confirmed_s = caller.began_s
             self._submit(caller, None)
         else:
             self._refuse(caller, error)

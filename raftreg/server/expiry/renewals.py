@@ -117,6 +117,9 @@ class RenewalQueue:
         leader: Sends the requests.
         overload: Signs of this server, which the leader learns with each batch.
         server: Name of this server.
+
+    Attributes:
+        is_busy: More than `BUSY_PER_S` hosts have renewed here in a second, as of the last batch.
     """
 
     def __init__(self, leader: LeaderChannel, overload: OverloadSigns, server: str) -> None:
@@ -129,6 +132,7 @@ class RenewalQueue:
         #: Renewals of nodes that were sent since a time of the loop, at most a second ago.
         self._sent, self._sent_since_s = 0, float("-inf")
         self._busy_until_s = float("-inf")
+        self.is_busy = False
 
     def submit(self, renewal: Renewal, done: Done) -> None:
         """Renew leases, without a task or a future.
@@ -179,7 +183,8 @@ class RenewalQueue:
                 tasks.create_task(self._answer(overdue, NoLeader()), name="overdue renewals")
             sending = tasks.create_task(self._send(batch), name="renewals")
             sending.add_done_callback(lambda _: slots.release())
-            if self._is_busy(batch, now_s) and self._waiting_count < BATCH_MAX:
+            self._count(batch, now_s)
+            if self.is_busy and self._waiting_count < BATCH_MAX:
                 await asyncio.sleep(BATCH_EVERY_S)
 
     def _add(self, waiting: _Waiting) -> None:
@@ -203,8 +208,8 @@ class RenewalQueue:
                 count += size
         return batch, overdue
 
-    def _is_busy(self, batch: list[_Waiting], now_s: float) -> bool:
-        """Count a batch, and return whether more than `BUSY_PER_S` hosts renew here.
+    def _count(self, batch: list[_Waiting], now_s: float) -> None:
+        """Count a batch, and set `is_busy`.
 
         Sessions don't count: one client that renews in a loop must not be slowed down.
         """
@@ -213,7 +218,7 @@ class RenewalQueue:
         self._sent += sum(len(renewal.nodes) for renewal, _, _ in batch)
         if self._sent > BUSY_PER_S:
             self._busy_until_s = self._sent_since_s + 2.0
-        return now_s < self._busy_until_s
+        self.is_busy = now_s < self._busy_until_s
 
     async def _send(self, batch: list[_Waiting]) -> None:
         """Send a batch, and pass the response or the error to all that wait for it."""
