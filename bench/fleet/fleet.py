@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import os
 import resource
 import sys
 from collections import Counter
@@ -32,6 +33,7 @@ WHOLE_S_MAX: Final = 300.0
 #: Files that a worker has for each agent: a link to each server, and one to spare.
 _FILES: Final = 4
 _FILES_WITHOUT_LINKS: Final = 10
+_AGENTS_PER_WORKER_MIN: Final = 500
 _LOOK_S: Final = 0.1
 _LINE_BYTES_MAX: Final = 1 << 24
 
@@ -51,10 +53,11 @@ class Shape(msgspec.Struct, frozen=True):
 
     @property
     def workers(self) -> int:
-        """Number of worker processes that the limit of open files demands."""
+        """Number of worker processes: enough for the limit of open files, and for the cores."""
         with_links = self.agents - self.without_links if self.servers is None else 0
         files = with_links * _FILES + (self.agents - with_links) * _FILES_WITHOUT_LINKS
-        return math.ceil(files / resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+        for_cores = min(os.cpu_count() or 1, self.agents // _AGENTS_PER_WORKER_MIN)
+        return max(math.ceil(files / resource.getrlimit(resource.RLIMIT_NOFILE)[0]), for_cores)
 
 
 class Fleet:
