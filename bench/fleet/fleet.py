@@ -30,9 +30,9 @@ from raftreg_cli.supervise import die_with_parent
 
 #: Longest wait for a fleet to become whole.
 WHOLE_S_MAX: Final = 300.0
-#: Files that a worker has for each agent: a link to each server, and one to spare.
-_FILES: Final = 4
-_FILES_WITHOUT_LINKS: Final = 10
+#: Files of a worker for each agent: a link to each server, its copy in a cut, one to spare.
+_FILES: Final = 7
+_FILES_WITHOUT_LINKS: Final = 16
 _AGENTS_PER_WORKER_MIN: Final = 500
 _LOOK_S: Final = 0.1
 _LINE_BYTES_MAX: Final = 1 << 24
