@@ -19,6 +19,7 @@ from bench.scenarios.fleet import summary
 from raftreg.clock import SystemClock
 from raftreg.core.delta import CatalogDelta
 from raftreg.schema.view_frames import deltas_frame, frame, reset_frame
+from tests.support.tools import missing
 
 HEAD = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
@@ -70,8 +71,9 @@ async def test_a_copy_that_is_not_complete_is_not_resumed() -> None:
     assert feed.index == 9
 
 
-@pytest.mark.skipif(bool(why_unavailable()), reason=why_unavailable())
 def test_a_process_with_one_core_uses_no_more_cpu_time_than_passes_on_the_slow_clock() -> None:
+    if reason := why_unavailable():
+        missing(f"a slow clock: {reason}")
     burn = (
         "import time; began, used = time.monotonic(), time.process_time()\n"
         "while time.process_time() - used < 0.1: time.monotonic()\n"
