@@ -37,7 +37,7 @@ SERVED_S: Final = 1.5
 WITHOUT_LINK_S: Final = 60.0
 #: A link that the agent does not keep is closed after this time without a stream.
 UNUSED_S: Final = 45.0
-#: Up to this number of hosts, agents dial whenever they like.
+#: Above this number of hosts, agents spread their dials and other requests over time.
 SMALL_FLEET: Final = 500
 #: Dials that a large fleet makes in a second, apart from those of agents that are not served.
 DIALS_PER_S: Final = 200

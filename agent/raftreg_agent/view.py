@@ -32,6 +32,7 @@ from raftreg.errors import ConnectionLost, RaftregError
 from raftreg.http.reads.watch import WatchHub
 from raftreg.schema.servers import ListedServer
 from raftreg.schema.view_frames import DECIDES, acl_rows
+from raftreg_agent.links import SMALL_FLEET
 from raftreg_agent.tokens import lacks_permission
 
 VIEW_PATH = "/v1/internal/view"
@@ -49,9 +50,8 @@ RESTORED_AFTER_S = 1.0
 #: behind, the registry was restored from an older snapshot, and the view follows.
 BEHIND_MAX_S = 10.0
 BACKOFF = Backoff(first_s=0.05, max_s=1.0)
-#: Above this number of hosts, agents spread their requests for streams, and their probes.
-SMALL_FLEET = 500
-#: Rates of these requests, if all agents of a fleet had a reason at the same time.
+#: Rates of requests for streams and of probes in a large fleet,
+#: if all agents of a fleet had a reason at the same time.
 OPENS_PER_S = 5000
 PROBES_PER_S = 1000
 #: After frames of this size the view pauses. The pause is long enough for several turns of the

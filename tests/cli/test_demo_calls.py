@@ -6,7 +6,7 @@ from raftreg_cli.demo.calls import errors_text
 
 
 def test_equal_errors_share_a_line() -> None:
-    """It has their count, and when the first and the last one happened."""
+    """The text has the number of errors, and the times of the first and the last one."""
     failures = [(1.0, "refused"), (2.0, "breaker open"), (2.5, "breaker open")]
     assert errors_text(failures, 10.0).split("\n") == [
         "",

@@ -420,7 +420,7 @@ class Leases:
                 await self._propose(command, term)
                 return True
             except UnknownOutcome:
-                # It may still commit: if we stopped here, a renewal could be confirmed first.
+                # The expiry may still commit. Until its outcome is known, no renewal is confirmed.
                 continue
             except RaftregError as error:
                 _log.warning("expiry_not_applied", lease=key, reason=error.message)

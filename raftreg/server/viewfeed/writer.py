@@ -1,8 +1,8 @@
 """One writer for the streams of all views.
 
-It goes round the streams, and visits each one after a change, and at least every `BEAT_S`. A few
-streams get each change at once. With thousands, the budget makes a round last up to a second, and a
-stream gets all changes since its last visit in one write.
+The writer goes round the streams, and visits each one after a change, and at least every `BEAT_S`.
+A few streams get each change at once. With thousands, the budget makes a round last up to a second,
+and a stream gets all changes since its last visit in one write.
 """
 
 from __future__ import annotations
