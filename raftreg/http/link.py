@@ -25,7 +25,7 @@ import errno
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, Final, cast
+from typing import Any, Final, Protocol, cast
 
 PATH: Final = "/v1/internal/link"
 PROTOCOL: Final = "raftreg-link/1"
@@ -51,6 +51,18 @@ _HEAD_BYTES: Final = HEAD.size
 Factory = Callable[[], asyncio.Protocol]
 
 
+class Turns(Protocol):
+    """Decides when links process the frames that they have received."""
+
+    def is_open(self) -> bool:
+        """Return whether a link may do so now."""
+        ...
+
+    def add(self, resume: Callable[[], None]) -> None:
+        """Call a function in a later turn of the loop."""
+        ...
+
+
 def upgrade_request(authority: str) -> bytes:
     """Return the request that asks the server at "host:port" for a link."""
     return f"GET {PATH} HTTP/1.1\r\nHost: {authority}\r\n".encode() + UPGRADE_FIELDS + b"\r\n"
@@ -70,6 +82,7 @@ class Link(asyncio.Protocol):
         transport: The upgraded connection. This protocol replaces the one that it has.
         on_closed: Called when the connection is closed.
         accept: On a server, returns the protocol of a new stream, or None to refuse it.
+        turns: On a server, shares the time between all links.
 
     Attributes:
         streams: The open streams by id.
@@ -83,6 +96,7 @@ class Link(asyncio.Protocol):
         "_last_id",
         "_on_closed",
         "_paused",
+        "_turns",
         "_waiting",
         "_yielding",
         "received_total",
@@ -95,12 +109,14 @@ class Link(asyncio.Protocol):
         transport: asyncio.Transport,
         on_closed: Callable[[Link], None],
         accept: Callable[[Link], asyncio.Protocol | None] | None = None,
+        turns: Turns | None = None,
     ) -> None:
         self.transport = transport
         self.streams: dict[int, LinkStream] = {}
         self.received_total = 0
         self._on_closed = on_closed
         self._accept = accept
+        self._turns = turns
         self._asked: dict[int, tuple[Factory, asyncio.Future[asyncio.Protocol]]] = {}
         self._last_id = 0
         self._input = b""
@@ -185,7 +201,9 @@ class Link(asyncio.Protocol):
         self.received_total += 1
         if self._input:
             data = self._input + data
-        start, size, left = 0, len(data), 0 if self._yielding else FRAMES_PER_TURN_MAX
+        turns = self._turns
+        may_work = not self._yielding and (turns is None or turns.is_open())
+        start, size, left = 0, len(data), FRAMES_PER_TURN_MAX if may_work else 0
         while left and size - start >= _HEAD_BYTES:
             kind, stream_id, length = HEAD.unpack_from(data, start)
             end = start + _HEAD_BYTES + length
@@ -200,7 +218,7 @@ class Link(asyncio.Protocol):
         if not left and not self._yielding and not self.transport.is_closing():
             self._yielding = True
             self.transport.pause_reading()
-            asyncio.get_running_loop().call_soon(self._resume)
+            (asyncio.get_running_loop().call_soon if turns is None else turns.add)(self._resume)
 
     def _resume(self) -> None:
         self._yielding = False

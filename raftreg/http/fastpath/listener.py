@@ -29,7 +29,7 @@ from raftreg.http.fastpath.connection import Connection
 from raftreg.http.fastpath.handshakes import HandshakeQueue
 from raftreg.http.fastpath.https import HttpsConnection
 from raftreg.http.fastpath.limits import ConnectionLimits, RefusedConnection, last_response
-from raftreg.http.fastpath.links import AcceptedLinks
+from raftreg.http.fastpath.links import AcceptedLinks, LinkTurns
 from raftreg.http.fastpath.router import FastRouter, HeaderCache
 from raftreg.http.fastpath.unix_socket import open_unix_socket, remove_unix_socket
 from raftreg.http.middleware import RequestMeter
@@ -156,7 +156,8 @@ class HttpListener:
         self._limits, self._stream_limits = limits(), limits(streams=True)
         self._overload = OverloadSigns(now) if admission is None else admission.signs
         self._handshake_queue = HandshakeQueue(now, self._overload)
-        self.links = AcceptedLinks(self._new_stream, self._limits.release)
+        turns = LinkTurns(now, self._overload)
+        self.links = AcceptedLinks(self._new_stream, self._limits.release, turns)
         #: One cache for each kind of connection, since the accepted hosts differ.
         self._heads = {
             kind: HeaderCache(partial(self._accepts_host, kind=kind)) for kind in ConnectionKind
