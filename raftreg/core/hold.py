@@ -7,7 +7,7 @@ know what its predecessor saw.
 | situation | a lease ends |
 |---|---|
 | no mass silence | on time |
-| mass silence of up to half the fleet | `SHORT_S` late |
+| mass silence of up to half the fleet, or a large fleet's server is overloaded | `SHORT_S` late |
 | of more than half, or a server is not well, or silent hosts return | `LONG_S` late, and paced |
 
 Each delay outlasts its reason by `AFTER_S`. A server that is not well and hosts that return also
@@ -24,6 +24,8 @@ from typing import Final
 
 import msgspec
 
+#: Above this number of hosts, the agents together can overload the servers.
+SMALL_FLEET: Final = 500
 MASS_HOSTS: Final = 10
 MASS_SHARE: Final = 0.15
 SHORT_S: Final = 3.0
@@ -82,9 +84,8 @@ class Hold:
         """Set the delay. Call it several times in half a lease, and after any pause."""
         if census.is_mass_silence:
             self._mass_s = now_s
-        elif not (self.delay_s and census.silent):
-            self._end()
-            return
+        elif not census.silent:
+            self._mass_s = self._long_s = -math.inf
         self._returned += census.returned
         if now_s - self._mass_s < LONG_S and (reason := self._long_reason(census)):
             self._long_s, self._returned, self.reason = now_s, 0, reason
@@ -92,6 +93,8 @@ class Hold:
             self.delay_s = LONG_S
         elif now_s - self._mass_s < AFTER_S:
             self.delay_s, self.reason = SHORT_S, "many hosts are silent"
+        elif census.overload and census.hosts > SMALL_FLEET and (census.silent or self.delay_s):
+            self.delay_s, self.reason = SHORT_S, census.overload
         else:
             self._end()
             return

@@ -60,7 +60,10 @@ class Fleet:
     ("census", "delay_s"),
     [
         (Census(hosts=1_000, silent=149), 0),
-        (Census(hosts=1_000, silent=149, overload=LATE, returned=100), 0),
+        (Census(hosts=500, silent=74, overload=LATE, returned=50), 0),
+        (Census(hosts=1_000, silent=0, overload=LATE), 0),
+        (Census(hosts=1_000, silent=1, overload=LATE), SHORT_S),
+        (Census(hosts=1_000, silent=149, overload=LATE, returned=100), SHORT_S),
         (Census(hosts=9, silent=9, overload=LATE, new_leader=True), 0),
         (Census(hosts=1_000, silent=150), SHORT_S),
         (Census(hosts=20, silent=10), SHORT_S),
@@ -84,6 +87,15 @@ def test_a_host_or_a_rack_expires_on_time_and_a_zone_soon(dead: int, after_s: fl
     fleet = Fleet(200)
     fleet.run(10, range(dead, 200))
     assert fleet.expired_s == dict.fromkeys(range(dead), after_s)
+    assert not fleet.hold.delay_s
+
+
+def test_overload_in_a_large_fleet_spares_a_late_host_and_hides_no_dead_one() -> None:
+    fleet = Fleet(1_000)
+    fleet.run(TTL_S + 2, range(2, 1_000), LATE)
+    fleet.run(10, range(1, 1_000), LATE)
+    assert fleet.expired_s == {0: TTL_S + SHORT_S}
+    fleet.run(STEP_S, range(1_000))
     assert not fleet.hold.delay_s
 
 
