@@ -1,12 +1,15 @@
-"""Pings and coordinates of agents on the fast path. An overloaded server refuses them.
+"""Pings, coordinates and questions for the server's identity on the fast path.
 
-They can wait, and a round trip that is measured then says nothing about the network.
+An overloaded server refuses the first two: they can wait, and a round trip that is measured then
+says nothing about the network.
 """
 
 from __future__ import annotations
 
 import re
 from typing import Final
+
+import msgspec
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.vivaldi import origin
@@ -17,7 +20,9 @@ from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
 from raftreg.http.overload import Overloaded
 from raftreg.schema.coordinate_json import PingJson, coord_json
 from raftreg.schema.json import dumps
+from raftreg.schema.servers import IDENTITY_PATH, Identity
 from raftreg.server.api.base import Context
+from raftreg.server.server_list import knows_leader
 
 PING_PATH: Final = "/v1/internal/ping"
 UPDATE_PATH: Final = "/v1/coordinate/update"
@@ -40,7 +45,11 @@ def ping_endpoints(shared: ReadContext, context: Context) -> tuple[FastEndpoint,
     def update(rest: str, text: str) -> FastRoute | None:
         return None if rest or text else _Update(shared, context)
 
+    def identity(rest: str, text: str) -> FastRoute | None:
+        return None if rest or text else _Identity(shared, context)
+
     return (
+        FastEndpoint(b"GET", IDENTITY_PATH.encode("ascii"), identity),
         FastEndpoint(b"GET", PING_PATH.encode("ascii"), ping),
         FastEndpoint(b"PUT", UPDATE_PATH.encode("ascii"), update),
     )
@@ -56,6 +65,29 @@ def ping_body(context: Context, client: str, *, sees_client: bool) -> bytes:
         "Known": sees_client and client in table.rows,
     }
     return dumps(body)
+
+
+def identity_body(context: Context) -> bytes:
+    """Return this server's id, and whether it knows a leader."""
+    status = context.replica.status()
+    return msgspec.json.encode(Identity(status.id, knows_leader(status)))
+
+
+class _Identity:
+    """GET /v1/internal/identity."""
+
+    __slots__ = ("_context", "_shared")
+
+    def __init__(self, shared: ReadContext, context: Context) -> None:
+        self._shared = shared
+        self._context = context
+
+    def serve(self, caller: Caller) -> bool:
+        """Answer now. Return False to leave the request to aiohttp."""
+        if self._shared.authorizer.find(caller.token) is None:
+            return False
+        send_json(self._shared, IDENTITY_PATH, "GET", caller, identity_body(self._context))
+        return True
 
 
 class _Ping:

@@ -81,6 +81,7 @@ async def _answers(mode, *, fast_path, lags):
             request(RENEW, b"", secret),
             request("GET /v1/internal/ping?node=a", b"", secret),
             request("GET /v1/internal/ping"),
+            request("GET /v1/internal/identity"),
         ]
         packed = "Content-Type: application/msgpack"
         others = [

@@ -32,11 +32,11 @@ from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import Node
 from raftreg.schema.json import dumps
 from raftreg.schema.node_sync import NodeSyncReply, NodeSyncRequest
-from raftreg.schema.servers import IDENTITY_PATH, Identity
+from raftreg.schema.servers import IDENTITY_PATH
 from raftreg.schema.view_frames import DECIDES
 from raftreg.server.api.base import Context, Endpoints, read_body
 from raftreg.server.api.renew import MSGPACK
-from raftreg.server.server_list import knows_leader
+from raftreg.server.fastpath_pings import identity_body
 from raftreg.server.sync_permissions import FindDenial, permitted
 from raftreg.server.viewfeed.pieces import Coding
 from raftreg.server.viewfeed.stream import ViewStream
@@ -167,8 +167,7 @@ class Internal(Endpoints):
     async def identity(self, request: web.Request) -> Reply:
         """Tell an agent which server it has found, before it sends a token there."""
         del request
-        status = self._context.replica.status()
-        return Reply(msgspec.json.encode(Identity(status.id, knows_leader(status))))
+        return Reply(identity_body(self._context))
 
     def _require_agent(self, request: web.Request) -> str:
         """Check that the caller may write its node, and return the name of the node.

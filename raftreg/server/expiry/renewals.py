@@ -26,7 +26,7 @@ WAITING_MAX = 50_000
 RESPONSE_TIMEOUT_S = 2.0  #: less than an agent waits, so that it gets the leader's error
 REQUESTS_MAX = 4
 BUSY_PER_S = 100  #: renewals of nodes above which batches are paced
-BATCH_EVERY_S = 0.05
+BATCH_EVERY_S = 0.1
 CALLBACKS_PER_TURN = 200
 ADDRESS_CHARS_MAX = 1024
 
