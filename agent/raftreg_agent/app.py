@@ -133,6 +133,7 @@ class AgentApp:
             clock=clock,
             rng=rng,
         )
+        self.local.lease.is_in_large_fleet = lambda: self.links.is_in_large_fleet
         self.local.servers = lambda: self.servers.ping_targets
         self.proxy_configs = ProxyConfigService(
             self.local,

@@ -28,12 +28,12 @@ from raftreg.client.http import Tunnel
 from raftreg.client.tls import ClientTls
 from raftreg.clock import Clock
 from raftreg.core.catalog import Catalog
+from raftreg.core.hold import SMALL_FLEET
 from raftreg.core.vivaldi import Position
 from raftreg.errors import RaftregError
 from raftreg.model import SERVER_SERVICE, Coordinate
 from raftreg.schema.coordinate_json import coord_json
 from raftreg.schema.servers import HTTP_META
-from raftreg_agent.links import SMALL_FLEET
 
 PING_PATH = "/v1/internal/ping"
 UPDATE_PATH = "/v1/coordinate/update"

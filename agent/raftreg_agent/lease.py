@@ -62,16 +62,23 @@ class RenewalPace:
 
     Args:
         renew_s: Seconds from the start of a renewal to the start of the next one.
+        attempt_s: Usual time limit for one server.
         rng: Source of jitter.
+
+    Attributes:
+        is_slow: A renewal has failed, and none has taken less than `attempt_s` since.
     """
 
-    def __init__(self, renew_s: float, rng: Random) -> None:
+    def __init__(self, renew_s: float, attempt_s: float, rng: Random) -> None:
+        self.is_slow = False
         self._renew_s = renew_s
+        self._attempt_s = attempt_s
         self._rng = rng
         self._in_phase = True
 
     def pause_s(self, spent_s: float, *, failed: bool) -> float:
         """Return the seconds to wait after a renewal that took `spent_s`."""
+        self.is_slow = failed or (self.is_slow and spent_s >= self._attempt_s)
         pause_s = self._renew_s - spent_s
         if failed or pause_s <= 0:
             self._in_phase = True
@@ -99,6 +106,7 @@ class LeaseKeeper:
         admission: Decides if this host may register.
         renewed_at_s: Monotonic time of the last renewal; None before the first.
         chaos: Gets the orders that come with responses.
+        is_in_large_fleet: Returns whether the agents together can overload the servers.
     """
 
     def __init__(  # noqa: PLR0913 - the parts of an agent
@@ -119,11 +127,12 @@ class LeaseKeeper:
         self._host = host
         self._registrar = registrar
         self._clock = clock
-        self._pace = RenewalPace(renew_s, rng)
+        self._pace = RenewalPace(renew_s, ATTEMPT_SHARE * ttl_s, rng)
         self._resumes = False
         self._renew_s = renew_s
         self._ttl_s = ttl_s
         self.chaos: HostChaos | None = None
+        self.is_in_large_fleet: Callable[[], bool] = lambda: False
         self.renewed_at_s: float | None = None
         self._due_revision = 0  # of the ledger, when the lease was last seen to have ended
         self.renewals_total = 0
@@ -275,6 +284,8 @@ class LeaseKeeper:
             # The client tries the next server after `attempt_timeout_s`, so that one server that
             # hangs does not cost the lease.
             deadline_s=0.75 * self._ttl_s,
+            # But a fleet that left slow servers after that time would keep all of them slow.
+            wait_s=self._ttl_s if self._pace.is_slow and self.is_in_large_fleet() else 0.0,
         )
         self._clock_watch.compare(response.headers)
         answer: _Answer = response.json(_Answer)

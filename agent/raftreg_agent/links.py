@@ -22,6 +22,7 @@ import aiohappyeyeballs
 from raftreg.client.http import keepalive_socket
 from raftreg.client.tls import ClientTls
 from raftreg.clock import Clock
+from raftreg.core.hold import SMALL_FLEET
 from raftreg.errors import RaftregError
 from raftreg.http.link import ALIVE, ALIVE_EVERY_S, Factory, Link, upgrade_request
 from raftreg.tls.transport import TlsChannel, TlsTransport
@@ -37,8 +38,6 @@ SERVED_S: Final = 1.5
 WITHOUT_LINK_S: Final = 60.0
 #: A link that the agent does not keep is closed after this time without a stream.
 UNUSED_S: Final = 45.0
-#: Above this number of hosts, agents spread their dials and other requests over time.
-SMALL_FLEET: Final = 500
 #: Dials that a large fleet makes in a second, apart from those of agents that are not served.
 DIALS_PER_S: Final = 200
 SPREAD_MAX_S: Final = 60
@@ -161,6 +160,15 @@ class Links:
         """Number of open links."""
         return len(self._open)
 
+    @property
+    def is_in_large_fleet(self) -> bool:
+        """True above `SMALL_FLEET` hosts. After a restart this is known before the view is."""
+        return self.pacer.spread_s > 0
+
+    def is_open(self, url: str) -> bool:
+        """Return whether there is a link to a server, even a stalled one."""
+        return url in self._open
+
     def __contains__(self, url: str) -> bool:
         """Return whether there is a link to a server that is not stalled."""
         known = self._open.get(url)
@@ -170,7 +178,7 @@ class Links:
         """Open a stream to a server; see `Tunnel.open`."""
         if self._is_plain(url):
             return None
-        if not (self.pacer.spread_s and self._open and self.is_current()):
+        if not (self.is_in_large_fleet and self._open and self.is_current()):
             self.dial(url)
         dial = self._dials.get(url)
         if url not in self._open:

@@ -6,7 +6,9 @@ that has got the address, and behind NAT or a load balancer it stays with `join`
 
 The addresses of `join` are used until all listed servers have answered. While the agent has no
 contact with a leader, it asks all servers again, and then every address of the names in `join`.
-Requests therefore wait neither for DNS nor for servers that have left the cluster.
+Requests therefore wait neither for DNS nor for servers that have left the cluster. In a large
+fleet, agents that still have a link to a member spread these questions over time: the servers are
+probably just slow.
 
 Each agent has the members in a random order of its own. It uses the first one, its home, keeps a
 link to a second one in reserve, and returns home within minutes after a failure.
@@ -161,6 +163,7 @@ class ServerFinder:
         self._rounds = 0  # of questions since the last change
         self.due_s = clock.monotonic() + ASK_S  # the requests to `join` get their time first
         self._return_s = self._next_return_s()
+        self._search_s = 0.0  # an agent with a link to a member does not search before this time
         self._lookups: dict[str, asyncio.Future[list[str]]] = {}
 
     @property
@@ -173,7 +176,7 @@ class ServerFinder:
         """URLs of the servers to ping. In a large fleet no link is opened for that."""
         urls = self._known.urls()
         linked = [url for url in urls if url in self._links]
-        return linked if linked and self._links.pacer.spread_s else urls
+        return linked if linked and self._links.is_in_large_fleet else urls
 
     @property
     def knows_any(self) -> bool:
@@ -230,10 +233,12 @@ class ServerFinder:
         """Follow the list and keep the links. Search for servers if there is no contact."""
         in_contact = self._in_contact()
         relinked, self._links_changed = self._links_changed and bool(self._known.members), False
+        if self._was_in_contact and not in_contact:
+            self._postpone_search()
         if self._learn() or relinked or in_contact != self._was_in_contact:
             self._rounds, self.due_s, self._was_in_contact = 0, 0.0, in_contact
         self._tend_links()
-        if self._clock.monotonic() >= self.due_s:
+        if self._clock.monotonic() >= self.due_s and (in_contact or self._may_search()):
             await self._save()
             await self._learn_during(
                 self._confirm(self._to_ask()) if in_contact else self._search()
@@ -244,6 +249,13 @@ class ServerFinder:
         elif in_contact and self._clock.monotonic() >= self._return_s:
             self._return_s = self._next_return_s()
             await self._return_home()
+
+    def _postpone_search(self) -> None:
+        self._search_s = self._clock.monotonic() + self._rng.random() * self._links.pacer.spread_s
+
+    def _may_search(self) -> bool:
+        is_linked = any(self._links.is_open(member.url) for member in self._known.confirmed)
+        return not is_linked or self._clock.monotonic() >= self._search_s
 
     async def _learn_during(self, questions: Coroutine[None, None, object]) -> None:
         """Ask servers. If the list changes meanwhile, save it, and ask its members instead.
@@ -323,6 +335,7 @@ class ServerFinder:
 
     async def _search(self) -> None:
         """Look for a cluster with a leader: among the members, and then behind the seeds."""
+        self._postpone_search()
         if await self._confirm(self._known.members):
             return
         if found := await self._search_seeds(self._reach):

@@ -27,12 +27,12 @@ from raftreg.core.catalog import Catalog
 from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.delta import decode_config, decode_deltas
+from raftreg.core.hold import SMALL_FLEET
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import ConnectionLost, RaftregError
 from raftreg.http.reads.watch import WatchHub
 from raftreg.schema.servers import ListedServer
 from raftreg.schema.view_frames import DECIDES, acl_rows
-from raftreg_agent.links import SMALL_FLEET
 from raftreg_agent.tokens import lacks_permission
 
 VIEW_PATH = "/v1/internal/view"
@@ -54,6 +54,10 @@ BACKOFF = Backoff(first_s=0.05, max_s=1.0)
 #: if all agents of a fleet had a reason at the same time.
 OPENS_PER_S = 5000
 PROBES_PER_S = 1000
+#: The wait before a stream is opened grows with each failure, up to this factor.
+SPREAD_FACTOR_MAX = 4
+#: An attempt that fails this soon has cost no server anything, so the next one follows at once.
+AT_ONCE_S = 0.05
 #: After frames of this size the view pauses. The pause is long enough for several turns of the
 #: event loop, which a renewal needs.
 SLICE_BYTES = 32 * 1024
@@ -200,8 +204,8 @@ class CatalogView:
             try:
                 await self._follow()
             except RaftregError as error:
-                spread_s = self._spread_s(OPENS_PER_S)
                 failures = 0 if self.address else failures + 1
+                spread_s = self._spread_s(OPENS_PER_S) * min(max(failures, 1), SPREAD_FACTOR_MAX)
                 if self.address or failures == 1:
                     log.info("view_disconnected", server=self.address, error=error.message)
                 self.address = ""
@@ -245,7 +249,9 @@ class CatalogView:
             params=params,
             silence_s=SILENCE_S,
             deadline_s=OPEN_DEADLINE_S,
-            repeat_s=0 if self._is_in_large_fleet else None,  # `run` spreads the next attempts
+            # A large fleet waits for a slow server, and `run` spreads the next attempts.
+            attempt_s=SILENCE_S if self._is_in_large_fleet else None,
+            repeat_s=AT_ONCE_S if self._is_in_large_fleet else None,
         ) as stream:
             async for data in stream.frames():
                 try:

@@ -109,6 +109,7 @@ class Agent:
             ttl_s=TTL_S,
             replace_id=None,
         )
+        self._lease.is_in_large_fleet = lambda: network.links.is_in_large_fleet
         self._finder = self._new_finder(join)
         self._renewals.on_change = feeds.on_change = self._finder.wake
         self._coordinates = CoordinateKeeper(

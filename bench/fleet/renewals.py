@@ -122,6 +122,8 @@ class RenewalClient(WireClient):
         if path != RENEW_PATH:
             return await super().request(method, path, **options)
         accepted, self._accepted = self._accepted, None
+        if options["wait_s"]:  # the real code must see how long each renewal takes
+            accepted = None
         if accepted and accepted[0] == options["json"] and await self._repeat(accepted[1].address):
             return msgspec.structs.replace(accepted[1], headers={})  # its date is old
         response = await super().request(method, path, **options)

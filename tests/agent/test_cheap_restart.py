@@ -97,7 +97,7 @@ async def test_a_host_whose_lease_has_ended_returns_without_a_sync(tmp_path: Pat
 @pytest.mark.parametrize(("spent_s", "failed"), [(0.0, True), (2.0, True), (2.0, False)])
 def test_agents_do_not_stay_in_phase(spent_s: float, failed: bool) -> None:
     """Neither after a start nor after an outage, and no pause is longer than usual."""
-    paces = [RenewalPace(1.0, Random(seed)) for seed in range(200)]
+    paces = [RenewalPace(1.0, 0.75, Random(seed)) for seed in range(200)]
     for _ in ("start", "outage"):
         assert {int(10 * pace.pause_s(0.0, failed=False)) for pace in paces} == set(range(10))
         assert {pace.pause_s(0.0, failed=False) for pace in paces} == {1.0}

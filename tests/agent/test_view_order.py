@@ -12,9 +12,10 @@ import pytest
 from raftreg.client.api import RegistryClient
 from raftreg.clock import ManualClock
 from raftreg.core.delta import CatalogDelta, encode_deltas
+from raftreg.core.hold import SMALL_FLEET
 from raftreg.errors import ConnectionLost
 from raftreg.model import Node
-from raftreg_agent.view import BACKOFF, BEHIND_MAX_S, SMALL_FLEET, CatalogView, Frame
+from raftreg_agent.view import AT_ONCE_S, BACKOFF, BEHIND_MAX_S, CatalogView, Frame
 
 
 @pytest.fixture
@@ -92,5 +93,6 @@ async def test_a_large_fleet_spreads_its_requests_for_streams(monkeypatch) -> No
     monkeypatch.setattr("raftreg_agent.view.asyncio", Mock(sleep=sleep))
     with pytest.raises(asyncio.CancelledError):
         await view.run()
-    assert max(call.args[0] for call in sleep.call_args_list) > 2 * BACKOFF.max_s
-    assert client.stream.call_args.kwargs["repeat_s"] == 0
+    waits_s = [call.args[0] for call in sleep.call_args_list]
+    assert waits_s[0] < 2 + BACKOFF.max_s < 6 < max(waits_s) < 8 + BACKOFF.max_s
+    assert client.stream.call_args.kwargs["repeat_s"] == AT_ONCE_S
