@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -26,6 +27,7 @@ _POLICY: Final = {
 }
 #: A host has this lease until its agent renews it.
 _FIRST_LEASE_S: Final = 60.0
+_TURNS: Final = 10  #: a host is renewed at once, and then in one of this many seconds
 
 
 class Enrolment:
@@ -65,10 +67,13 @@ class Enrolment:
 
     async def keep_alive(self) -> None:
         """Renew the leases of the registered hosts until cancelled."""
-        while True:
+        renewed = 0
+        for turn in itertools.count():
+            due = self._nodes[turn % _TURNS : renewed : _TURNS] + self._nodes[renewed:]
+            renewed = len(self._nodes)
             claims = [
                 {"name": node.name, "id": node.id, "address": node.address, "ttl_s": _FIRST_LEASE_S}
-                for node in self._nodes
+                for node in due
             ]
             for first in range(0, len(claims), BATCH_MAX):
                 body = {"nodes": claims[first : first + BATCH_MAX], "sessions": []}

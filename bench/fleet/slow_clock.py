@@ -26,9 +26,10 @@ from bench.failure import BenchFailure
 #: Put this before a command to give its process one core.
 ONE_CORE: Final = ("env", "BENCH_ONE_CORE=1")
 #: The clock slows down while the main thread of a process runs or waits for a core this much.
-BUSY_SHARE: Final = 0.85
+BUSY_SHARE: Final = 0.9
 SPEED_MIN: Final = 0.02
-_STEP_S: Final = 0.02
+#: Time between two settings on the slow clock, and at most in real time.
+_STEP_S, _STEP_S_MAX = 0.02, 0.1
 _STEPS_PER_LISTING: Final = 10
 _VERSION, _FIELDS = struct.Struct("q"), struct.Struct("qqd")
 
@@ -42,7 +43,7 @@ def why_unavailable() -> str:
 
 def next_speed(speed: float, busy_share: float) -> float:
     """Return the speed for the next step, after one in which the busiest process had this share."""
-    return max(speed * 0.65, SPEED_MIN) if busy_share > BUSY_SHARE else min(speed * 1.25, 1.0)
+    return max(speed * 0.75, SPEED_MIN) if busy_share > BUSY_SHARE else min(speed * 1.1, 1.0)
 
 
 class SlowClock:
@@ -101,7 +102,7 @@ class SlowClock:
             pids = _family(pid)
             for _ in range(_STEPS_PER_LISTING):
                 began_ns = time.monotonic_ns()
-                ended.wait(_STEP_S)
+                ended.wait(min(_STEP_S / self._speed, _STEP_S_MAX))
                 busy = {each: _busy_ns(each) for each in pids}
                 busiest_ns = max(ns - before.get(each, ns) for each, ns in busy.items())
                 before = busy

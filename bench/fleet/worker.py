@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 import math
+import os
 import sys
 import time
 from collections import Counter
@@ -27,7 +28,7 @@ from raftreg.client.tls import ClientTls, TlsOptions
 from raftreg_agent.servers import Member
 
 _LOOK_S: Final = 0.05
-_SETTLING: Final = 32  #: agents that open their links at a time, between events
+_SETTLING: Final = 12  #: agents that open their links at a time, between events
 _SLICE: Final = 20  #: agents that are handled in one turn of the loop
 
 _T = TypeVar("_T")
@@ -209,6 +210,7 @@ def drop_logs() -> None:
 def main() -> None:
     """Carry out orders until stdin ends."""
     drop_logs()
+    os.nice(10)  # an agent that a response wakes must not take the core of its server
     gc.set_threshold(10_000, 2, 1 << 30)  # a full collection would stall the loop for seconds
     uvloop.run(_serve())
 
