@@ -91,9 +91,8 @@ class AcceptedLinks:
     def add(self, transport: asyncio.Transport, client: str, now_s: float) -> None:
         """Answer the request for a link, and take over its connection."""
         transport.write(SWITCHED)
-        self._links[Link(transport, self._closed, self._accept, self._turns)] = _Known(
-            client, now_s
-        )
+        link = Link(transport, self._closed, self._accept, self._turns)
+        self._links[link] = _Known(client, now_s)
 
     def sweep(self, now_s: float, keepalive_s: float) -> None:
         """Close the links that have received nothing for `keepalive_s`, and for `SILENT_S`."""

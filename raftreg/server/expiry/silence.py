@@ -41,7 +41,7 @@ class SilenceReport(msgspec.Struct, frozen=True):
     """What the leader knows of silent hosts and overloaded servers.
 
     Attributes:
-        hold: None if leases end on time.
+        hold: None if leases end on time, or no host is silent.
         overloaded: The last sign of each server with lasting overload, by name of the server.
     """
 
@@ -131,7 +131,7 @@ class SilenceWatch:
     async def report(self, _request: None = None) -> SilenceReport:
         """Answer a request of the kind `SILENCE`."""
         now_s, hold = self._clock.monotonic(), None
-        if self.hold.delay_s:
+        if self.hold.delay_s and self.census.silent:
             hold = HoldReport(
                 reason=self.hold.reason,
                 hosts=self.census.hosts,
