@@ -22,4 +22,6 @@ def sides(started: tuple[Side, Side]) -> tuple[Side, Side]:
     """Consul and raftreg without data."""
     for side in started:
         reset(side)
+        if not side.is_healthy():  # Consul is not, for 2 s after a restore
+            side.wait_until(Side.is_healthy)
     return started

@@ -71,8 +71,11 @@ class Side:
     def is_ready(self) -> bool:
         """Return whether the server has a leader and its own node is registered."""
         known = self.request("GET", "/v1/health/service/consul?passing")
-        healthy = self.request("GET", "/v1/operator/autopilot/health")
-        return healthy.status == 200 and NODE.encode() in known.body
+        return self.is_healthy() and NODE.encode() in known.body
+
+    def is_healthy(self) -> bool:
+        """Return whether autopilot finds the server healthy."""
+        return self.request("GET", "/v1/operator/autopilot/health").status == 200
 
     def wait_until(self, condition: Callable[[Side], bool]) -> None:
         """Wait until a condition holds. While the server does not answer, it does not.
