@@ -14,9 +14,13 @@ from bench.fleet.slow_clock import why_unavailable
 from bench.measurement import RunSettings
 from bench.report import Details, Goal, Row
 
-#: The size in which all events happen, and the others, in which the fleet is only idle.
+#: The size in which all events happen.
 EVENTS_AT: Final = 5000
-IDLE_AT: Final = (1000, 10_000)
+#: The events in the other sizes.
+_OTHERS: Final = {
+    1000: ["idle"],
+    10_000: ["idle", "leader-kill", "servers-restart", "agents-restart"],
+}
 _QUICK_AT: Final = 100
 _SPARE_FILES: Final = 2000  #: of a server, besides one link for each agent
 _IDLE_GOALS: Final = {1000: Goal(0.1), 10_000: Goal(0.35)}
@@ -58,7 +62,7 @@ def _plan(*, quick: bool) -> dict[int, list[str]]:
     if quick:
         return {_QUICK_AT: ["idle", "changes", "leader-kill"]}
     largest = max(resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _SPARE_FILES, _QUICK_AT)
-    plan = {min(agents, largest): ["idle"] for agents in IDLE_AT}
+    plan = {min(agents, largest): events for agents, events in _OTHERS.items()}
     return dict(sorted((plan | {min(EVENTS_AT, largest): ["idle", *_ROWS]}).items()))
 
 
