@@ -69,9 +69,11 @@ class Side:
         self._connection.close()
 
     def is_ready(self) -> bool:
-        """Return whether the server has a leader and its own node is registered."""
-        known = self.request("GET", "/v1/health/service/consul?passing")
-        return self.is_healthy() and NODE.encode() in known.body
+        """Return whether the server has a leader, and its node is registered with a coordinate."""
+        paths = ("/v1/health/service/consul?passing", "/v1/coordinate/datacenters")
+        return self.is_healthy() and all(
+            f'"{NODE}"'.encode() in self.request("GET", path).body for path in paths
+        )
 
     def is_healthy(self) -> bool:
         """Return whether autopilot finds the server healthy."""
