@@ -113,6 +113,8 @@ async def test_all_hosts_move_without_a_failed_look_up(datacenter: Datacenter) -
     async with services(hosts):
         raftreg = [datacenter.start_server(host) for host in servers]
         await fill_consul(hosts)
+        for host in servers:  # a bridge does not start without both registries
+            await until("raftreg runs", partial(has_all, f"{host.address}:{RAFTREG_HTTP}", 0))
         looked_up = LookUps(hosts)
         async with asyncio.TaskGroup() as group:
             asking = group.create_task(looked_up.run())
