@@ -314,7 +314,8 @@ async def return_(sides: Sides, /, host: str) -> None:
     """Keep the services of HOST in both registries while it goes back to Consul.
 
     They stay with their present health until Consul's agent on HOST finds them as healthy, at most
-    for ten minutes. A service whose port is closed goes earlier.
+    for ten minutes. A service whose port is closed goes earlier. What Consul still lists of its
+    stopped agent on HOST is deleted.
     """
     registries = await sides.checked("write")
     found = original(registries[Side.RAFTREG].hosts or {}, host)
@@ -322,6 +323,7 @@ async def return_(sides: Sides, /, host: str) -> None:
         raise NotFound(f"raftreg has no agent on {host!r}")
     if not await sides.running():
         raise Conflict("no bridge runs: start `raftreg bridge run` first")
+    await _delete_outdated(registries[Side.CONSUL], host)
     now = sides.call.client.clock.wall()
     for side, registry in registries.items():
         name = f"{host}-{side.other.value}"
@@ -334,6 +336,19 @@ async def return_(sides: Sides, /, host: str) -> None:
         f"{host}: {counted(number, 'instance')} stay in both registries for ten minutes. "
         "Stop raftreg's agent and start Consul's now.",
     )
+
+
+async def _delete_outdated(consul: Registry, name: str) -> None:
+    """Delete a node whose agent does not run, since its old health would count as checked anew.
+
+    Raises:
+        Conflict: Consul refuses it.
+    """
+    old = original(consul.hosts or {}, name)
+    if old is None or (old.has_agent and old.is_alive):
+        return
+    if refusal := await consul.write(deletion(old)):
+        raise Conflict(f"the outdated node {name} was not deleted in Consul: {refusal}")
 
 
 async def _write(registry: Registry, copy: Host) -> None:

@@ -19,6 +19,7 @@ from raftreg_cli.bridge.hosts import (
     instances_at,
     original,
     own_nodes,
+    without_leftovers,
 )
 from raftreg_cli.bridge.loop import forget
 from raftreg_cli.bridge.plan import Side
@@ -41,7 +42,7 @@ async def finish(sides: Sides, /) -> None:
     registries = await sides.checked("write")
     await sides.check_stopped()
     consul, raftreg = (registries[side].hosts or {} for side in Side)
-    own = copies(raftreg, sides.name)
+    consul, own = without_leftovers(consul, raftreg), copies(raftreg, sides.name)
     if left := waiting(consul, raftreg, sides.name):
         more = ", …" if len(left) > _NAMES_MAX else ""
         raise Conflict(f"{', '.join(left[:_NAMES_MAX])}{more}: raftreg's agent has not taken over")

@@ -169,6 +169,20 @@ def instances_at(hosts: Hosts, name: str) -> Set[InstanceKey]:
     return frozenset() if host is None else host.instances.keys()
 
 
+def without_leftovers(consul: Hosts, raftreg: Hosts) -> Hosts:
+    """Return the hosts of Consul without those that a replaced agent has left behind.
+
+    Consul's agent may synchronize once more while it leaves. Its node is then back for up to a
+    minute, without `AGENT_CHECK`, and nothing updates its health.
+    """
+    moved = {(h.name, h.row["Address"]) for h in raftreg.values() if REPLACES_META in h.row["Meta"]}
+    return {
+        name: host
+        for name, host in consul.items()
+        if host.has_agent or host.bridge or (name, host.row["Address"]) not in moved
+    }
+
+
 def hosts_of(nodes: Iterable[Row]) -> Hosts:
     """Convert the JSON of /v1/internal/ui/nodes."""
     return {node["Node"]: _host(node) for node in own_nodes(nodes)}

@@ -15,7 +15,15 @@ import msgspec
 
 from raftreg_agent.own_rows import REPLACES_META
 from raftreg_cli.bridge.held import Endpoint, Gaps, held, joined, unreadable
-from raftreg_cli.bridge.hosts import Host, Hosts, copies, copy_of, instances_at, original
+from raftreg_cli.bridge.hosts import (
+    Host,
+    Hosts,
+    copies,
+    copy_of,
+    instances_at,
+    original,
+    without_leftovers,
+)
 from raftreg_cli.bridge.transactions import Transaction, change, deletion
 
 
@@ -70,6 +78,7 @@ def compare(
         closed: Endpoints that refuse connections.
         gaps: What the list of each registry may lack; None: both are complete.
     """
+    hosts = {**hosts, Side.CONSUL: without_leftovers(hosts[Side.CONSUL], hosts[Side.RAFTREG])}
     writes: dict[Side, tuple[Transaction, ...]] = {}
     doubtful: set[Endpoint] = set()
     for side in Side:

@@ -71,8 +71,9 @@ def for_consul(operation: Operation) -> Operation:
 
 
 def deletion(old: Host) -> Transaction:
-    """Return the transaction that deletes a copy."""
-    return Transaction(old.name, (_still_a_copy(old), _node("delete", old)), deletes=True)
+    """Return the transaction that deletes a node; a copy only while it is one."""
+    guard = [_still_a_copy(old)] if old.bridge else []
+    return Transaction(old.name, (*guard, _node("delete", old)), deletes=True)
 
 
 def _groups(old: Host | None, new: Host) -> Iterator[list[Operation]]:

@@ -139,6 +139,13 @@ class Host:
             return False
         return True
 
+    async def register_again(self, consul: Side) -> None:
+        """Write what Consul's agent sends if it synchronizes once more while it leaves."""
+        check = {"CheckID": "http", "Name": "http", "Status": "passing", "ServiceID": "web"}
+        service = {"ID": "web", "Service": "web", "Port": 9000, "Tags": ["v1"]}
+        body = {"Node": _HOST, "Address": self._address, "Service": service, "Check": check}
+        await call(address(consul), "PUT", "/v1/catalog/register", body)
+
     async def is_raftregs(self) -> bool:
         """Return whether raftreg's agent has the port."""
         try:
@@ -205,7 +212,9 @@ async def test_a_host_moves_and_goes_back_without_an_answer_that_lacks_its_servi
             "ttl": "passing",
         }
 
+        await host.register_again(consul)
         assert "Stop raftreg's agent and start Consul's now." in await host.command("return")
+        assert _HOST not in nodes(consul), "its old health would count as that of the new start"
         await stop(new)
         host.start_consul()
         await until("only Consul's agent has it", partial(on_both, [_HOST]))

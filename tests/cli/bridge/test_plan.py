@@ -228,6 +228,21 @@ def test_either_agent_can_leave_a_host_that_moves() -> None:
     assert set(pair.raftreg.nodes) == {"host-0"}
 
 
+def test_what_consuls_agent_registers_while_it_leaves_is_not_copied() -> None:
+    """The node is back without the agent's check, and its health never changes again."""
+    pair = started(hosts=1)
+    pair.raftreg.put("host-0", [service(0), service(1)])
+    pair.raftreg.nodes["host-0"]["Meta"] = {REPLACES_META: "consul"}
+    pair.run()
+    del pair.consul.nodes["host-0"]["Checks"]["serfHealth"]
+    pair.run()
+    assert set(pair.raftreg.nodes) == {"host-0"}
+    assert pair.consul.nodes["host-0-raftreg"]["Services"].keys() == {"s0", "s1"}
+    pair.consul.nodes["host-0"]["Address"] = "10.0.0.2"  # another node of this name
+    pair.run()
+    assert pair.raftreg.nodes["host-0-consul"]["Services"].keys() == {"s0", "s1"}
+
+
 def test_services_of_a_silent_agent_are_copied_from_the_other_one() -> None:
     """Both registries have the host, but only one of its agents is alive."""
     pair = started(hosts=1)
