@@ -20,6 +20,8 @@ from jepsen_like.nemeses.base import VIOLATION, Evidence, Fault
 
 _POOL: Final = range(51, 100)  #: last bytes of the addresses that no host has at first
 _SERVERS_MIN: Final = 3
+#: Agents get a changed list of servers with the next heartbeat, which is sent every second.
+_LIST_SPREADS_S: Final = 2.0
 _SKIPPED: Final = {"skipped": f"it needs {_SERVERS_MIN} servers or more, all of them healthy"}
 
 
@@ -77,7 +79,9 @@ class ReplaceServers(AddressFault):
         if not await self.begin(environment, environment.servers):
             return _SKIPPED
         addresses = _unused(environment, rng)
-        for name, address in addresses.items():
+        for number, (name, address) in enumerate(addresses.items()):
+            if number == 1:  # all others may be replaced between two heartbeats
+                await asyncio.sleep(_LIST_SPREADS_S)
             host = environment.host(name)
             if rng.random() < 0.5:
                 await operators.remove(environment, host)
