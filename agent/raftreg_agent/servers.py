@@ -308,8 +308,8 @@ class ServerFinder:
             self._view.move()
 
     def _learn(self) -> bool:
-        """Take the list of the server that feeds the view; return whether it has changed."""
-        source, listed = self._view.address, self._view.servers
+        """Take the list that the view has got last; return whether it has changed."""
+        source, listed = self._view.servers_from, self._view.servers
         if not listed or source not in self._known.urls():
             return False
         secure = source.startswith("https:")

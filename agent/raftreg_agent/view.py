@@ -116,7 +116,8 @@ class CatalogView:
         hub: Wakes blocking queries when the view changes.
         ready: Set once the view has content.
         address: Server that feeds the view; "" while there is none.
-        servers: The members of the cluster, as that server lists them; empty until it does.
+        servers: The members of the cluster, as they were listed last; empty before that.
+        servers_from: Server that has sent that list. Both stay when its stream ends.
         resets_total: Number of times that `catalog` and `config` were replaced.
         refusal: Why the servers refuse to feed this view, if it lacks a permission; "" otherwise.
     """
@@ -131,6 +132,7 @@ class CatalogView:
         self.ready = asyncio.Event()
         self.address = ""
         self.servers: tuple[ListedServer, ...] = ()
+        self.servers_from = ""
         self.resets_total = 0
         self.refusal = ""
         self._on_access: list[Callable[[], None]] = []
@@ -238,7 +240,7 @@ class CatalogView:
         Raises:
             RaftregError: The stream ends or fails.
         """
-        self.servers, self._moves = (), False
+        self._moves = False
         params: dict[str, ParamValue] = {DECIDES: acl_rows(self.acl)}
         # Earlier versions send no configuration entries or no rows of access control. Then ask the
         # next server for the whole content, with them.
@@ -340,7 +342,8 @@ class CatalogView:
         self._replace_content()
         self._set_refusal("")
         self.address = address
-        self.servers = frame.servers or self.servers
+        if frame.servers:
+            self.servers, self.servers_from = frame.servers, address
         self.catalog.index = max(self.catalog.index, frame.index)
         self._leader_known = frame.last_contact_ms is not None
         if frame.last_contact_ms is not None:

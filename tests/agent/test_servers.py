@@ -85,6 +85,15 @@ async def server():
         yield start
 
 
+class Rig(SimpleNamespace):
+    """Plays the view."""
+
+    @property
+    def servers_from(self):
+        """The server that feeds the view has sent the list."""
+        return self.address
+
+
 @asynccontextmanager
 async def finding(join, data_dir=None, *, tls=False):
     """Run a finder. Setting `address` and `servers` of the result plays a view with contact."""
@@ -93,7 +102,7 @@ async def finding(join, data_dir=None, *, tls=False):
         RegistryClient(join, tls=secured, may_be_empty=True) as client,
         asyncio.TaskGroup() as tasks,
     ):
-        rig = SimpleNamespace(address="", servers=(), catalog=Catalog(), client=client)
+        rig = Rig(address="", servers=(), catalog=Catalog(), client=client)
         rig.finder = ServerFinder(
             join,
             [client],
@@ -244,6 +253,19 @@ async def test_only_members_of_the_raft_configuration_are_listed():
         async with running(agent_of(found)) as app:
             await eventually(lambda: app.view.servers)
             assert app.view.servers == (ListedServer("s1", found.address),)
+
+
+async def test_a_list_counts_after_its_stream_has_ended(monkeypatch, tmp_path):
+    """The last server that an agent knows may stop right after it has named its successors."""
+    monkeypatch.setattr(ServerFinder, "run", lambda _: asyncio.Event().wait())
+    async with AsyncExitStack() as stack:
+        async with registry() as found:
+            await eventually(lambda: found.status("s1") is Status.PASSING)
+            app = await stack.enter_async_context(running(agent_of(found, data_dir=str(tmp_path))))
+            await eventually(lambda: app.view.servers)
+        await eventually(lambda: not app.view.address)
+        await app.servers.look()
+        assert b'"s1"' in (tmp_path / FILE_NAME).read_bytes()
 
 
 async def test_an_agent_returns_to_its_first_server_when_that_has_a_leader(server, monkeypatch):

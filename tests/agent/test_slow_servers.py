@@ -48,7 +48,9 @@ async def searches(hosts, *, is_linked, seconds):
     url, clock, asked = "http://10.0.0.1:8500", ManualClock(), set()
     listed = (ListedServer("s1", "10.0.0.1:8500"),)
     catalog = SimpleNamespace(nodes=range(hosts))
-    view = SimpleNamespace(address=url, servers=listed, catalog=catalog, in_contact=True)
+    view = SimpleNamespace(
+        address=url, servers=listed, servers_from=url, catalog=catalog, in_contact=True
+    )
 
     class Finder(ServerFinder):
         async def _ask(self, _):
