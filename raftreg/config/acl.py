@@ -51,6 +51,8 @@ class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
         initial_management_token_file: Servers: file with a management token to create.
         agent_token_file: File with the token of this process for its own requests.
         default_token_file: File with the token for requests without one.
+        default_token_local: Servers: the default token counts only for plain HTTP on loopback, and
+            on the Unix socket.
         dns_token_file: File with the token for DNS queries; "" means the default token.
         config_file_service_registration_token_file: File with the token for services from
             definition files that name none; "" means the default token.
@@ -66,6 +68,7 @@ class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
     initial_management_token_file: str = ""
     agent_token_file: str = ""
     default_token_file: str = ""
+    default_token_local: bool = False
     dns_token_file: str = ""
     config_file_service_registration_token_file: str = ""
     agent_recovery_token_file: str = ""

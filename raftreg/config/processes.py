@@ -10,6 +10,8 @@ import msgspec
 
 from raftreg.config.acl import AccessSettings
 from raftreg.config.addresses import covers, is_address, is_loopback, is_wildcard, join_host_port
+from raftreg.config.authority import HTTPS_CA, OWN_HTTPS, OWN_RAFT, RAFT_CA
+from raftreg.config.backup import BackupSettings
 from raftreg.config.chaos import ChaosDevSettings, ChaosHostSettings
 from raftreg.config.dns import DnsSettings
 from raftreg.config.fields import Count, Flag, Label, NodeId, NodeMeta, OptionalPort, Port, Seconds
@@ -88,6 +90,9 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         found_address: Address that `load` found for a process without `bind` and `advertise`.
         renew_s: Interval at which the host's lease is renewed, in seconds.
         lease_ttl_s: Time after which a lease ends that was not renewed, in seconds.
+        restart_lease_s: Time for which a planned restart extends the lease, in seconds.
+        leave_on_terminate: True: SIGTERM deregisters the host. False: SIGTERM is a planned restart.
+            None: an agent deregisters, and a server stays registered until its lease ends.
     """
 
     node: Annotated[
@@ -139,6 +144,8 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     ] = {}
     renew_s: Seconds = 1.0
     lease_ttl_s: Seconds = 3.0
+    restart_lease_s: Seconds = 30.0
+    leave_on_terminate: bool | None = None
     recursors: Annotated[
         tuple[str, ...],
         Flag(
@@ -286,6 +293,9 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
         raft_snapshot_threshold: Log entries after which a snapshot is made.
         raft_trailing_logs: Log entries kept before a snapshot, for servers that lag behind.
         quota_bytes: Size of the store above which writes that grow it are refused.
+        authority_dir: Directory of the CAs from which this server issues the certificates that its
+            settings do not name (`raftreg.config.authority`); "": it issues none.
+        feature_level_max: This server keeps the cluster from rising above this feature level.
     """
 
     data_dir: _DataDir = ""
@@ -311,6 +321,11 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     ] = ""
     cert_file: Annotated[str, Flag(help="Certificate of this server.", metavar="FILE")] = ""
     key_file: Annotated[str, Flag(help="Private key of this server.", metavar="FILE")] = ""
+    authority_dir: str = ""
+    restore: Annotated[
+        str, Flag(help="Backup from which an empty server founds a cluster.", metavar="FILE")
+    ] = ""
+    feature_level_max: Annotated[int, msgspec.Meta(ge=0)] | None = None
     election_timeout_s: tuple[Seconds, Seconds] = (0.4, 0.8)
     reap_after_s: Seconds = 72 * 3600.0
     session_ttl_min_s: Seconds = 10.0
@@ -321,6 +336,22 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     config_entries_dir: _ConfigEntriesDir = ""
     external_checks: ExternalCheckSettings = ExternalCheckSettings()
     consul: ConsulSettings = ConsulSettings()
+    backup: BackupSettings = BackupSettings()
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if not self.authority_dir:
+            return
+        if not self.tls.cert_file:
+            own, ca = Path(self.data_dir, OWN_HTTPS), Path(self.authority_dir, HTTPS_CA)
+            tls = msgspec.structs.replace(
+                self.tls, cert_file=str(own), key_file=str(own), ca_file=self.tls.ca_file or str(ca)
+            )
+            msgspec.structs.force_setattr(self, "tls", tls)
+        if not self.raft_is_protected:
+            own, ca = Path(self.data_dir, OWN_RAFT), Path(self.authority_dir, RAFT_CA)
+            for name, path in (("cert_file", own), ("key_file", own), ("ca_file", ca)):
+                msgspec.structs.force_setattr(self, name, str(path))
 
     @property
     def raft_is_protected(self) -> bool:

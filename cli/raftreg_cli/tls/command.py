@@ -14,10 +14,10 @@ import click
 
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigurationError
+from raftreg.tls.authority import Pair, Role, Validity, make_authority, make_certificate
 from raftreg_cli.call import with_output
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import Output, show
-from raftreg_cli.tls.authority import Pair, Role, Validity, make_authority, make_certificate
 
 _CA_DAYS: Final = 5 * 365
 _CERTIFICATE_DAYS: Final = 365
