@@ -2,8 +2,10 @@
 
 The layout is that of Consul's archives
 (https://github.com/hashicorp/consul/blob/v1.8.0/snapshot/archive.go), so that Consul's clients can
-verify them; `state.bin` has our own format. These functions block, so they run in a thread. They
-copy from file to file in limited memory.
+verify them; `state.bin` has our own format. The files of `authority_dir` are a field of meta.json:
+Consul and version 0.2 refuse a further member, but ignore a further field.
+
+These functions block, so they run in a thread. They copy from file to file in limited memory.
 """
 
 from __future__ import annotations
@@ -16,16 +18,20 @@ import tarfile
 import zlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import IO, Any, cast
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import IO, Any, Generic, TypeVar, cast
 
 import msgspec
-import orjson
 
+from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, AUTHORITY_FILES
 from raftreg.core.snapshot import FORMAT, SnapshotError, header
 from raftreg.errors import InvalidRequest, TooLarge
+from raftreg.raft.api import ReplicaStatus
 
 COPY_BYTES = 256 * 1024
-META_BYTES_MAX = 1 << 20
+#: Has room for all files of `authority_dir` in base64.
+META_BYTES_MAX = 2 << 20
 COMPRESS_LEVEL = 1
 # `consul snapshot save` accepts no data after these two blocks. Python's TarFile would add zeros
 # up to a multiple of 10,240 bytes.
@@ -33,6 +39,10 @@ _END = bytes(2 * tarfile.BLOCKSIZE)
 #: First bytes of Consul's state.bin: a msgpack map with one key.
 _CONSUL = b"\x81\xa9LastIndex"
 _META, _STATE, _SUMS = "meta.json", "state.bin", "SHA256SUMS"
+_AUTHORITY = "RaftregAuthority"
+_FILE_STATE_BYTES_MAX = 64 << 30
+
+_T = TypeVar("_T")
 
 
 class Meta(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,8 +61,25 @@ class Meta(msgspec.Struct, frozen=True, kw_only=True):
     time_s: float
     servers: tuple[tuple[str, str], ...]
 
+    @staticmethod
+    def of(status: ReplicaStatus, now_s: float) -> Meta:
+        """Describe the state of a server. Call it in the same step as `machine.snapshot`."""
+        return Meta(
+            id=f"{status.term}-{status.applied_index}-{round(now_s * 1000)}",
+            index=status.applied_index,
+            term=status.term,
+            time_s=now_s,
+            servers=tuple((server.id, server.address) for server in status.servers),
+        )
 
-def write_archive(chunks: Iterable[bytes], meta: Meta, state: IO[bytes], out: IO[bytes]) -> int:
+
+def write_archive(
+    chunks: Iterable[bytes],
+    meta: Meta,
+    state: IO[bytes],
+    out: IO[bytes],
+    authority: Mapping[str, bytes] | None = None,
+) -> int:
     """Write an archive.
 
     Args:
@@ -60,6 +87,7 @@ def write_archive(chunks: Iterable[bytes], meta: Meta, state: IO[bytes], out: IO
         meta: Description.
         state: Empty temporary file for state.bin.
         out: File for the archive.
+        authority: Files of the server's `authority_dir` by name, if it has any.
 
     Returns:
         Size of the archive in bytes.
@@ -70,7 +98,9 @@ def write_archive(chunks: Iterable[bytes], meta: Meta, state: IO[bytes], out: IO
         state.write(chunk)
     size_bytes = state.tell()
     state.seek(0)
-    meta_bytes = orjson.dumps(_meta_json(meta, size_bytes))
+    meta_bytes = msgspec.json.encode(
+        _meta_json(meta, size_bytes) | ({_AUTHORITY: authority} if authority else {})
+    )
     sums = (
         f"{hashlib.sha256(meta_bytes).hexdigest()}  meta.json\n{digest.hexdigest()}  state.bin\n"
     ).encode()
@@ -130,7 +160,7 @@ class Verified(msgspec.Struct, frozen=True):
     """An archive whose checksums are right.
 
     Attributes:
-        meta: Content of meta.json.
+        meta: Content of meta.json, which may hold private keys.
         saved_s: Time of its newest member, in seconds since the epoch.
         state_bytes: Size of state.bin.
         state_sha256: SHA-256 of state.bin in hex.
@@ -177,6 +207,82 @@ def verify_archive(
     _compare(digests, small.get(_SUMS, b""))
     saved_s = max(member.mtime for member in members.values())
     return Verified(small[_META], saved_s, members[_STATE].size, digests[_STATE])
+
+
+@dataclass(frozen=True, kw_only=True)
+class Backup(Generic[_T]):
+    """Contents of a verified archive.
+
+    Attributes:
+        state: Result of decoding state.bin.
+        state_bytes: Size of state.bin.
+        meta: Content of meta.json, without `authority`.
+        saved_s: Time of the backup, in seconds since the epoch.
+        authority: Files of the server's `authority_dir` by name; empty if it had none.
+    """
+
+    state: _T
+    state_bytes: int
+    meta: dict[str, Any]
+    saved_s: float
+    authority: dict[str, bytes] = field(repr=False)
+
+
+def read_backup(path: Path, decode: Callable[[Iterator[bytes]], _T]) -> Backup[_T]:
+    """Read and verify an archive in a file.
+
+    Args:
+        path: The file.
+        decode: Gets the chunks of state.bin, and may raise `SnapshotError`: `snapshot.restore`,
+            `snapshot.summary` or `list`. Its result is returned only if the checksums are right.
+
+    Raises:
+        InvalidRequest: The file is no archive, is damaged, or is of Consul or of a later version.
+            The text names the file.
+        OSError: The file can't be read.
+    """
+    states: list[_T] = []
+    refusals: list[str] = []
+
+    def read_state(chunks: Iterator[bytes]) -> None:
+        try:
+            states.append(decode(chunks))
+        except SnapshotError as error:  # reported later: the cause may be damage
+            refusals.append(error.message)
+
+    try:
+        with path.open("rb") as file:
+            found = verify_archive(file, _FILE_STATE_BYTES_MAX, read_state)
+        meta = msgspec.json.decode(found.meta, type=dict[str, Any])
+        authority = _authority(meta.pop(_AUTHORITY, {}))
+    except BadArchive as error:
+        raise InvalidRequest(f"{path}{error.of_file}") from None
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        raise InvalidRequest(f"{path}: meta.json can't be read: {error}") from None
+    if refusals:
+        raise InvalidRequest(
+            f"{path} is undamaged, but can't be read here: {refusals[0]}. Snapshots of Consul "
+            "can't be restored; `consul kv export` and `raftreg kv import` move keys"
+        )
+    return Backup(
+        state=states[0],
+        state_bytes=found.state_bytes,
+        meta=meta,
+        saved_s=found.saved_s,
+        authority=authority,
+    )
+
+
+def _authority(encoded: object) -> dict[str, bytes]:
+    """Decode the files of `authority_dir`. Unknown names, as of a later version, are left out.
+
+    Raises:
+        msgspec.ValidationError, ValueError: The field is invalid, or a file is too large.
+    """
+    files = msgspec.convert(encoded, dict[str, bytes])
+    if any(len(data) > AUTHORITY_FILE_BYTES_MAX for data in files.values()):
+        raise ValueError(f"a file of the CAs is larger than {AUTHORITY_FILE_BYTES_MAX} bytes")
+    return {name: files[name] for name in AUTHORITY_FILES if name in files}
 
 
 def extract_state(archive: IO[bytes], state: IO[bytes], bytes_max: int) -> str:

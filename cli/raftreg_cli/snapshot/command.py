@@ -44,7 +44,7 @@ def snapshot() -> None:
 async def save(call: Call, file: Path, read: Read) -> None:
     """Write a snapshot to FILE. An existing FILE is replaced only by a verified snapshot.
 
-    Only you can read FILE, because it holds the private key of the mesh's certificate authority.
+    Only you can read FILE, because it holds all data, and the private keys of the CAs.
     """
     try:
         with (
@@ -111,11 +111,14 @@ def inspect(file: Path, output: Output) -> None:
         "index": label.index,
         "saved_s": label.saved_s,
         "state_bytes": found.state_bytes,
+        "authority": found.authority,
         "tables": tables,
     }
     rows = [(name, table["rows"], table["bytes"]) for name, table in tables.items()]
     head = f"Format {found.state.data_format}, {label.text(SystemClock().wall())}"
-    show(output, data, "\n".join((head, *plain_lines(columns(("TABLE", "ROWS", "BYTES"), rows)))))
+    authority = f"CAs of the servers: {', '.join(found.authority) or 'none'}"
+    table = plain_lines(columns(("TABLE", "ROWS", "BYTES"), rows))
+    show(output, data, "\n".join((head, authority, *table)))
 
 
 def _size(file: Path) -> int:

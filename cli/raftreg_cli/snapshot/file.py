@@ -5,24 +5,23 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 import msgspec
 
 from raftreg.core import snapshot
-from raftreg.errors import InvalidRequest
-from raftreg.server.archive import BadArchive, Verified, verify_archive
+from raftreg.server.archive import Backup, read_backup
 from raftreg_cli.durations import duration_text
 
-_STATE_BYTES_MAX = 64 << 30
+_T = TypeVar("_T")
 
 
 class Label(msgspec.Struct, frozen=True):
     """Metadata of a snapshot.
 
     Attributes:
-        meta: Content of meta.json.
+        meta: Content of meta.json, without the CAs.
         saved_s: Time of the snapshot, in seconds since the Unix epoch.
     """
 
@@ -51,11 +50,13 @@ class Contents(msgspec.Struct, frozen=True):
         label: Its metadata.
         state: Data format and tables of state.bin.
         state_bytes: Size of state.bin.
+        authority: Names of its files of `authority_dir`.
     """
 
     label: Label
     state: snapshot.Summary
     state_bytes: int
+    authority: tuple[str, ...]
 
 
 def verify(path: Path) -> Label:
@@ -65,11 +66,8 @@ def verify(path: Path) -> Label:
         InvalidRequest: The file is not a snapshot archive, or damaged; the text says where.
         click.FileError: The file can't be read.
     """
-    found = _read(path)
-    try:
-        return Label(msgspec.json.decode(found.meta, type=dict[str, Any]), found.saved_s)
-    except msgspec.DecodeError as problem:
-        raise InvalidRequest(f"{path}: meta.json can't be read: {problem}") from None
+    found = _read(path, lambda _: None)
+    return Label(found.meta, found.saved_s)
 
 
 def inspect(path: Path) -> Contents:
@@ -79,24 +77,14 @@ def inspect(path: Path) -> Contents:
         InvalidRequest: As in `verify`, or the state has the format of another program.
         click.FileError: The file can't be read.
     """
-    label = verify(path)
-    summaries: list[snapshot.Summary] = []
-    try:
-        found = _read(path, lambda chunks: summaries.append(snapshot.summary(chunks)))
-    except snapshot.SnapshotError as problem:
-        raise InvalidRequest(
-            f"{path} is undamaged, but can't be read here: {problem.message}. Snapshots of Consul "
-            "can't be restored; `consul kv export` and `raftreg kv import` move keys"
-        ) from None
-    return Contents(label, summaries[0], found.state_bytes)
+    found = _read(path, snapshot.summary)
+    label = Label(found.meta, found.saved_s)
+    return Contents(label, found.state, found.state_bytes, tuple(found.authority))
 
 
-def _read(path: Path, read_state: Callable[[Iterator[bytes]], object] | None = None) -> Verified:
+def _read(path: Path, decode: Callable[[Iterator[bytes]], _T]) -> Backup[_T]:
     """Verify an archive as servers do; see `verify` for the errors."""
     try:
-        with path.open("rb") as file:
-            return verify_archive(file, _STATE_BYTES_MAX, read_state)
-    except BadArchive as problem:
-        raise InvalidRequest(f"{path}{problem.of_file}") from None
+        return read_backup(path, decode)
     except OSError as problem:
         raise click.FileError(str(path), problem.strerror or str(problem)) from None

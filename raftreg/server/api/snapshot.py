@@ -11,6 +11,7 @@ from typing import IO
 from aiohttp import web
 from msgspec.structs import replace
 
+from raftreg.config.authority import read_authority
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.restore import wants_empty_part
@@ -52,15 +53,20 @@ class Snapshots(Endpoints):
         answer=Raw("application/x-gzip"),
     )
     async def save(self, request: web.Request) -> web.StreamResponse:
-        """Send the whole state as an archive. It is linearizable unless `?stale` is given."""
+        """Send state and CAs as an archive. It is linearizable unless `?stale` is given."""
         options = options_of(request, self._datacenter)
         async with self._saving:
+            directory = self._context.settings.authority_dir
+            authority = await asyncio.to_thread(read_authority, directory) if directory else {}
             await self._context.reads.ready(options)
-            meta, index = self._meta(), self._context.machine.state.index
+            meta = Meta.of(self._context.replica.status(), self._context.clock.wall())
+            index = self._context.machine.state.index
             chunks = self._context.machine.snapshot()
             head = read_head_bytes(index, self._context.reads.head(options))
             with tempfile.TemporaryFile() as state, tempfile.TemporaryFile() as archive:
-                size = await asyncio.to_thread(write_archive, chunks, meta, state, archive)
+                size = await asyncio.to_thread(
+                    write_archive, chunks, meta, state, archive, authority
+                )
                 archive.seek(0)
                 return await _send(request, archive, size, head)
 
@@ -76,7 +82,7 @@ class Snapshots(Endpoints):
 
         With `?keep-tokens` access control stays as it is, so that the tokens of this cluster go on
         after the restore of another cluster's archive. Otherwise audit mode does not open this: the
-        tokens in the archive would be valid later.
+        tokens in the archive would be valid later. The CAs of `authority_dir` always stay.
         """
         options_of(request, self._datacenter)
         keep_acl = "keep-tokens" in query_of(request)
@@ -110,18 +116,6 @@ class Snapshots(Endpoints):
                 await self._context.writes.propose(chunk)
                 return
         await self._context.writes.propose(chunk)
-
-    def _meta(self) -> Meta:
-        """Describe the state as it is now. Call it in the same step as `machine.snapshot`."""
-        status = self._context.replica.status()
-        now_s = self._context.clock.wall()
-        return Meta(
-            id=f"{status.term}-{status.applied_index}-{round(now_s * 1000)}",
-            index=status.applied_index,
-            term=status.term,
-            time_s=now_s,
-            servers=tuple((server.id, server.address) for server in status.servers),
-        )
 
 
 async def _send(
