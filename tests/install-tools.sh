@@ -21,10 +21,13 @@ declare -A PACKAGE_OF=(
   [node]=nodejs
   [npm]=npm
   [patronictl]=patroni
+  [setpriv]=util-linux
+  [sudo]=sudo
   [systemd-analyze]=systemd
   [unbound]=unbound
   [unshare]=util-linux
   [nsenter]=util-linux
+  [openssl]=openssl
   # Debian builds Prometheus without discovery by Consul's API. VictoriaMetrics reads the same file.
   [victoria-metrics]=victoria-metrics
 )
@@ -71,6 +74,7 @@ for program in "${!PACKAGE_OF[@]}"; do
 done
 compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || packages+=(postgresql)
 /usr/bin/python3 -c 'import consul' 2>/dev/null || packages+=(python3-consul) # Patroni's client
+/usr/bin/python3 -c 'import ensurepip' 2>/dev/null || packages+=(python3-venv)
 
 if ((${#packages[@]})) || ! command -v consul >/dev/null; then
   command -v apt-get >/dev/null || {

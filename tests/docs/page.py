@@ -4,6 +4,7 @@ A page that tests run has only fenced blocks:
 
 * `console`: lines with `$ ` are commands, and a backslash continues them. The lines below a
   command are its output. A command that ends with `# keeps running` gets a terminal of its own.
+  If the prompts name hosts, as `server-1$ `, the block is left to `tests/hosts`.
 * `python`: a program. A `text` block right after it is its output.
 * Any other language is not run, such as `sh` for the installation.
 
@@ -22,7 +23,8 @@ KEEPS_RUNNING = "# keeps running"
 ANYTHING = "…"
 _FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _INDENTED = re.compile(r"^\n( {4}\S.*)", re.MULTILINE)
-_COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
+_COMMAND = re.compile(r"^([\w-]*)\$ +((?:.*\\\n)*.*)\n((?:(?![\w-]*\$ ).*\n)*)", re.MULTILINE)
+_HOST_PROMPT = re.compile(r"[\w-]+\$ ")
 #: Commands that change nothing. A reader is slower than a test, so these may be repeated.
 _READS = re.compile(r"(curl(?!.* -[XdT])|dig|raftreg (lookup|status|members|kv get|mesh top)) ")
 _VARYING = {
@@ -42,6 +44,7 @@ class Step:
     command: str
     shown: str = ""
     only_reads: bool = False
+    host: str = ""
 
     @property
     def keeps_running(self) -> bool:
@@ -73,13 +76,25 @@ def steps(page: str) -> list[Step]:
     for block in _FENCE.finditer(page):
         language, text = block.groups()
         line = page.count("\n", 0, block.start(2)) + 1
-        if language == "console":
+        if language == "console" and not _HOST_PROMPT.match(text):
             found += _commands(text, line)
         elif language == "python":
             found.append(Step(line, f"python3 -c {shlex.quote(text)}", only_reads=True))
         elif (before, language) == ("python", "text"):
             found[-1] = replace(found[-1], shown=text)
         before = language
+    return found
+
+
+def host_steps(page: str) -> dict[str, list[Step]]:
+    """Return the steps whose prompts name a host, by the heading above them."""
+    found: dict[str, list[Step]] = {}
+    for block in _FENCE.finditer(page):
+        if block[1] == "console" and _HOST_PROMPT.match(block[2]):
+            prose = _FENCE.sub("", page[: block.start()])
+            heading = re.findall(r"^#+ (.+)", prose, re.MULTILINE)[-1]
+            line = page.count("\n", 0, block.start(2)) + 1
+            found.setdefault(heading, []).extend(_commands(block[2], line))
     return found
 
 
@@ -91,13 +106,15 @@ def not_run(page: str) -> list[str]:
 
 
 def _commands(text: str, line: int) -> list[Step]:
-    if not text.startswith("$ "):
+    if not _COMMAND.match(text):
         raise ValueError(f"line {line}: a console block begins with `$ `")
     return [
         Step(
             line + text.count("\n", 0, each.start()),
-            *each.groups(),
-            bool(_READS.match(f"{each[1]} ")),
+            command=each[2],
+            shown=each[3],
+            only_reads=bool(_READS.match(f"{each[2].removeprefix('sudo ')} ")),
+            host=each[1],
         )
         for each in _COMMAND.finditer(text)
     ]

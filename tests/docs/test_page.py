@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.docs.page import Step, not_run, steps
+from tests.docs.page import Step, host_steps, not_run, steps
 
 PAGE = """\
 ```sh
@@ -38,6 +38,19 @@ def test_steps_have_their_line_and_output():
         Step(15, "python3 -c 'print(1)\n'", "1\n", only_reads=True),
     ]
     assert not_run(PAGE) == ["make env"]
+
+
+def test_steps_on_hosts_are_apart_and_have_their_heading():
+    page = (
+        f"# Join\n\n```console\nserver-1$ raftreg init\nok\nhost-1$   raftreg status\n```\n{PAGE}"
+    )
+    assert host_steps(page) == {
+        "Join": [
+            Step(4, "raftreg init", "ok\n", host="server-1"),
+            Step(6, "raftreg status", only_reads=True, host="host-1"),
+        ]
+    }
+    assert [step.command for step in steps(page)] == [step.command for step in steps(PAGE)]
 
 
 @pytest.mark.parametrize("page", ["Run:\n\n    raftreg dev\n", "```console\nraftreg dev\n```\n"])

@@ -12,12 +12,12 @@ from tests.docs.terminal import terminal
 from tests.support import wheel
 from tests.support.tools import find
 
-#: Every page with a `console` block is run; `tests/docs/page.py` describes the form.
+#: Every page with a `console` block for one host is run; `tests/docs/page.py` describes the form.
 PAGES = [
     page
     for pattern in ("*.md", "docs/**/*.md", "deploy/**/*.md")
     for page in sorted(wheel.ROOT.glob(pattern))
-    if "\n```console\n" in page.read_text()
+    if "\n```console\n$ " in page.read_text()
 ]
 
 

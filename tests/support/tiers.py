@@ -18,7 +18,7 @@ TESTS = Path(__file__).parents[1]
 SMOKE_FOLDER = "e2e"
 SYSTEM_FOLDERS = {
     *("bench", "compat", "deploy", "docs", SMOKE_FOLDER, "envoy", "examples", "jepsen", "openapi"),
-    *("sim", "ui"),
+    *("hosts", "sim", "ui"),
 }
 SYSTEM_FIXTURES = {"raftreg", "etcd_url"}
 #: Fixtures that take seconds to start. Their tests run one after the other, so that
