@@ -20,6 +20,7 @@ from raftreg.config import (
     HttpLimits,
     ServerSettings,
 )
+from raftreg.config.backup import BackupSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg_cli.main import cli
@@ -29,10 +30,10 @@ ROOT = Path(__file__).parents[2]
 CONFIGURATION = (ROOT / "docs" / "configuration.md").read_text()
 #: Set by the process itself, or another table's.
 INTERNAL = {"server", "dns", "http", "tls", "acl", "tokens", "external_checks", "consul", "chaos"}
-INTERNAL |= {"found_address"}
+INTERNAL |= {"found_address", "backup"}
 #: The document tells these in words.
 IN_WORDS = {"node", "data_dir", "advertise", "bootstrap_expect", "datacenter", "recursors"}
-IN_WORDS |= {"bind", "forget_after_s"}
+IN_WORDS |= {"bind", "forget_after_s", "leave_on_terminate", "feature_level_max"}
 
 
 def documented(kind: type[msgspec.Struct]) -> dict[str, str]:
@@ -59,6 +60,7 @@ def documented(kind: type[msgspec.Struct]) -> dict[str, str]:
         AccessSettings,
         ExternalCheckSettings,
         ConsulSettings,
+        BackupSettings,
         ChaosHostSettings,
         SidecarSettings,
     ],
