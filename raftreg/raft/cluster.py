@@ -30,7 +30,7 @@ from raftreg.raft.storage.disk import Disk
 
 log = structlog.get_logger(__name__)
 
-_PIN_FILE = "bootstrap"
+PIN_FILE = "bootstrap"
 #: Time after the start in which a server of another cluster means a wrong --join.
 _STARTING_S = 60.0
 #: A healthy majority elects a leader long before this.
@@ -67,15 +67,15 @@ class PinFile:
         self._disk = disk
         self.configuration: Configuration | None = None
         self.begun = False
-        if _PIN_FILE in disk.list():
-            pinned = msgspec.msgpack.decode(disk.read(_PIN_FILE), type=_Pinned)
+        if PIN_FILE in disk.list():
+            pinned = msgspec.msgpack.decode(disk.read(PIN_FILE), type=_Pinned)
             self.configuration = decode_configuration(pinned.configuration)
             self.begun = pinned.begun
 
     def write(self, configuration: Configuration, *, begun: bool) -> None:
         """Replace the content durably."""
         pinned = _Pinned(encode_configuration(configuration), begun)
-        self._disk.write_durably(_PIN_FILE, msgspec.msgpack.encode(pinned))
+        self._disk.write_durably(PIN_FILE, msgspec.msgpack.encode(pinned))
         self.configuration, self.begun = configuration, begun
 
 

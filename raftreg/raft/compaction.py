@@ -336,7 +336,7 @@ class Compaction:
         is_large = state_bytes > self._space.room_bytes * STATE_SHARE / 2
         frees = has_shrunk or is_large or self._lacks_space or self._space.is_short
         time_ms, rows, machine_chunks = self._capture()
-        chunks = _snapshot_chunks(time_ms, rows, machine_chunks)
+        chunks = snapshot_chunks(time_ms, rows, machine_chunks)
         self._worker.run(
             partial(self._write, meta, chunks, self._newest, frees=frees),
             partial(self._written, meta, frees=frees),
@@ -512,7 +512,7 @@ class Compaction:
             self._receiver = None
 
 
-def _snapshot_chunks(
+def snapshot_chunks(
     time_ms: int, rows: Iterable[Row], machine_chunks: Iterable[bytes]
 ) -> Iterator[bytes]:
     """Encode a snapshot: header, applied requests, state machine. The first byte tells the part."""

@@ -169,7 +169,7 @@ class RaftNode:
             limits=limits,
             clock=clock,
             buffered_bytes=network.buffered_bytes,
-            capture=self._capture,
+            capture=self.capture,
             state_bytes=lambda: machine.size_bytes,
         )
         applied = self._restore_newest()
@@ -258,8 +258,8 @@ class RaftNode:
             )
         return True
 
-    def _capture(self) -> tuple[int, Any, Any]:
-        """Make shallow copies for a snapshot at the applied index."""
+    def capture(self) -> tuple[int, Any, Any]:
+        """Copy cluster time, applied requests and machine for a snapshot at the applied index."""
         rows = self._applied_requests.rows(self._machine.encode_result)
         return self._time_ms, rows, self._machine.snapshot()
 
@@ -298,6 +298,12 @@ class RaftNode:
             self.configuration_tracker.applied(index, term)
         self.metrics.entries_applied_total += 1
         return proposals
+
+    def apply_whole_log(self) -> None:
+        """Apply all entries, committed or not, for a recovery. The node must then not tick."""
+        first, last = self._engine.applied_index + 1, self._journal.last_index
+        for entry, index, term in self._journal.entries(first, last):
+            self._apply(index, term, entry)
 
     def _apply_batch(self, entry: bytes) -> int:
         """Apply the proposals of a batch, without those that were applied before.

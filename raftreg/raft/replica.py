@@ -37,7 +37,7 @@ from raftreg.raft.storage.snapshots import SnapshotStore
 
 log = structlog.get_logger(__name__)
 
-_ID_FILE = "server-id"
+ID_FILE = "server-id"
 #: Channel of the requests that `on_leader_request` handles.
 _APP_CHANNEL = "app"
 #: Longer than an election of a healthy majority. Clients mostly wait longer.
@@ -201,11 +201,11 @@ class Replica:
 
     def _server(self) -> Server:
         """Return this server, with a new id if its data directory has none."""
-        if _ID_FILE in self._disk.list():
-            server_id = self._disk.read(_ID_FILE).decode().strip()
+        if ID_FILE in self._disk.list():
+            server_id = self._disk.read(ID_FILE).decode().strip()
         else:
             server_id = new_id()
-            self._disk.write_durably(_ID_FILE, server_id.encode())
+            self._disk.write_durably(ID_FILE, server_id.encode())
         settings = self.settings
         address = Address(settings.advertise_host or settings.bind_host, settings.bind_port)
         return Server(id=server_id, name=settings.name, address=str(address))

@@ -9,7 +9,7 @@ import pytest
 from raftreg.core import levels
 from raftreg.core.results import Outcome, TxnItem, TxnResult, encode_outcome
 from raftreg.model import KVEntry, Node
-from raftreg.raft.compaction import _snapshot_chunks
+from raftreg.raft.compaction import snapshot_chunks
 from raftreg.raft.storage.snapshots import CHUNK_BYTES_MAX
 from raftreg.server.kept_results import result_bytes
 from tests.server.access_rig import MANAGEMENT, let_anonymous, token, turn_on
@@ -69,7 +69,7 @@ async def test_large_results_fit_into_a_snapshot(api):
     assert (status, answer.headers["X-Raftreg-Error"]) == (500, "unknown_outcome")
     assert api.machine.state.kv.rows["k"].value == b"1"
     rows = list(api.replica._applied.rows(api.machine.encode_result))
-    assert sum(map(len, _snapshot_chunks(0, rows, ()))) < CHUNK_BYTES_MAX
+    assert sum(map(len, snapshot_chunks(0, rows, ()))) < CHUNK_BYTES_MAX
     assert api.machine.decode_result(rows[0].results[0][1]).result.code == "unknown_outcome"
 
 

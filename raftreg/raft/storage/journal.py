@@ -24,6 +24,7 @@ from typing import Self, overload
 from pysyncobj.journal import Journal
 
 from raftreg.raft.errors import CorruptLog, InvariantViolation
+from raftreg.raft.storage import segment
 from raftreg.raft.storage.disk import Disk
 from raftreg.raft.storage.retained import ConfigEntry, Entry, RetainedLog
 from raftreg.raft.storage.wal import SEGMENT_BYTES_MAX, Recovery, Wal
@@ -454,6 +455,23 @@ class DurableJournal(Journal):
                 f"the log must begin with entry {required}, the first one found is {found}: "
                 "an older segment is missing",
             )
+
+
+def has_entries(disk: Disk) -> bool:
+    """Return whether a log has more than the entry with which every log begins, or is damaged.
+
+    Unlike `DurableJournal.open`, this writes nothing.
+    """
+    names = (name for name in disk.list() if segment.first_lsn_of(name) is not None)
+    records = (record for name in names for record in segment.SegmentReader(disk, name).records())
+    try:
+        return any(
+            record.kind == RecordKind.RESET
+            or (record.kind == RecordKind.ENTRY and _ENTRY.unpack_from(record.payload)[0] > 1)
+            for record in records
+        )
+    except segment.Damage:
+        return True
 
 
 def _encode_hard_state(term: int, voted_for: str | None) -> bytes:

@@ -1,0 +1,107 @@
+"""Founds a cluster of one server from a given state, before that server starts."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import msgspec
+
+from raftreg.clock import SystemClock, new_id
+from raftreg.config import ServerSettings, join_host_port
+from raftreg.core import snapshot
+from raftreg.core.recovery import make_successor
+from raftreg.core.state import State
+from raftreg.errors import ConfigurationError, InvalidRequest
+from raftreg.raft import offline
+from raftreg.raft.api import Server
+from raftreg.server import archive
+
+
+@dataclass(frozen=True, kw_only=True)
+class Backup:
+    """A backup from which a cluster can be founded.
+
+    Attributes:
+        state: First state of the new cluster; see `make_successor`.
+        authority: Files for `authority_dir` by name; empty if the backup has none.
+        saved_s: Time of the backup, in seconds since the epoch.
+    """
+
+    state: State
+    authority: dict[str, bytes] = field(repr=False)
+    saved_s: float
+
+
+class _Member(msgspec.Struct):
+    ID: str
+    Address: str
+
+
+def raft_directory(data_dir: str) -> Path:
+    """Return the directory of a server's log and snapshots."""
+    return Path(data_dir) / "raft"
+
+
+def has_cluster(data_dir: str) -> bool:
+    """Return whether a server's data directory has a cluster's data, or a server runs on it.
+
+    Raises:
+        DiskFailure: The directory can't be read.
+    """
+    return offline.belongs_to_cluster(raft_directory(data_dir))
+
+
+def read_backup(path: Path) -> Backup:
+    """Read a backup, and make its state that of a cluster which replaces the saved one.
+
+    Raises:
+        InvalidRequest: The file can't be read, is damaged, or is no backup that this version knows.
+    """
+    try:
+        backup = archive.read_backup(path, snapshot.restore)
+        members = msgspec.convert(backup.meta["Configuration"]["Servers"], list[_Member])
+    except OSError as error:
+        raise InvalidRequest(f"can't read the backup {path}: {error.strerror}") from None
+    except (KeyError, TypeError, msgspec.ValidationError):
+        raise InvalidRequest(f"{path} does not list its servers: use another backup") from None
+    make_successor(
+        backup.state,
+        {member.ID: member.Address for member in members},
+        recovery_id=new_id(),
+        now_ms=int(SystemClock().wall() * 1000),
+    )
+    return Backup(state=backup.state, authority=backup.authority, saved_s=backup.saved_s)
+
+
+def found_cluster(settings: ServerSettings, state: State) -> None:
+    """Write the data of a cluster whose only member is this server.
+
+    After a crash the directory has the whole cluster, or `has_cluster` is still False.
+
+    Raises:
+        ConfigurationError: The directory has a cluster's data; nothing was changed.
+        DiskFailure: It is in use, or can't be written.
+    """
+    directory = raft_directory(settings.data_dir)
+    address = join_host_port(settings.advertise or settings.bind, settings.raft_port)
+    with offline.locked(directory) as disk:
+        if offline.holds_cluster(disk):
+            raise directory_taken(directory)
+        offline.found(
+            disk,
+            Server(id=new_id(), name=settings.node, address=address),
+            level=state.level,
+            index=state.index,
+            time_ms=state.time_ms,
+            chunks=snapshot.snapshot(state),
+        )
+
+
+def directory_taken(directory: Path) -> ConfigurationError:
+    """Create the refusal to found a cluster in a directory that has one."""
+    return ConfigurationError(
+        f"{directory} has the data of a cluster, or a server runs on it; nothing was changed. If "
+        "that cluster has lost its majority, `raftreg operator recover` keeps these data. To begin "
+        "without them, stop the server and move the directory away"
+    )
