@@ -1,0 +1,68 @@
+"""What the hosts install: the wheel of the checkout, or that of an earlier release.
+
+Hosts have no package index. Their Python finds the dependencies in the environment of the tests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+from tests.e2e.released import WITHOUT_LIMITS
+from tests.hosts.rig import Host
+from tests.support import wheel
+from tests.support.tools import missing, unable
+
+_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
+#: pip must not take these for installed.
+_HIDDEN = ("raftreg", "pip", "setuptools")
+
+
+async def provide(host: Host, built: Path) -> None:
+    """Put a wheel into the reader's home directory, and its dependencies in reach of Python."""
+    if (await host.run("python3 -V")).split()[1].rpartition(".")[0] != _VERSION:
+        unable(f"hosts run the system's Python, which is not {_VERSION} as that of the tests")
+    _link_dependencies(host)
+    shutil.copy(built, host.home)
+
+
+def _link_dependencies(host: Host) -> None:
+    links = host.path("/srv/dependencies")
+    links.mkdir()
+    for each in Path(sysconfig.get_path("purelib")).iterdir():
+        if not each.name.startswith(_HIDDEN):
+            (links / each.name).symlink_to(f"/srv/packages/{each.name}")
+    customize = host.path(f"/usr/lib/python{_VERSION}/sitecustomize.py")
+    customize.unlink(missing_ok=True)
+    customize.write_text("import sys\nsys.path.append('/srv/dependencies')\n")
+    host.path("/etc/pip.conf").write_text("[global]\nno-index = true\n")
+
+
+async def install(hosts: list[Host], command: str, image: Path) -> None:
+    """Install on some hosts. To save time the command runs once; `image` keeps what it wrote."""
+    if not await asyncio.to_thread(image.exists):
+        await hosts[0].run(command)
+        _tar(hosts[0], "-cf", image, "opt", "usr/local")
+    for host in hosts:
+        _tar(host, "-xf", image)
+
+
+def _tar(host: Host, *arguments: str | Path) -> None:
+    subprocess.run(("tar", "-C", host.path("/"), *arguments), check=True)
+
+
+def earlier_release(directory: Path) -> Path:
+    """Unpack version 0.2 into a new directory, and build its wheel there; return the wheel."""
+    directory.mkdir()
+    git = ("git", "-C", wheel.ROOT, "archive", WITHOUT_LIMITS)
+    archive = subprocess.run(git, capture_output=True, check=False)
+    if archive.returncode:
+        missing("the git history, which holds the released version")
+    subprocess.run(("tar", "-xC", directory), input=archive.stdout, check=True)
+    wheel.python("-m", "build", "--no-isolation", "--wheel", "--outdir", directory, directory)
+    (built,) = directory.glob("*.whl")
+    return built
