@@ -28,7 +28,13 @@ INTERNAL = {"agent": {"server", "raft_port", "found_address"}, "server": {"found
 #: Settings with another name, and tokens themselves.
 NOT_SHOWN = {"datacenter", "recursors", "short_way", "tokens"}
 ONLY_SERVERS = {
-    "agent": {"enabled", "enforce", "default_policy", "initial_management_token_file"},
+    "agent": {
+        "enabled",
+        "enforce",
+        "default_policy",
+        "initial_management_token_file",
+        "default_token_local",
+    },
 }
 #: Either a shared key or certificates: a sample can't hold both.
 TLS = ("ca_file", "cert_file", "key_file")
@@ -84,13 +90,14 @@ def test_the_sample_shows_every_setting_with_its_default(kind: str) -> None:
     shown = tomllib.loads(COMMENTED_KEY.sub(r"\1", text))
     fields = {field.name: field for field in msgspec.structs.fields(KINDS[kind])}
     assert set(shown) == set(fields) - INTERNAL.get(kind, set())
-    for table in {"dns", "http", "tls", "acl", "external_checks"} & set(fields):
+    for table in {"dns", "http", "tls", "acl", "external_checks", "backup"} & set(fields):
         defaults = plain(fields[table].default)
         known = {name: value for name, value in defaults.items() if name in shown[table]}
         assert shown[table] == known
         assert set(defaults) - set(shown[table]) <= NOT_SHOWN | ONLY_SERVERS.get(kind, set())
     commented = tomllib.loads("\n".join(COMMENTED_KEY.findall(text.partition("# dns.")[0])))
     examples = {"node", "advertise", "recursors", "config_entries_dir", "forget_after_s", *TLS}
+    examples |= {"feature_level_max", "leave_on_terminate"}
     for name in commented.keys() - examples:
         assert commented[name] == plain(fields[name].default), name
 
