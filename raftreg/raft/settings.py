@@ -30,6 +30,7 @@ class ReplicaSettings(msgspec.Struct, frozen=True, kw_only=True):
         seeds: "host[:port]" of servers to contact first. This server's own address is ignored.
         encrypt_key_file: File with the shared key.
         ca_file, cert_file, key_file: PEM files for mutual TLS.
+        level_max: This server keeps the cluster from rising above this feature level.
     """
 
     name: str
@@ -45,6 +46,7 @@ class ReplicaSettings(msgspec.Struct, frozen=True, kw_only=True):
     ca_file: str = ""
     cert_file: str = ""
     key_file: str = ""
+    level_max: int | None = None
     timing: Timing = Timing()
     limits: CompactionLimits = CompactionLimits()
     transport: TransportLimits = TransportLimits()
@@ -71,15 +73,5 @@ class ReplicaSettings(msgspec.Struct, frozen=True, kw_only=True):
                 raise ConfigurationError("mutual TLS needs ca_file, cert_file and key_file")
             return Security.mutual_tls(*tls, datacenter=self.datacenter)
         if self.encrypt_key_file:
-            return Security.shared_key(_read_key(Path(self.encrypt_key_file)))
+            return Security.shared_key_file(Path(self.encrypt_key_file))
         return Security.plain()
-
-
-def _read_key(path: Path) -> bytes:
-    """Read the shared key. Raises `ConfigurationError` if the file can't be read."""
-    try:
-        return path.read_bytes().strip()
-    except OSError as error:
-        raise ConfigurationError(
-            f"encrypt_key_file {path} can't be read: {error.strerror}"
-        ) from error

@@ -11,7 +11,7 @@ import pytest
 import structlog
 from structlog.testing import capture_logs
 
-from raftreg.raft.network.handshake import Side
+from raftreg.raft.network.handshake import OTHER_KEY, Side
 from raftreg.raft.network.peers import Address
 from raftreg.raft.network.security import Security
 from raftreg.raft.network.transport import TransportLimits
@@ -99,7 +99,7 @@ async def test_a_wrong_key_is_refused_by_both_sides() -> None:
         assert a.events == b.events == []
         assert a.hellos == b.hellos == []
     reasons = {entry["reason"] for entry in logged if entry["code"] == "authentication_failed"}
-    assert reasons == {"the peer has another shared key than this server: compare encrypt_key_file"}
+    assert reasons == {OTHER_KEY}
 
 
 async def test_a_connection_lost_in_the_handshake_is_no_wrong_key() -> None:

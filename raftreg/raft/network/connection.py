@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol, cast
 
 from raftreg.errors import RaftregError
+from raftreg.raft.network.credentials import Credentials
 from raftreg.raft.network.handshake import Channel, Handshake, Side
 from raftreg.raft.network.security import tls_failure
 from raftreg.raft.network.wire import LENGTH, FrameDecoder, Kind, OversizeFrame, WireError
@@ -80,7 +81,8 @@ class Connection(asyncio.Protocol):
         error: Reason for closing; None while the connection is open.
         established: Resolves with None when the owner calls `establish`, or with the error.
         closed: Resolves when the socket is closed.
-        hello: Last hello of the peer; set by the owner.
+        credentials: Those of this server when the connection began; set by the owner.
+        first_hello, hello: First and last hello of the peer; set by the owner.
         sent_hello: Hello that this server sent first, encoded; set by the owner.
     """
 
@@ -100,6 +102,8 @@ class Connection(asyncio.Protocol):
         self.error: RaftregError | None = None
         self.established: asyncio.Future[RaftregError | None] = loop.create_future()
         self.closed: asyncio.Future[None] = loop.create_future()
+        self.credentials = Credentials()
+        self.first_hello: dict[str, Any] | None = None
         self.hello: dict[str, Any] | None = None
         self.sent_hello = b""
         self._loop = loop
@@ -221,15 +225,20 @@ class Connection(asyncio.Protocol):
 
     def close(self, error: RaftregError) -> None:
         """Send queued frames for at most a second, then close. Only the first error is kept."""
+        if self.error is None:
+            self.retire(error)
+            if self._transport is not None:
+                self._transport.close()
+
+    def retire(self, error: RaftregError) -> None:
+        """Send queued frames and no further ones; give the peer a second to close its end."""
         if self.error is not None:
             return
         self._flush()
         self.error = error
         self._settle(error)
-        if self._transport is not None:
-            self._transport.close()
-            if not self.closed.done():
-                self._abort_timer = self._loop.call_later(_CLOSE_S_MAX, self.abort, error)
+        if self._transport is not None and not self.closed.done():
+            self._abort_timer = self._loop.call_later(_CLOSE_S_MAX, self.abort, error)
 
     def abort(self, error: RaftregError) -> None:
         """Close at once and drop queued frames."""

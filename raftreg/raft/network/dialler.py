@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
-from raftreg.raft.network.handshake import HandshakeTimeout
+from raftreg.raft.network.handshake import AuthenticationFailed, HandshakeTimeout
 from raftreg.raft.network.peers import Address, TransportLimits
 from raftreg.raft.network.security import tls_failure
 
@@ -42,6 +42,7 @@ class Dialler:
     Attributes:
         connection: Current connection or attempt.
         peer_id: Id of the last peer that answered at this address; None before the first answer.
+        refusals: Number of attempts that have failed in the authentication.
     """
 
     def __init__(
@@ -59,6 +60,7 @@ class Dialler:
         self.address = address
         self.connection: Connection | None = None
         self.peer_id: str | None = None
+        self.refusals = 0
         self.task: asyncio.Task[None] | None = None
         self._limits = limits
         self._make_connection = make_connection
@@ -68,10 +70,17 @@ class Dialler:
         self._clock = clock
         self._rng = rng
         self._woken = asyncio.Event()
+        self._released: asyncio.Future[None] | None = None
 
     def wake(self) -> None:
         """End the current pause: a dial is likely to succeed now."""
         self._woken.set()
+
+    def renew(self) -> None:
+        """Dial again now. The present connection stays open, and the owner has to close it."""
+        if self._released is not None and not self._released.done():
+            self._released.set_result(None)
+        self.wake()
 
     def stop(self, reason: RaftregError) -> None:
         """Stop dialling and close the connection after its queued frames."""
@@ -86,6 +95,7 @@ class Dialler:
         while True:
             began_s = self._clock()
             error = await self._hold_connection()
+            self.refusals += isinstance(error, AuthenticationFailed)
             # A peer that accepts and closes at once must not be dialled in a tight loop.
             lasted = self._clock() - began_s >= limits.backoff_s_max
             failures = 0 if lasted and isinstance(error, Disconnected) else failures + 1
@@ -104,7 +114,7 @@ class Dialler:
         self._woken.clear()
 
     async def _hold_connection(self) -> RaftregError | None:
-        """Dial once and, on success, wait until the connection is lost.
+        """Dial once and, on success, wait until the connection is lost or `renew` is called.
 
         Returns:
             The error that ended the attempt or the connection; None if none was recorded.
@@ -112,8 +122,9 @@ class Dialler:
         connection = self.connection = self._make_connection(self)
         try:
             await self._connect(connection)
-            # Awaiting the future itself would cancel it together with this task.
-            await asyncio.wait((connection.closed,))
+            self._released = asyncio.get_running_loop().create_future()
+            ends = (connection.closed, self._released)
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError:
             # If `stop` is closing the connection, it may still send queued frames.
             if connection.error is None or not connection.was_made:

@@ -17,6 +17,8 @@ each frame carries HMAC-SHA256(frame key, u64 sequence | payload), cut to 16 byt
 cannot be injected, repeated, dropped in the middle or reordered. They are not encrypted: only
 mutual TLS encrypts.
 
+While the key is changed, a listener has two keys, and answers with the one that the dialler proved.
+
 Sources: RFC 5869 (HKDF), RFC 2104 (HMAC), ISO/IEC 9798-4 (mutual challenge and response).
 """
 
@@ -24,7 +26,8 @@ import enum
 import hashlib
 import hmac
 import struct
-from typing import Final, Protocol
+from collections.abc import Sequence
+from typing import Final, NamedTuple, Protocol
 
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
@@ -36,12 +39,18 @@ PROTOCOL_VERSION: Final = 1
 NONCE_BYTES: Final = 32
 MAC_BYTES: Final = 16
 ID_BYTES_MAX: Final = 128
+OTHER_KEY: Final = (
+    "the peer has another shared key than this server: compare encrypt_key_file. If the key is "
+    "being changed, one of the two has dropped the old key before the other had the new one: give "
+    "that other server the new key, as its key file with .next added to the name, and reload it"
+)
 
 _MAGIC: Final = b"RREG"
 _GREETING: Final = struct.Struct(f">4sBB{NONCE_BYTES}s")
 _FRAME_HEAD: Final = struct.Struct(">IB")
 _SEQUENCE: Final = struct.Struct(">Q")
 _SUBKEY_BYTES: Final = 32
+_PROOF_BYTES: Final = 32
 _KDF_INFO: Final = b"raftreg peer v1"
 
 
@@ -147,6 +156,14 @@ class _Step(enum.Enum):
     FAILED = "failed"
 
 
+class _Derived(NamedTuple):
+    """Values that one shared key gives for one connection."""
+
+    own_proof: bytes
+    expected_proof: bytes
+    channel: KeyedChannel
+
+
 class Handshake:
     """Side of the handshake on a connection.
 
@@ -158,6 +175,7 @@ class Handshake:
         mode: Mode that both sides must use.
         self_id: Id of this server, 1 to 128 bytes of UTF-8.
         key: Shared key; None in the other modes.
+        other_keys: Further shared keys that a listener accepts.
         nonce: `NONCE_BYTES` fresh random bytes.
 
     Attributes:
@@ -167,7 +185,14 @@ class Handshake:
     """
 
     def __init__(
-        self, *, side: Side, mode: Mode, self_id: str, key: bytes | None, nonce: bytes
+        self,
+        *,
+        side: Side,
+        mode: Mode,
+        self_id: str,
+        key: bytes | None,
+        nonce: bytes,
+        other_keys: Sequence[bytes] = (),
     ) -> None:
         if len(nonce) != NONCE_BYTES:
             raise ValueError(f"nonce has {len(nonce)} bytes, not {NONCE_BYTES}")
@@ -176,13 +201,11 @@ class Handshake:
             raise ConfigurationError(f"server id has {len(name)} bytes, not 1 to {ID_BYTES_MAX}")
         self._side = side
         self._mode = mode
-        self._key = key
+        self._keys = [] if key is None else [key, *other_keys]
         self._nonce = nonce
         self._greeting = _GREETING.pack(_MAGIC, PROTOCOL_VERSION, mode.value, nonce) + name
         self._step = _Step.GREETING
-        self._own_proof = b""
-        self._expected_proof = b""
-        self._keyed_channel: KeyedChannel | None = None
+        self._derived: list[_Derived] = []
         self.outgoing: list[bytes] = [self._greeting] if side is Side.DIALLER else []
         self.peer_id = ""
         self.channel: Channel | None = None
@@ -212,12 +235,12 @@ class Handshake:
         if self._side is Side.LISTENER:
             self.outgoing.append(self._greeting)
         self.peer_id = self._checked_peer_id(theirs)
-        if self._key is None:
+        if not self._keys:
             self.channel = PlainChannel()
             return _Step.DONE
-        self._derive(theirs, self._key)
+        self._derived = [self._derive(theirs, key) for key in self._keys]
         if self._side is Side.DIALLER:
-            self.outgoing.append(self._own_proof)
+            self.outgoing.append(self._derived[0].own_proof)
         return _Step.PROOF
 
     def _checked_peer_id(self, greeting: bytes) -> str:
@@ -246,7 +269,7 @@ class Handshake:
         except UnicodeDecodeError:
             raise AuthenticationFailed("id in the greeting is not UTF-8") from None
 
-    def _derive(self, theirs: bytes, key: bytes) -> None:
+    def _derive(self, theirs: bytes, key: bytes) -> _Derived:
         """Derive the proofs and frame keys of both sides; see the module."""
         dialled = self._side is Side.DIALLER
         first, second = (self._greeting, theirs) if dialled else (theirs, self._greeting)
@@ -256,22 +279,21 @@ class Handshake:
         keys = [derived[at : at + _SUBKEY_BYTES] for at in range(0, len(derived), _SUBKEY_BYTES)]
         dialler, listener = keys[:2], keys[2:]
         own, other = (dialler, listener) if dialled else (listener, dialler)
-        self._own_proof = hmac.digest(own[0], transcript, "sha256")
-        self._expected_proof = hmac.digest(other[0], transcript, "sha256")
-        self._keyed_channel = KeyedChannel(seal_key=own[1], open_key=other[1])
+        return _Derived(
+            own_proof=hmac.digest(own[0], transcript, "sha256"),
+            expected_proof=hmac.digest(other[0], transcript, "sha256"),
+            channel=KeyedChannel(seal_key=own[1], open_key=other[1]),
+        )
 
     def _receive_proof(self, proof: bytes) -> _Step:
         """Check the peer's proof and complete the handshake. Errors are those of `receive`."""
-        if not hmac.compare_digest(proof, self._expected_proof):
-            if self._side is Side.LISTENER:
-                # Zeros in place of a proof: the dialler can tell this from a lost connection.
-                self.outgoing.append(bytes(len(self._own_proof)))
-            raise AuthenticationFailed(
-                "the peer has another shared key than this server: compare encrypt_key_file"
-            )
+        proved = [each for each in self._derived if hmac.compare_digest(proof, each.expected_proof)]
         if self._side is Side.LISTENER:
-            self.outgoing.append(self._own_proof)
-        self.channel = self._keyed_channel
+            # Zeros in place of a proof: the dialler can tell this from a lost connection.
+            self.outgoing.append(proved[0].own_proof if proved else bytes(_PROOF_BYTES))
+        if not proved:
+            raise AuthenticationFailed(OTHER_KEY)
+        self.channel = proved[0].channel
         return _Step.DONE
 
 

@@ -65,6 +65,7 @@ class TransportLimits(msgspec.Struct, frozen=True, kw_only=True):
         silence_s_max: A connection is closed after this long without data from the peer.
         connect_s_max: Time limit for the TCP connection.
         handshake_s_max: Time limit from the TCP connection to the accepted hello.
+        withdrawn_s_max: Time in which connections can be replaced after a key or CA was withdrawn.
         backoff_s_min: Pause before the first repetition of a failed dial; it doubles each time.
         backoff_s_max: Longest pause between dials, and the pause between lookups of a name, while
             a server is missing.
@@ -83,6 +84,7 @@ class TransportLimits(msgspec.Struct, frozen=True, kw_only=True):
     silence_s_max: float = 5.0
     connect_s_max: float = 2.0
     handshake_s_max: float = 3.0
+    withdrawn_s_max: float = 4.0
     backoff_s_min: float = 0.05
     backoff_s_max: float = 1.0
     unauthenticated_max: int = 64

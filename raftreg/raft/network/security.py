@@ -5,20 +5,28 @@
 cluster's CA signed.
 """
 
+import os
 import secrets
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from raftreg.errors import ConfigurationError
+from raftreg.raft.network.credentials import Credentials
 from raftreg.raft.network.handshake import NONCE_BYTES, AuthenticationFailed, Handshake, Mode, Side
 
 KEY_BYTES_MIN: Final = 16
 #: OpenSSL's codes for a certificate that is not valid yet, and for one that has expired.
 _OUT_OF_TIME: Final = frozenset({9, 10})
+#: OpenSSL's codes for a certificate that no trusted CA has signed.
+_OTHER_CA: Final = frozenset({2, 7, 19, 20, 21})
+_OTHER_CA_REMEDY: Final = (
+    ": the two servers trust different CAs. If the CA is being changed, let every server trust "
+    "both CAs, and reload it, until all have a certificate of the new one"
+)
 
 
 class TlsPaths(msgspec.Struct, frozen=True):
@@ -30,26 +38,33 @@ class TlsPaths(msgspec.Struct, frozen=True):
 
 
 class Security:
-    """Authentication settings of this server. Use one of the three class methods to create it.
+    """Authentication settings of this server. Use one of the class methods to create it.
 
-    The shared key is never logged and is not part of the repr.
+    Shared keys are never logged and are not part of the repr.
+
+    Attributes:
+        credentials: Fingerprints of the keys or CAs in force; `reload` replaces them.
     """
 
     def __init__(
         self,
         mode: Mode,
         *,
-        key: bytes | None = None,
+        keys: Sequence[bytes] = (),
+        key_file: Path | None = None,
         tls: TlsPaths | None = None,
         datacenter: str = "dc1",
         nonces: Callable[[int], bytes] = secrets.token_bytes,
     ) -> None:
         self.mode = mode
-        self._key = key
+        self._keys = keys
+        self._key_file = key_file
         self._tls = tls
         self._role_name = f"server.{datacenter}.raftreg"
         self._nonces = nonces
-        self._contexts = _tls_contexts(tls) if tls is not None else None
+        self._contexts: dict[Side, ssl.SSLContext] | None = None
+        self.credentials = Credentials.of_keys(keys)
+        self.reload()
 
     @classmethod
     def plain(cls) -> "Security":
@@ -69,12 +84,21 @@ class Security:
         Raises:
             ConfigurationError: The key is too short.
         """
-        if len(key) < KEY_BYTES_MIN:
-            raise ConfigurationError(
-                f"shared key has {len(key)} bytes, needs at least {KEY_BYTES_MIN}: "
-                "make one with `openssl rand -hex 32`"
-            )
-        return cls(Mode.SHARED_KEY, key=bytes(key), nonces=nonces)
+        return cls(Mode.SHARED_KEY, keys=[_checked(key, "shared key")], nonces=nonces)
+
+    @classmethod
+    def shared_key_file(cls, path: Path) -> "Security":
+        """Use the shared key in a file, and also that in `FILE.next` while this exists.
+
+        A key is any bytes, also several lines, so a second key needs a file of its own. A pipe can
+        be read only once: `reload` keeps its key.
+
+        Raises:
+            ConfigurationError: A file can't be read, or its key is too short.
+        """
+        if os.path.isfile(path):  # noqa: PTH113 - `Path.is_file` raises for some errors
+            return cls(Mode.SHARED_KEY, key_file=path)
+        return cls.shared_key(_read_key(path))
 
     @classmethod
     def mutual_tls(
@@ -110,13 +134,16 @@ class Security:
         return f"Security(mode={self.mode.name.lower()})"
 
     def reload(self) -> None:
-        """Read the TLS files again, for new connections; does nothing in the other modes.
+        """Read the files of keys or certificates again; `rotation.py` renews open connections.
 
         Raises:
-            ConfigurationError: A file can't be used; the certificates loaded before stay in use.
+            ConfigurationError: A file can't be used; what was loaded before stays in use.
         """
         if self._tls is not None:
-            self._contexts = _tls_contexts(self._tls)
+            self._contexts, self.credentials = _tls_contexts(self._tls), _describe(self._tls)
+        elif self._key_file is not None:
+            self._keys = _read_keys(self._key_file)
+            self.credentials = Credentials.of_keys(self._keys)
 
     def tls_context(self, side: Side) -> ssl.SSLContext | None:
         """Return the TLS context for a new connection; None without TLS."""
@@ -124,13 +151,28 @@ class Security:
             return None
         return self._contexts[side]
 
-    def handshake(self, side: Side, self_id: str) -> Handshake:
-        """Create one side of a handshake, with a fresh nonce."""
+    def handshake(
+        self, side: Side, self_id: str, *, peer_accepts: Collection[str] = (), refusals: int = 0
+    ) -> Handshake:
+        """Create one side of a handshake, with a fresh nonce.
+
+        Args:
+            side: End of the connection.
+            self_id: Id of this server.
+            peer_accepts: Fingerprints of the peer's keys, if known: a dialler takes one of these.
+            refusals: Number of times that the peer has refused: a dialler takes its keys in turn.
+        """
+        keys = self._keys
+        if keys and side is Side.DIALLER:
+            named = zip(self.credentials.accepts, keys, strict=True)
+            keys = [key for name, key in named if name in peer_accepts] or keys
+            keys = [keys[refusals % len(keys)]]
         return Handshake(
             side=side,
             mode=self.mode,
             self_id=self_id,
-            key=self._key,
+            key=keys[0] if keys else None,
+            other_keys=keys[1:],
             nonce=self._nonces(NONCE_BYTES),
         )
 
@@ -160,13 +202,48 @@ class Security:
 
 
 def tls_failure(error: ssl.SSLError) -> AuthenticationFailed:
-    """Return the error for a failed TLS connection, with the remedy if a clock may be wrong."""
+    """Return the error for a failed TLS connection, with the remedy for a wrong clock or CA."""
     if not isinstance(error, ssl.SSLCertVerificationError):
-        return AuthenticationFailed(f"TLS: {error}")
-    remedy = ""
+        remedy = _OTHER_CA_REMEDY if "ALERT_UNKNOWN_CA" in str(error) else ""
+        return AuthenticationFailed(f"TLS: {error}{remedy}")
+    remedy = _OTHER_CA_REMEDY if error.verify_code in _OTHER_CA else ""
     if error.verify_code in _OUT_OF_TIME:
         remedy = ": renew it, or correct the clock of this server or of its peer"
     return AuthenticationFailed(f"TLS: {error.verify_message}{remedy}")
+
+
+def _read_keys(path: Path) -> list[bytes]:
+    """Read the shared key, and the next one if there is one; errors as in `_read_key`."""
+    key, next_path = _read_key(path), path.with_name(f"{path.name}.next")
+    return list(dict.fromkeys([key, _read_key(next_path)])) if next_path.exists() else [key]
+
+
+def _read_key(path: Path) -> bytes:
+    """Read a shared key. Raises `ConfigurationError` if it can't be read, or is too short."""
+    try:
+        return _checked(path.read_bytes().strip(), f"shared key in {path}")
+    except OSError as error:
+        raise ConfigurationError(
+            f"encrypt_key_file {path} can't be read: {error.strerror}"
+        ) from error
+
+
+def _checked(key: bytes, name: str) -> bytes:
+    """Return a shared key. Raises `ConfigurationError` if it is too short."""
+    if len(key) < KEY_BYTES_MIN:
+        raise ConfigurationError(
+            f"{name} has {len(key)} bytes, needs at least {KEY_BYTES_MIN}: "
+            "make one with `openssl rand -hex 32`"
+        )
+    return bytes(key)
+
+
+def _describe(paths: TlsPaths) -> Credentials:
+    """Return the fingerprints of the CAs. Raises `ConfigurationError` if a file can't be read."""
+    try:
+        return Credentials.of_certificates(paths.ca.read_bytes(), paths.cert.read_bytes())
+    except (OSError, ValueError) as error:
+        raise ConfigurationError(f"cannot read {paths.ca} and {paths.cert}: {error}") from error
 
 
 def _tls_contexts(paths: TlsPaths) -> dict[Side, ssl.SSLContext]:

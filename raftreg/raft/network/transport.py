@@ -17,7 +17,8 @@ dial at once. On a connection::
 The listener sends its hello first. The dialler can then drop a connection to itself, to a peer that
 is already connected through another address, or to a refused peer, before it replaces anything.
 
-Each IP address of a host name is dialled by itself (`names.py`).
+Each IP address of a host name is dialled by itself (`names.py`). Connections follow a change of
+the keys or CAs (`rotation.py`).
 
 Invalid data from a peer closes its connection and affects nothing else. Each queue has a limit:
 beyond it `send` returns False and drops the message, since Raft repeats what matters.
@@ -34,13 +35,15 @@ import structlog
 
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
+from raftreg.raft.network.credentials import Credentials
 from raftreg.raft.network.dialler import Dialler, Redundant, SelfConnected
-from raftreg.raft.network.handshake import MAC_BYTES, Side
+from raftreg.raft.network.handshake import MAC_BYTES, Handshake, Side
 from raftreg.raft.network.hello import HelloExchange, advertised_address
 from raftreg.raft.network.listener import Listener
 from raftreg.raft.network.names import Names
 from raftreg.raft.network.peer_errors import PeerErrorLog
 from raftreg.raft.network.peers import Address, TransportLimits
+from raftreg.raft.network.rotation import Rotation
 from raftreg.raft.network.security import Security
 from raftreg.raft.network.wire import (
     Kind,
@@ -59,6 +62,12 @@ _FLUSH_S_MAX: Final = 0.5
 
 class Unwanted(RaftregError):
     """This server closed the connection although the peer did nothing wrong."""
+
+
+class Withdrawn(RaftregError):
+    """This server closed a connection that may rest on a key or CA that it no longer accepts."""
+
+    code = "credentials_withdrawn"
 
 
 #: Normal reasons to close a connection: neither counted nor logged.
@@ -90,6 +99,8 @@ class PeerTransport:
     Attributes:
         address: Listen address; its port is the real one after `start`.
         counters: Number of events since the start, by name.
+        credentials: The keys or CAs of this server and of the connected peers, as a text for each
+            id; updated at each ping, and empty without authentication.
     """
 
     def __init__(  # noqa: PLR0913 - callbacks, all by keyword
@@ -112,8 +123,10 @@ class PeerTransport:
         self.address = bind
         self._peer_errors = PeerErrorLog(limits.log_interval_s, clock)
         self.counters = self._peer_errors.counters
+        self.credentials: dict[str, str] = {}
         self._self_id = self_id
         self._security = security
+        self._rotation = Rotation(security, limits.withdrawn_s_max, clock)
         self._on_message = on_message
         self._on_connected = on_connected
         self._on_disconnected = on_disconnected
@@ -123,7 +136,7 @@ class PeerTransport:
         self._clock = clock
         self._rng = rng
         self._hellos = HelloExchange(
-            describe=hello,
+            describe=lambda: hello() | security.credentials.hello_fields(),
             refusal=refusal,
             security=security,
             size_bytes_max=limits.hello_bytes_max,
@@ -161,7 +174,7 @@ class PeerTransport:
         """
         listener = Listener(
             limits=self._limits,
-            make_connection=lambda: self._make_connection(Side.LISTENER),
+            make_connection=self._make_accepted,
             tls_context=lambda: self._security.tls_context(Side.LISTENER),
             inbound_count=self._inbound_count,
             give_up=self._give_up,
@@ -365,6 +378,8 @@ class PeerTransport:
             raise SelfConnected("this server dialled itself")
         first = connection.hello is None
         connection.hello = hello
+        if first:
+            connection.first_hello = hello
         if connection.side is Side.DIALLER and first:
             self._accept_outbound(connection, hello)
             return
@@ -389,6 +404,8 @@ class PeerTransport:
     def _accept_outbound(self, connection: Connection, hello: dict[str, Any]) -> None:
         """Use a connection that this server has opened: messages can now be sent to the peer.
 
+        It replaces a connection that is older than the credentials of either end.
+
         Raises:
             Redundant: The peer is already connected through another address.
             Unwanted: The peer at this address is not wanted.
@@ -397,13 +414,16 @@ class PeerTransport:
         dialler = self._dialled_by[connection]
         reconnected = dialler.peer_id == peer_id
         dialler.peer_id = peer_id
-        if peer_id in self._outbound:
+        previous = self._outbound.get(peer_id)
+        if previous is not None and not self._rotation.is_outdated(previous):
             raise Redundant("connected already by another address")
         if peer_id not in self._wanted and dialler.address not in self._names.expand(self._seeds):
             # The hello tells that a peer has moved, and which server has its address now.
             self._report_hello(connection, hello)
             raise Unwanted(f"{dialler.address} is now {peer_id}, which is not wanted")
         self._send_hello(connection)
+        if previous is not None:
+            previous.retire(Unwanted("replaced after a change of keys or CAs"))
         self._outbound[peer_id] = connection
         self.counters["reconnects"] += reconnected
         connection.establish()
@@ -431,20 +451,29 @@ class PeerTransport:
 
     # --- connections
 
-    def _make_connection(self, side: Side) -> Connection:
+    def _make_connection(self, side: Side, handshake: Handshake) -> Connection:
         """Create a connection; `lost` or `_give_up` removes it."""
         connection = Connection(
             side=side,
-            handshake=self._security.handshake(side, self._self_id),
+            handshake=handshake,
             owner=self,
             limit_bytes=self._limits.handshake_frame_bytes_max,
             clock=self._clock,
         )
+        connection.credentials = self._security.credentials
         self._connections.add(connection)
         return connection
 
+    def _make_accepted(self) -> Connection:
+        handshake = self._security.handshake(Side.LISTENER, self._self_id)
+        return self._make_connection(Side.LISTENER, handshake)
+
     def _make_dialled(self, dialler: Dialler) -> Connection:
-        connection = self._make_connection(Side.DIALLER)
+        theirs = Credentials.of_hello(self.hellos().get(dialler.peer_id or ""))
+        handshake = self._security.handshake(
+            Side.DIALLER, self._self_id, peer_accepts=theirs.accepts, refusals=dialler.refusals
+        )
+        connection = self._make_connection(Side.DIALLER, handshake)
         self._dialled_by[connection] = dialler
         return connection
 
@@ -483,9 +512,10 @@ class PeerTransport:
         addresses = self._names.expand(wanted)
         for address in self._diallers.keys() - addresses:
             dialler = self._diallers.pop(address)
-            connection = dialler.connection
-            dialler.stop(Unwanted("no longer wanted"))
-            if connection is not None:
+            reason = Unwanted("no longer wanted")
+            dialler.stop(reason)
+            for connection in [each for each, by in self._dialled_by.items() if by is dialler]:
+                connection.close(reason)
                 self._forget(connection)
         for address in sorted(addresses - self._diallers.keys()):
             self._start_dialler(address)
@@ -550,6 +580,21 @@ class PeerTransport:
             elif connection.side is Side.DIALLER:
                 self._send_control(connection, Kind.PING)
         self._schedule_liveness_check()
+        if self._security.credentials.accepts:
+            self._follow_credentials()
+
+    def _follow_credentials(self) -> None:
+        """Replace the connections that are older than a change of keys or CAs; end one at most."""
+        if self._rotation.note_change():
+            self.announce()
+        for connection in filter(self._rotation.is_outdated, self._outbound.values()):
+            self._dialled_by[connection].renew()
+        ending = self._rotation.next_to_end([*self._inbound.values(), *self._outbound.values()])
+        if ending is not None:
+            ending.abort(Withdrawn("the connection is older than the removal of a key or CA"))
+        known = {peer: Credentials.of_hello(hello) for peer, hello in self.hellos().items()}
+        known[self._self_id] = self._security.credentials
+        self.credentials = {server_id: str(each) for server_id, each in known.items()}
 
     # --- callbacks, tasks, errors
 
