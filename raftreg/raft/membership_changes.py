@@ -2,7 +2,8 @@
 
 The leader adds servers that want to join, first as non-voters, and promotes them once they have
 caught up. A server whose data was lost returns with a new id (ADR 0005), so the leader removes its
-old id first. The leader also raises the feature level once every member supports a higher one.
+old id first. The leader also raises the feature level once every member supports a higher one,
+and as far as no member holds it (ADR 0021).
 """
 
 from __future__ import annotations
@@ -65,6 +66,10 @@ class MembershipChanges:
         transport: Connections to them.
         runner: Runs this server's node.
         leader: Sends requests to the leader.
+
+    Attributes:
+        level_holds: The members that hold the feature level below the newest one of this server:
+            the highest level that each allows, by id.
     """
 
     def __init__(
@@ -83,11 +88,46 @@ class MembershipChanges:
         self._logged_failure = ""
         self._logged_older: list[str] = []
         self._commit_lock = asyncio.Lock()
+        self._level_max: int | None = None
+        self._logged_hold: tuple[int, dict[str, int]] | None = None
+        self.level_holds: dict[str, int] = {}
+
+    # --- the hold on the feature level
+
+    def hold_level(self, level_max: int | None) -> None:
+        """Keep the cluster from rising above a feature level; None lifts this server's hold."""
+        self._level_max = level_max
+        self._transport.announce()
+        self.start_due()
+
+    def hello_fields(self) -> dict[str, int]:
+        """Return the fields that this server adds to its hello.
+
+        The hold is apart from `newest_level`, by which peers refuse a server that is too old.
+        """
+        return {} if self._level_max is None else {"level_max": self._level_max}
+
+    def _find_holds(self) -> None:
+        """Update `level_holds` from the last hello of each member, and log a change."""
+        node = self._node
+        hellos = self._cluster.hellos | {node.server.id: self.hello_fields()}
+        limits = {
+            server: number(hellos[server.id], "level_max")
+            for server in node.configuration.servers
+            if "level_max" in hellos.get(server.id, {})
+        }
+        holds = {server: limit for server, limit in limits.items() if limit < node.newest_level}
+        self.level_holds = {server.id: limit for server, limit in holds.items()}
+        level = node.configuration.level
+        if self._logged_hold != (level, self.level_holds):
+            self._logged_hold = (level, self.level_holds)
+            _log_holds(level, {server.name: limit for server, limit in holds.items()})
 
     # --- changes that the leader makes on its own
 
     def start_due(self) -> None:
         """Start the changes that are due, if this server leads and makes none already."""
+        self._find_holds()
         if not self._node.leads or self._changing:
             return
         if self._next_change() is not None:
@@ -124,12 +164,13 @@ class MembershipChanges:
         return None
 
     def _common_level(self) -> int:
-        """Return the highest feature level that all members support.
+        """Return the highest feature level that all members support and allow.
 
         While a member is not connected, this is the current level.
         """
         configuration = self._node.configuration
-        levels = [self._node.newest_level]
+        self._find_holds()
+        levels = [self._node.newest_level, *self.level_holds.values()]
         for server in configuration.servers:
             if server.id == self._node.server.id:
                 continue
@@ -392,6 +433,24 @@ class MembershipChanges:
 _ERRORS: dict[str, type[RaftregError]] = {
     kind.code: kind for kind in (InvalidRequest, NotFound, NotProposed, Rejected)
 }
+
+
+def _log_holds(level: int, holds: dict[str, int]) -> None:
+    """Log the members that hold the feature level, given with the level that each allows."""
+    if late := sorted(name for name, limit in holds.items() if limit < level):
+        log.warning(
+            "feature_level_above_max",
+            feature_level=level,
+            servers=late,
+            next="a level is never lowered, so there is no way back: remove feature_level_max",
+        )
+    elif holders := sorted(name for name, limit in holds.items() if limit == level):
+        log.info(
+            "feature_level_held",
+            feature_level=level,
+            servers=holders,
+            next="remove feature_level_max there once you will not go back to the older version",
+        )
 
 
 def _settle(future: asyncio.Future[None], error: RaftregError | None) -> None:
