@@ -68,6 +68,10 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     copies_at: dict[str, list[str]] = {}
     #: Raft addresses of new, empty servers that have the name of a missing member, by its id.
     replacements: dict[str, str] = {}
+    #: Highest feature level that a member allows, by its id, if this version knows a higher one.
+    level_holds: dict[str, int] = {}
+    #: Fingerprints of the keys or CAs of this server and its connected peers, as a text by id.
+    credentials: dict[str, str] = {}
 
 
 class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):

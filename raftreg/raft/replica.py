@@ -196,6 +196,7 @@ class Replica:
             self._peer_requests, self._cluster, self.transport, self.runner
         )
         self._changes = MembershipChanges(self._cluster, self.transport, self.runner, self._leader)
+        self._changes.hold_level(self.settings.level_max)
         self._peer_requests.set_handler(MEMBERSHIP_CHANNEL, self._changes.handle)
         self._peer_requests.set_handler(_APP_CHANNEL, self._handle_as_leader)
 
@@ -217,7 +218,7 @@ class Replica:
             self_id=server_id,
             bind=Address(settings.bind_host, settings.bind_port),
             security=self._security,
-            hello=lambda: self._cluster.hello(),  # noqa: PLW0108 - created later
+            hello=lambda: self._cluster.hello() | self._changes.hello_fields(),
             refusal=lambda hello: self._cluster.refusal(hello) or self._copies.refusal(hello),
             on_message=self._on_message,
             on_connected=self._on_connected,
@@ -256,12 +257,16 @@ class Replica:
             log.info("leadership_not_handed_over", reason=error.message)
 
     def reload(self) -> None:
-        """Read the TLS certificates again, for new connections.
+        """Read the shared keys or the TLS certificates again; open connections follow.
 
         Raises:
-            ConfigurationError: A file can't be used; the old certificates stay in use.
+            ConfigurationError: A file can't be used; what was read before stays in use.
         """
         self._security.reload()
+
+    def hold_level(self, level_max: int | None) -> None:
+        """Change `ReplicaSettings.level_max` of a running replica."""
+        self._changes.hold_level(level_max)
 
     # --- events
 
@@ -472,15 +477,15 @@ class Replica:
         """See `ReplicaAPI.status`."""
         status, cluster = self.node.status(), self._cluster
         leaderless = status.leader_id is None or cluster.removed
-        if leaderless or cluster.copies_at or cluster.replacements:
-            return msgspec.structs.replace(
-                status,
-                removed=cluster.removed,
-                why_no_leader=cluster.why_no_leader() if leaderless else "",
-                copies_at=cluster.copies_at,
-                replacements=cluster.replacements,
-            )
-        return status
+        return msgspec.structs.replace(
+            status,
+            removed=cluster.removed,
+            why_no_leader=cluster.why_no_leader() if leaderless else "",
+            copies_at=cluster.copies_at,
+            replacements=cluster.replacements,
+            level_holds=self._changes.level_holds,
+            credentials=self.transport.credentials,
+        )
 
     async def measure_disk(self) -> int | None:
         """See `ReplicaAPI.measure_disk`."""

@@ -9,6 +9,7 @@ import structlog
 
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings, is_loopback
+from raftreg.config.processes import ProcessSettings
 from raftreg.durable import for_this_process
 from raftreg.raft.api import Role
 from raftreg.raft.compaction import CompactionLimits
@@ -48,7 +49,13 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
     def role_changed(role: Role, _: int) -> None:
         collections.leads = role is Role.LEADER
 
+    def hold_level(new: ProcessSettings) -> None:
+        assert isinstance(new, ServerSettings)
+        replica.hold_level(new.feature_level_max)
+
     replica.on_role_change(role_changed)
+    if reloader is not None:
+        reloader.on(("feature_level_max",), hold_level)
     with for_this_process(settings.agent().data_dir), collections.installed():
         await run_server_process(parts)
 
@@ -78,6 +85,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
         ca_file=settings.ca_file,
         cert_file=settings.cert_file,
         key_file=settings.key_file,
+        level_max=settings.feature_level_max,
         timing=timing,
         limits=CompactionLimits(
             entries_max=settings.raft_snapshot_threshold,
