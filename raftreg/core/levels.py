@@ -26,6 +26,8 @@ from typing import Final
 FIRST: Final = 0
 #: Highest level that this version knows. New clusters start with it.
 NEWEST: Final = 2
+#: What a cluster lacks below `NEWEST`, for a sentence to operators.
+NEWEST_FEATURES: Final = "invitations, limits of rows, and request ids by token"
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
 #: A negative timeout of a route or a resolver is valid and means "no limit".

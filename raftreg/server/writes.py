@@ -145,8 +145,8 @@ class Writes:
         needed, level = level_of(command), state.level
         if needed > level:
             raise Rejected(
-                f"this request needs feature level {needed}, but the cluster is at {level} until "
-                "all servers run the newer version"
+                f"this request needs feature level {needed}, but the cluster is at {level}: "
+                "upgrade all servers, and remove feature_level_max from their settings"
             )
         refused = limits.refusal(state, command)
         if refused is not None:

@@ -31,6 +31,7 @@ class Member:
 
     Attributes:
         flags: Further command-line arguments.
+        variables: Further environment variables.
         sources: Source tree of the version to run; None: the version under test.
     """
 
@@ -40,6 +41,7 @@ class Member:
         self.address = address
         self.directory = directory
         self.flags: list[str] = []
+        self.variables: dict[str, str] = {}
         self.sources: Path | None = None
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -91,7 +93,7 @@ class Member:
                 stderr=log,
                 start_new_session=True,
                 cwd=self.sources,  # first entry of Python's import path
-                env=clean_environment() | self._import_path(),
+                env=clean_environment() | self._import_path() | self.variables,
             )
 
     def _import_path(self) -> dict[str, str]:

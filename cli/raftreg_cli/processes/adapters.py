@@ -199,10 +199,17 @@ def external_checks(
 
 
 def raft_stats(replica: ReplicaAPI) -> dict[str, dict[str, str]]:
-    """Return the groups `raft` and `consul` of `Stats` in /v1/agent/self, with Consul's names."""
+    """Return the groups `raft` and `consul` of `Stats` in /v1/agent/self, with Consul's names.
+
+    With a key or certificates for Raft, `raft_credentials` has the fingerprints of each server.
+    """
     status = replica.status()
     contact_s = status.leader_contact_age_s
+    credentials = {
+        server.name: status.credentials.get(server.id, "not connected") for server in status.servers
+    }
     return {
+        **({"raft_credentials": credentials} if status.credentials else {}),
         "raft": {
             "state": status.role.value.capitalize(),
             "term": str(status.term),
