@@ -1,6 +1,6 @@
 """A program on a host that writes keys or looks `web` up at its own agent, until it is ended.
 
-Usage: client.py write|http|dns [TOKEN]. It prints a line of JSON for each request, and never retries.
+Usage: client.py write|http|dns [TOKEN]. It prints a JSON line for each request, and never retries.
 """
 
 from __future__ import annotations
