@@ -10,9 +10,28 @@ from __future__ import annotations
 
 import heapq
 import math
+import re
 from collections.abc import Mapping
+from typing import Final
 
-from raftreg.model import FORGET_AFTER_META, Node
+from raftreg.model import FORGET_AFTER_META, Check, Node
+
+#: The digest in the last renewal before a planned restart. A new field would not do: servers of
+#: version 0.2 drop it when they pass the renewal on to the leader.
+RESTART_DIGEST: Final = "restart"
+_RESTART_OUTPUT: Final = "Agent is restarting, with a lease of {} s"
+_RESTART_PATTERN: Final = re.compile(_RESTART_OUTPUT.format("([0-9]{1,4})"))
+
+
+def restart_output(lease_s: int) -> str:
+    """Return the output of `serfHealth` that records a planned restart; "" for a lease of 0."""
+    return _RESTART_OUTPUT.format(lease_s) if lease_s else ""
+
+
+def restart_lease_s(check: Check | None) -> int:
+    """Return the lease of the planned restart that `serfHealth` records; 0 if there is none."""
+    found = None if check is None else _RESTART_PATTERN.fullmatch(check.output)
+    return int(found[1]) if found else 0
 
 
 def forget_after_s(node: Node, default_s: float) -> float:

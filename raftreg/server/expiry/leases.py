@@ -11,12 +11,16 @@ Guarantees, and why they hold:
 * A leader that was stalled expires nothing before it could hear renewals again (`ExpiryTimer`).
 * While many hosts are silent, their leases end late (`raftreg.core.hold`). The TTL of a session is
   not prolonged: its holder gives up the lock after that time anyway.
+* The longer lease of a planned restart holds under every leader. It is confirmed only once the
+  output of the node's `serfHealth` records it. The next ordinary renewal removes that record.
+  Meanwhile the node's sessions last as much longer, since their holders may be unable to renew.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from itertools import islice
 
 import structlog
@@ -28,7 +32,13 @@ from raftreg.core.commands import Command, Deregister, SessionDestroy, SetLivene
 from raftreg.core.digest import node_digest
 from raftreg.core.effort import effort
 from raftreg.core.hold import MASS_HOSTS
-from raftreg.core.lease import LeaseTable, forget_after_s
+from raftreg.core.lease import (
+    RESTART_DIGEST,
+    LeaseTable,
+    forget_after_s,
+    restart_lease_s,
+    restart_output,
+)
 from raftreg.core.state import State
 from raftreg.core.twins import Twins, TwinWatch
 from raftreg.errors import NoLeader, RaftregError, UnknownOutcome
@@ -100,8 +110,11 @@ class Leases:
         self._node_ttls_s: dict[str, float] = {}
         #: Critical nodes, with the time of their removal.
         self._dead = LeaseTable()
-        #: Critical nodes that have renewed: in the order of their turn, and those in flight.
-        self._returning: dict[str, None] = {}
+        #: Nodes in a planned restart, with the term that the state records.
+        self._restarts_s: dict[str, int] = {}
+        #: Nodes whose renewal changes their `serfHealth`, since it is critical or since a restart
+        #: begins or ends: in the order of their turn with the new output, and those in flight.
+        self._returning: dict[str, str] = {}
         self._reviving: set[str] = set()
         #: Set and cleared at once, when an expiry or a revival has an outcome.
         self._decided = asyncio.Event()
@@ -151,12 +164,15 @@ class Leases:
         nodes: dict[str, float] = {}
         sessions: dict[str, float] = {}
         dead: dict[str, float] = {}
+        self._restarts_s.clear()
         if self._term is not None:
             state = self._machine.state
             for name, node in state.catalog.nodes.items():
                 status = _liveness(state, name)
                 if status is Status.CRITICAL:
                     dead[name] = forget_after_s(node, self._reap_after_s)
+                elif restart_s := restart_lease_s(state.catalog.check(name, SERF_HEALTH)):
+                    nodes[name] = self._restarts_s[name] = restart_s
                 elif status is not None:
                     nodes[name] = self._node_ttls_s.get(name, self._node_ttl_s)
             sessions = {
@@ -192,6 +208,7 @@ class Leases:
                 self._digests.pop(name, None)
                 if self._term is not None:
                     self._follow_node(name)
+                    self._follow_restart(name)
             elif kind == "session" and self._term is not None:
                 self._follow_session(name)
 
@@ -214,6 +231,16 @@ class Leases:
             self._node_ttls_s.pop(name, None)
             self._twins.forget(name)
 
+    def _follow_restart(self, name: str) -> None:
+        """Start the terms of a node's sessions again if its planned restart has begun or ended."""
+        state = self._machine.state
+        before_s = self._restarts_s.pop(name, 0)
+        if restart_s := restart_lease_s(state.catalog.check(name, SERF_HEALTH)):
+            self._restarts_s[name] = restart_s
+        if restart_s != before_s:
+            for session_id in state.sessions_of.get(name, ()):
+                self._follow_session(session_id)
+
     def _follow_session(self, session_id: str) -> None:
         """Update the lease of a session that was created or destroyed."""
         session = self._machine.state.sessions.get(session_id)
@@ -226,7 +253,9 @@ class Leases:
     def _session_term_s(self, session: Session) -> float:
         """Return the seconds that a session with a TTL lasts without a renewal."""
         longer_s = session.ttl_s * (self._session_ttl_multiplier - 1)
-        return session.ttl_s + max(longer_s, SESSION_GRACE_S)
+        return (
+            session.ttl_s + max(longer_s, SESSION_GRACE_S) + self._restarts_s.get(session.node, 0)
+        )
 
     # -- renewals --------------------------------------------------------------------------------
 
@@ -268,7 +297,8 @@ class Leases:
             if name in leases and _is_owner(rows.get(name), node):
                 if not NODE_TTL_MIN_S <= ttl_s <= NODE_TTL_MAX_S:
                     ttl_s = NODE_TTL_MAX_S if ttl_s > NODE_TTL_MAX_S else NODE_TTL_MIN_S
-                ttls_s[name] = ttl_s
+                if node.digest != RESTART_DIGEST:
+                    ttls_s[name] = ttl_s
                 leases.renew(name, ttl_s, now)
         for session_id in renewal.sessions:
             session = state.sessions.get(session_id)
@@ -276,19 +306,31 @@ class Leases:
                 self._sessions.renew(session_id, self._session_term_s(session), now)
 
     def _undecided(self, renewal: Renewal) -> Renewal:
-        """Return the renewals that must wait: for a pending expiry, or for a revival."""
-        rows, pending, dead = self._machine.state.catalog.nodes, self._nodes.pending, self._dead
+        """Return the renewals that must wait: for a pending expiry, or for a new `serfHealth`."""
+        pending, dead, restarts_s = self._nodes.pending, self._dead, self._restarts_s
         nodes = [
             node
-            for node in (renewal.nodes if pending or dead else ())
+            for node in renewal.nodes
             if node.name in pending
-            or (node.name in dead and node.revives and _is_owner(rows.get(node.name), node))
+            or (
+                (node.name in dead or node.name in restarts_s or node.digest == RESTART_DIGEST)
+                and self._changes_liveness(node)
+            )
         ]
         sessions = [each for each in renewal.sessions if each in self._sessions.pending]
         return Renewal(tuple(nodes), tuple(sessions))
 
+    def _changes_liveness(self, node: NodeRenewal) -> bool:
+        """Return whether a renewal revives its node, or begins or ends a planned restart."""
+        name = node.name
+        if not _is_owner(self._machine.state.catalog.nodes.get(name), node):
+            return False
+        if name not in self._nodes:
+            return name in self._dead and node.revives
+        return name in self._reviving or _asked_restart_s(node) != self._restarts_s.get(name, 0)
+
     async def _decide(self, undecided: Renewal, wait_s: float) -> Renewal:
-        """Wait for expiries, revive critical nodes, and renew; return what is left at `wait_s`."""
+        """Wait for expiries, change `serfHealth`, and renew; return what is left at `wait_s`."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 while True:
@@ -297,8 +339,8 @@ class Leases:
                     if not undecided:
                         break
                     for node in undecided.nodes:
-                        if node.name in self._dead and node.name not in self._reviving:
-                            self._returning[node.name] = None
+                        if node.name not in self._nodes.pending and node.name not in self._reviving:
+                            self._returning[node.name] = restart_output(_asked_restart_s(node))
                     self.timer.wake()
                     await self._decided.wait()
         return undecided
@@ -446,17 +488,19 @@ class Leases:
         self._reopen(self._dead, name, REAP_RETRY_S, term)
 
     def _revive(self, term: int, tasks: asyncio.TaskGroup) -> None:
-        """Start a task for each critical node that has renewed, as far as there is room."""
+        """Start a task for each node whose `serfHealth` must change, as far as there is room."""
         for name in list(islice(self._returning, PROPOSALS_MAX - len(self._reviving))):
-            del self._returning[name]
+            command = SetLiveness(node=name, alive=True, output=self._returning.pop(name))
             self._reviving.add(name)
-            tasks.create_task(self._revive_node(name, term), name=f"revive node {name}")
+            tasks.create_task(self._revive_node(command, term), name=f"revive node {name}")
 
-    async def _revive_node(self, name: str, term: int) -> None:
-        """Set a node to passing. After an error its next renewal tries again."""
+    async def _revive_node(self, command: SetLiveness, term: int) -> None:
+        """Set a node to passing, with an output. After an error its next renewal tries again."""
+        name, was_dead = command.node, command.node in self._dead
         try:
-            await self._propose(SetLiveness(node=name, alive=True), term)
-            self._log_back.add(name)
+            await self._propose(command, term)
+            if was_dead:
+                self._log_back.add(name)
         except RaftregError as error:
             _log.warning("host_not_revived", node=name, reason=error.message)
             await asyncio.sleep(REVIVE_RETRY_S)
@@ -474,6 +518,13 @@ def _is_owner(node: Node | None, renewal: NodeRenewal) -> bool:
     Another agent must not extend the lease of a dead one. It gets the name once that lease ends.
     """
     return node is None or node.id == renewal.id or not node.id or not renewal.id
+
+
+def _asked_restart_s(renewal: NodeRenewal) -> int:
+    """Return the term of the planned restart that a renewal asks for; 0 for an ordinary one."""
+    if renewal.digest != RESTART_DIGEST:
+        return 0
+    return math.ceil(min(NODE_TTL_MAX_S, max(NODE_TTL_MIN_S, renewal.ttl_s)))
 
 
 def _liveness(state: State, node: str) -> Status | None:

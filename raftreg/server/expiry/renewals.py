@@ -42,6 +42,7 @@ class NodeRenewal(msgspec.Struct, frozen=True):
         name: Name of the node.
         id: UUID of the node.
         digest: Hash of the rows that the agent believes to be registered (`raftreg.core.digest`).
+            Before a planned restart: `raftreg.core.lease.RESTART_DIGEST`.
         ttl_s: Requested term of the lease, in seconds.
         chaos: What the host agrees to; None: to no chaos experiments.
         address: Address of the host; "" from an earlier version.

@@ -1,0 +1,101 @@
+"""The lease of a planned restart, at the leader."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftreg.core.lease import RESTART_DIGEST, restart_lease_s
+from raftreg.model import SERF_HEALTH, Status
+from raftreg.raft.api import Role
+from tests.server.conftest import Running
+
+RESTART = {"digest": RESTART_DIGEST, "ttl_s": 30, "revives": False}
+
+
+async def host(server: Running, name: str) -> None:
+    body = {"node": {"name": name, "id": f"id-{name}", "address": "10.0.0.1"}}
+    await server.json("PUT", "/v1/internal/node-sync", json=body)
+
+
+async def renew(server: Running, name: str, **claim: object) -> None:
+    body = {"nodes": [{"name": name, "id": f"id-{name}", **claim}]}
+    await server.json("PUT", "/v1/internal/renew", json=body)
+
+
+def is_alive(server: Running, name: str) -> bool:
+    check = server.machine.state.catalog.check(name, SERF_HEALTH)
+    return check is not None and check.status is Status.PASSING
+
+
+def recorded_s(server: Running, name: str) -> int:
+    return restart_lease_s(server.machine.state.catalog.check(name, SERF_HEALTH))
+
+
+async def let_pass(server: Running, seconds: float) -> None:
+    """Move the clock until a lease of this length has expired, and with it all shorter ones."""
+    await host(server, "witness")
+    await renew(server, "witness", ttl_s=seconds)
+    await server.advance_until(lambda: not is_alive(server, "witness"))
+
+
+def elect_anew(server: Running) -> None:
+    leases = server.server.leases
+    term = leases._term
+    leases._role_changed(Role.FOLLOWER, term)
+    leases._role_changed(Role.LEADER, term)
+
+
+@pytest.mark.parametrize("new_leader", [False, True])
+async def test_the_lease_lasts_as_long_as_asked(timed: Running, new_leader: bool) -> None:
+    await host(timed, "web")
+    await renew(timed, "web", **RESTART)
+    assert recorded_s(timed, "web") == 30
+    if new_leader:
+        elect_anew(timed)
+    await let_pass(timed, 20)
+    assert is_alive(timed, "web")
+    await let_pass(timed, 11)
+    assert not is_alive(timed, "web")
+    assert not recorded_s(timed, "web")
+
+
+@pytest.mark.parametrize("new_leader", [False, True])
+async def test_the_extension_ends_when_the_host_is_back(timed: Running, new_leader: bool) -> None:
+    await host(timed, "web")
+    await renew(timed, "web", **RESTART)
+    await renew(timed, "web", revives=False)
+    assert not recorded_s(timed, "web")
+    if new_leader:
+        elect_anew(timed)
+    await let_pass(timed, 4)
+    assert not is_alive(timed, "web")
+
+
+async def test_a_session_outlasts_its_ttl_until_a_term_after_the_restart(timed: Running) -> None:
+    await host(timed, "web")
+    body = {"Node": "web", "TTL": "10s", "NodeChecks": []}
+    session = (await timed.json("PUT", "/v1/session/create", json=body))["ID"]
+    sessions = timed.machine.state.sessions
+    await renew(timed, "web", **RESTART)
+    await let_pass(timed, 22)
+    await renew(timed, "web")
+    await let_pass(timed, 15)
+    assert session in sessions
+    await let_pass(timed, 6)
+    assert session not in sessions
+
+
+async def test_neither_another_agent_nor_a_dead_host_gets_an_extension(timed: Running) -> None:
+    await host(timed, "web")
+    await renew(timed, "web", **RESTART, id="another")
+    await let_pass(timed, 4)
+    assert not is_alive(timed, "web")
+    await renew(timed, "web", **RESTART)
+    assert not is_alive(timed, "web")
+
+
+@pytest.mark.parametrize(("asked_s", "given_s"), [(-1, 1), (2.5, 3), (1e300, 3600)])
+async def test_the_lease_has_limits(timed: Running, asked_s: float, given_s: int) -> None:
+    await host(timed, "web")
+    await renew(timed, "web", **RESTART | {"ttl_s": asked_s})
+    assert recorded_s(timed, "web") == given_s
