@@ -23,9 +23,10 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.http import Response
 from raftreg.clock import Clock
+from raftreg.core.lease import restart_lease_s
 from raftreg.core.twins import Twins
 from raftreg.errors import ConfigurationError, RaftregError
-from raftreg.model import SERF_HEALTH, Node, Status
+from raftreg.model import SERF_HEALTH, Check, Node, Status
 from raftreg_agent.problems import Problem
 
 _DEADLINE_S: Final = 5.0
@@ -85,8 +86,9 @@ class Admission:
 
         An earlier installation of this host (whose data directory is lost) may still hold the name.
         Its lease ends without renewals, so a name counts as taken for good only after longer than a
-        lease lasts. The same goes for a host with this id and another name, which may be this host
-        before it was renamed. If it lives on, this host gets a new id.
+        lease lasts, also that of a planned restart. The same goes for a host with this id and
+        another name, which may be this host before it was renamed. If it lives on, this host gets a
+        new id.
 
         Raises:
             RaftregError: No server answered.
@@ -99,7 +101,7 @@ class Admission:
         twin = await other_with_id(self._client, node)
         if twin is not None:
             self.granted.clear()
-            await self._wait_for_id(node, twin)
+            await self._wait_for_id(node, *twin)
             return False
         if self._taken_since_s is not None:
             log.info("node_name_free", node=node.name)
@@ -155,9 +157,9 @@ class Admission:
         if holder is None or not holder.id:
             return True
         if holder.id != node.id:
-            if taken := await is_alive(self._client, holder):
-                self._wait_for_name(node, holder)
-            return not taken
+            if lease := await valid_lease(self._client, holder):
+                self._wait_for_name(node, holder, lease)
+            return lease is None
         if holder.address != node.address:
             if not self._holds_name(node, await self._ask_for_twins()):
                 return False
@@ -189,7 +191,7 @@ class Admission:
         )
         return False
 
-    def _wait_for_name(self, node: Node, holder: Node) -> None:
+    def _wait_for_name(self, node: Node, holder: Node, lease: Check) -> None:
         """Record that another host has the name; refuse for good if it has it for too long."""
         self.obstacle = f"{holder.address} (id {holder.id}) has the name {node.name} and is alive"
         now_s = self._clock.monotonic()
@@ -202,7 +204,7 @@ class Admission:
                 id=holder.id,
                 consequence="this host is not registered until the lease of the other host ends",
             )
-        elif now_s - self._taken_since_s > self._patience_s:
+        elif now_s - self._taken_since_s > self._patience_s + restart_lease_s(lease):
             self._refuse(
                 f"node name {node.name!r} belongs to another agent ({holder.address}, id "
                 f"{holder.id}), which is alive: give this one another --node"
@@ -223,13 +225,13 @@ class Admission:
                 "--node",
             )
 
-    async def _wait_for_id(self, node: Node, twin: Node) -> None:
+    async def _wait_for_id(self, node: Node, twin: Node, lease: Check) -> None:
         """Record that another host has the id; replace the id if it has it for too long."""
         self.obstacle = f"{twin.name} ({twin.address}) has the id of this host and is alive"
         now_s = self._clock.monotonic()
         if self._taken_since_s is None:
             self._taken_since_s = now_s
-        elif now_s - self._taken_since_s > self._patience_s:
+        elif now_s - self._taken_since_s > self._patience_s + restart_lease_s(lease):
             await self._take_new_id(
                 f"{twin.name!r} ({twin.address}) has the same id {node.id} and is alive"
             )
@@ -273,8 +275,8 @@ async def registered_as(client: RegistryClient, name: str) -> Node | None:
     return None
 
 
-async def other_with_id(client: RegistryClient, node: Node) -> Node | None:
-    """Return the living host that is registered with the id of `node` and another name.
+async def other_with_id(client: RegistryClient, node: Node) -> tuple[Node, Check] | None:
+    """Return the living host with the id of `node` and another name, and its `serfHealth`.
 
     Returns:
         None if there is none, or if this agent may not see it. Then the registry refuses this host.
@@ -285,23 +287,23 @@ async def other_with_id(client: RegistryClient, node: Node) -> Node | None:
     with _only_transient():
         for found in records.nodes(await _get(client, "/v1/catalog/nodes", f'ID == "{node.id}"')):
             is_other = found.id == node.id and found.name.lower() != node.name.lower()
-            if is_other and await is_alive(client, found):
-                return found
+            if is_other and (lease := await valid_lease(client, found)):
+                return found, lease
     return None
 
 
-async def is_alive(client: RegistryClient, node: Node) -> bool:
-    """Return whether the lease of a host is valid; False if the server does not know the endpoint.
+async def valid_lease(client: RegistryClient, node: Node) -> Check | None:
+    """Return the `serfHealth` of a host; None unless it passes and the server knows the endpoint.
 
     Raises:
         RaftregError: No server answered.
     """
     with _only_transient():
         checks = records.checks(await _get(client, f"/v1/health/node/{quote(node.name, safe='')}"))
-        return any(
-            check.check_id == SERF_HEALTH and check.status is Status.PASSING for check in checks
-        )
-    return False
+        for check in checks:
+            if check.check_id == SERF_HEALTH and check.status is Status.PASSING:
+                return check
+    return None
 
 
 async def _get(client: RegistryClient, path: str, expression: str = "") -> Response:

@@ -6,6 +6,7 @@ registered, and no lease begins.
 
 After a restart the first request is a renewal (`LeaseKeeper.resume`). The digest covers name, id,
 address and datacenter. So if the registry confirms it, this host needs no admission and no sync.
+Before a planned restart the last request is a renewal for a longer time (`LeaseKeeper.extend`).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from raftreg.client import REQUEST_ID_HEADER
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer, transient
 from raftreg.clock import Clock
+from raftreg.core.lease import RESTART_DIGEST
 from raftreg.core.twins import Twins
 from raftreg.errors import RaftregError
 from raftreg.mesh.clock_offset import OFF_S, offset_text
@@ -41,6 +43,8 @@ ATTEMPT_SHARE: Final = 0.25
 _NO_REQUEST_ID: Final = {REQUEST_ID_HEADER: ""}
 #: Shortest pause between two renewals, as a share of `renew_s`.
 _PAUSE_SHARE_MIN: Final = 0.05
+#: Longest time by which the extension of the lease delays a restart.
+EXTEND_DEADLINE_S: Final = 5.0
 
 log = structlog.get_logger(__name__)
 
@@ -129,6 +133,7 @@ class LeaseKeeper:
         self._clock = clock
         self._pace = RenewalPace(renew_s, ATTEMPT_SHARE * ttl_s, rng)
         self._resumes = False
+        self._sending = asyncio.Lock()
         self._renew_s = renew_s
         self._ttl_s = ttl_s
         self.chaos: HostChaos | None = None
@@ -264,16 +269,47 @@ class LeaseKeeper:
             self._registrar.require_full()
         return result
 
+    async def extend(self, ttl_s: float) -> None:
+        """Renew for the last time before a planned restart. A failure is only logged.
+
+        An ordinary renewal would end the extension. So this waits for one in flight, and no further
+        one is sent.
+        """
+        ttl_s = max(ttl_s, self._ttl_s)
+        claim = {"digest": RESTART_DIGEST, "ttl_s": ttl_s, "revives": False}
+        reason = "no server answered in time"
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(EXTEND_DEADLINE_S):
+                await self._sending.acquire()
+                try:
+                    await self._request(claim, EXTEND_DEADLINE_S)
+                except RaftregError as error:
+                    reason = error.message
+                else:
+                    log.info("lease_extended", lease_s=ttl_s)
+                    return
+        log.warning(
+            "lease_not_extended",
+            reason=reason,
+            consequence=f"this host may lose its sessions unless it is back in {self._ttl_s:g} s",
+        )
+
     async def _ask_for_twins(self) -> Twins | None:
         """Ask the leader whether the registered address of this host renews its lease, too."""
         return (await self._send({})).twins
 
     async def _send(self, claim: Mapping[str, object]) -> _Answer:
-        """Send a renewal with these further fields.
+        """Send an ordinary renewal with these further fields.
 
         Raises:
             RaftregError: It failed.
         """
+        async with self._sending:
+            # The client tries the next server after `attempt_timeout_s`, so that one server that
+            # hangs does not cost the lease.
+            return await self._request(claim, 0.75 * self._ttl_s)
+
+    async def _request(self, claim: Mapping[str, object], deadline_s: float) -> _Answer:
         node = self._host.node
         own = {"name": node.name, "id": node.id, "address": node.address, "ttl_s": self._ttl_s}
         response = await self._client.request(
@@ -281,10 +317,8 @@ class LeaseKeeper:
             RENEW_PATH,
             json={"nodes": [{**own, **claim}], "sessions": []},
             headers=_NO_REQUEST_ID,
-            # The client tries the next server after `attempt_timeout_s`, so that one server that
-            # hangs does not cost the lease.
-            deadline_s=0.75 * self._ttl_s,
-            # But a fleet that left slow servers after that time would keep all of them slow.
+            deadline_s=deadline_s,
+            # A fleet that left slow servers after `attempt_timeout_s` would keep all of them slow.
             wait_s=self._ttl_s if self._pace.is_slow and self.is_in_large_fleet() else 0.0,
         )
         self._clock_watch.compare(response.headers)

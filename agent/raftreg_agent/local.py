@@ -330,6 +330,11 @@ class LocalAgent:
         self._loops.clear()
         await self._store.close()
 
+    async def prepare_restart(self) -> None:
+        """Extend the lease, and let the statuses of checks outlast the restart. `stop` follows."""
+        await self.lease.extend(self.settings.restart_lease_s)
+        await finish_in_thread(self._store.note_restart)
+
     async def leave(self) -> None:
         """Stop, then deregister this host with its services and checks.
 

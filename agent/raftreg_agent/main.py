@@ -15,10 +15,13 @@ from raftreg.config import AgentSettings
 from raftreg.durable import for_this_process
 from raftreg.errors import ConfigurationError
 from raftreg_agent.app import AgentApp
+from raftreg_agent.ending import RESTART_SIGNAL, Ending, ending_of
 from raftreg_agent.local import LocalAgent
-from raftreg_agent.notify import READY, STOPPING, sd_notify
+from raftreg_agent.notify import READY, STOPPING, keep_sockets, sd_notify
 from raftreg_agent.reloading import SettingsReloader
 from raftreg_agent.stopping import begin_stop
+
+_ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT, RESTART_SIGNAL)
 
 log = structlog.get_logger(__name__)
 
@@ -31,7 +34,7 @@ async def run_agent(
     ready: Callable[[AgentApp], None] | None = None,
     reloader: SettingsReloader | None = None,
 ) -> None:
-    """Run an agent until SIGTERM, SIGINT or `/v1/agent/leave`, then deregister this host.
+    """Run an agent until `/v1/agent/leave` or a signal ends it; see `ending_of`.
 
     SIGHUP reads settings and definitions again. If a file is bad, the error is logged, and what it
     defined before stays.
@@ -48,6 +51,7 @@ async def run_agent(
             this host.
     """
     with for_this_process(settings.data_dir):
+        keep_sockets(settings)
         app = AgentApp(settings, clock or SystemClock(), rng or SystemRandom())
         if reloader is not None:
             app.follow(reloader)
@@ -55,49 +59,50 @@ async def run_agent(
 
 
 async def _run_agent(app: AgentApp, ready: Callable[[AgentApp], None] | None) -> None:
-    ending = asyncio.Event()
+    endings: asyncio.Queue[Ending] = asyncio.Queue()
     hangup = asyncio.Event()
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, ending.set)
+    for number in _ENDING_SIGNALS:
+        loop.add_signal_handler(number, endings.put_nowait, ending_of(number, app.settings))
     loop.add_signal_handler(signal.SIGHUP, hangup.set)
     try:
         async with asyncio.TaskGroup() as tasks:
-            await _run(app, tasks, ending, hangup, ready)
+            await _run(app, tasks, endings, hangup, ready)
     except* ConfigurationError as errors:
         # Callers expect a plain error, not the task group's ExceptionGroup.
         raise errors.exceptions[0] from None
     finally:
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        for number in (*_ENDING_SIGNALS, signal.SIGHUP):
             loop.remove_signal_handler(number)
 
 
 async def _run(
     app: AgentApp,
     tasks: asyncio.TaskGroup,
-    ending: asyncio.Event,
+    endings: asyncio.Queue[Ending],
     hangup: asyncio.Event,
     ready: Callable[[AgentApp], None] | None,
 ) -> None:
-    """Run the agent until `ending` is set. Deregister this host then, but not after an error."""
+    """Run the agent until the first of `endings`. After an error the host stays registered."""
     tasks_here: list[asyncio.Task[None]] = []
-    leave = False
+    ending = Ending.STAY
     try:
         await app.start(tasks)
         reloading = keep_running("reload", lambda: reload_on(hangup, app.local))
         tasks_here.append(tasks.create_task(reloading))
-        tasks_here.append(tasks.create_task(_end_with(app.local, ending)))
+        tasks_here.append(tasks.create_task(_end_with(app.local, endings)))
         sd_notify(READY)
         if ready is not None:
             ready(app)
-        await ending.wait()
-        leave = True
+        ending = await endings.get()
     finally:
         begin_stop()
         sd_notify(STOPPING)
         for task in tasks_here:
             task.cancel()
-        await app.stop(leave=leave)
+        if ending is Ending.RESTART:
+            await app.local.prepare_restart()
+        await app.stop(leave=ending is Ending.LEAVE)
 
 
 async def reload_on(hangup: asyncio.Event, local: LocalAgent) -> None:
@@ -111,6 +116,6 @@ async def reload_on(hangup: asyncio.Event, local: LocalAgent) -> None:
             log.error("definitions_not_reloaded", error=error.message)  # noqa: TRY400 - the message names file and field
 
 
-async def _end_with(local: LocalAgent, ending: asyncio.Event) -> None:
+async def _end_with(local: LocalAgent, endings: asyncio.Queue[Ending]) -> None:
     await local.left.wait()
-    ending.set()
+    endings.put_nowait(Ending.LEAVE)

@@ -11,7 +11,9 @@ from typing import Final
 
 import structlog
 
-from raftreg.config.addresses import covers, join_host_port, why_not_bound
+from raftreg.config.addresses import covers, is_address, is_loopback, join_host_port, why_not_bound
+from raftreg.config.kept_sockets import KEPT, Endpoint
+from raftreg.config.processes import AgentSettings
 from raftreg.errors import ConfigurationError
 
 #: The socket of the other IP family that belongs to a wildcard; see `covers`.
@@ -28,6 +30,26 @@ def _socket_hosts(hosts: Sequence[str]) -> list[str]:
         if not any(other != host and covers(other, host) for other in hosts)
     ]
     return [*kept, *(_OTHER_FAMILY[host] for host in kept if host in _OTHER_FAMILY)]
+
+
+def lasting_endpoints(settings: AgentSettings) -> list[Endpoint]:
+    """Return the sockets of HTTP, HTTPS and DNS at which callers should wait during a restart.
+
+    A server has only those on loopback: other hosts should be refused, and go to another server. An
+    agent that replaces Consul's has none, since it waits until its ports are free.
+    """
+    listeners = (
+        (socket.SOCK_STREAM, settings.http_hosts, settings.http_port),
+        (socket.SOCK_STREAM, settings.https_hosts, settings.https_port),
+        (socket.SOCK_STREAM, settings.dns_hosts, settings.dns_port),
+        (socket.SOCK_DGRAM, settings.dns_hosts, settings.dns_port),
+    )
+    return [
+        (kind, host, port)
+        for kind, hosts, port in (() if settings.replace_consul else listeners)
+        for host in _socket_hosts(hosts)
+        if is_address(host) and (is_loopback(host) or not settings.server)
+    ]
 
 
 async def listen_on_all(
@@ -73,12 +95,18 @@ async def listen_tcp(
 ) -> asyncio.Server:
     """Open a TCP port on one address or name. Raises `OSError` if that is not possible."""
     loop = asyncio.get_running_loop()
+    endpoint = (socket.SOCK_STREAM, host, port)
+    if kept := KEPT.take(endpoint):
+        return await loop.create_server(
+            protocol, sock=kept, backlog=backlog, start_serving=start_serving
+        )
     listener = await loop.create_server(
         protocol, host, port, backlog=backlog, reuse_address=True, start_serving=start_serving
     )
     if not listener.sockets:  # the loop skips an IP family that the kernel does not have
         listener.close()
         raise OSError(errno.EAFNOSUPPORT, "no socket")
+    KEPT.store(endpoint, listener.sockets[0])
     return listener
 
 

@@ -15,6 +15,7 @@ from functools import lru_cache, partial
 from typing import Any
 
 from raftreg.config import is_wildcard
+from raftreg.config.kept_sockets import KEPT
 from raftreg.dns.answer import Transport
 from raftreg.dns.responder import ClientQuery, Responder
 from raftreg.dns.stream import QUERY_BYTES_MAX
@@ -64,6 +65,9 @@ def _bound(family: int, address: Address, *, wildcard: bool) -> socket.socket:
 
     With `wildcard`, the socket reports the destination of each datagram.
     """
+    endpoint = (socket.SOCK_DGRAM, address[0], address[1])
+    if kept := KEPT.take(endpoint):
+        return kept
     sock = socket.socket(family, socket.SOCK_DGRAM)
     try:
         sock.setblocking(False)
@@ -79,6 +83,7 @@ def _bound(family: int, address: Address, *, wildcard: bool) -> socket.socket:
     except BaseException:
         sock.close()
         raise
+    KEPT.store(endpoint, sock)
     return sock
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from raftreg_agent.ending import RESTART_SIGNAL
 from tests.support.tools import find
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
@@ -17,7 +18,7 @@ HOST_UNITS = Path("/usr/lib/systemd/system")
 
 #: Directives of the units, for machines without systemd: a misspelt one is found there too.
 KNOWN = {
-    "Unit": "Description Wants After StartLimitIntervalSec StartLimitBurst",
+    "Unit": "Description Wants After StartLimitIntervalSec",
     "Service": (
         "Type NotifyAccess User Group EnvironmentFile ExecStart ExecReload KillMode TimeoutStopSec "
         "TimeoutStartSec Restart RestartSec LimitNOFILE OOMScoreAdjust StateDirectory "
@@ -26,7 +27,8 @@ KNOWN = {
         "RestrictNamespaces RestrictRealtime LockPersonality MemoryDenyWriteExecute RemoveIPC "
         "ProtectKernelTunables ProtectKernelModules ProtectKernelLogs ProtectControlGroups "
         "ProtectClock ProtectHostname ProtectProc RestrictAddressFamilies "
-        "SystemCallArchitectures SystemCallFilter SystemCallErrorNumber"
+        "SystemCallArchitectures SystemCallFilter SystemCallErrorNumber "
+        "RestartKillSignal FileDescriptorStoreMax Environment"
     ),
     "Install": "WantedBy",
 }
@@ -95,6 +97,9 @@ def test_the_unit_keeps_its_contract(unit: Path) -> None:
     assert service["NoNewPrivileges"] == ["true"]
     assert service["CapabilityBoundingSet"] == [""]
     assert service["StateDirectory"] == ([] if template else ["raftreg"])
+    assert service["RestartKillSignal"] == ([] if template else [RESTART_SIGNAL.name])
+    assert service["Environment"] == [f"FDSTORE={n}" for n in service["FileDescriptorStoreMax"]]
+    assert directives(unit)["Unit"]["StartLimitIntervalSec"] == ["0"]
 
 
 def test_systemd_accepts_the_units(tmp_path: Path) -> None:

@@ -57,20 +57,24 @@ class RegistrationPersistence:
         self._boot = boot_id()
         state.on_edge(self._edge)
 
-    def recall(self, stored: StoredRegistrations, clock: Clock) -> None:
+    def recall(self, stored: StoredRegistrations, clock: Clock, restart_s: float) -> None:
         """Restore statuses and their ages, for checks that are registered after this.
 
         From now on the time of each result is stored.
 
         Statuses from before a reboot of the host are dropped: its services have ended since. Checks
         of API clients are critical then, and those of files begin as they are defined.
+
+        Within `restart_s` seconds of a planned restart, results count as that much younger: no
+        heartbeat could arrive meanwhile.
         """
         self._kept.update((known.check_id, known) for known in stored.statuses)
         self._timed.update(row.check_id for row in stored.results)
         this_boot = {"", self._boot}
         of_clients = StoredRegistrations(stored.services, stored.checks).check_ids()
+        is_planned = abs(clock.wall() - self._store.last_restart_s()) < restart_s
         ages_s = {
-            row.check_id: row.age_s(clock, self._boot)
+            row.check_id: max(row.age_s(clock, self._boot) - (restart_s if is_planned else 0), 0)
             for row in stored.results
             if row.boot in this_boot or row.check_id in of_clients
         }

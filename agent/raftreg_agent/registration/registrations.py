@@ -283,7 +283,7 @@ class Registrations:
         The records of these ids are deleted, as in Consul. Checks that this host may not run now
         are left out, and stay stored.
         """
-        self._persistence.recall(stored, self._clock)
+        self._persistence.recall(stored, self._clock, self._settings.restart_lease_s)
         self._persistence.recall_tokens({row.key: row.secret for row in stored.tokens})
         for service in stored.services:
             if service.service.id in files.services:

@@ -6,6 +6,7 @@
                                   tokens of services and checks
     data_dir/results.log          time of the last result of each check; appended without a sync,
                                   since it does not count after a reboot
+    data_dir/restarting           empty; its time is that of the last planned restart
 
 Only the agent's user can read these files, since they hold secrets.
 Changes that arrive while a group is being written form the next group (group commit). A line that
@@ -48,6 +49,7 @@ from raftreg_agent.registration.state import KnownStatus
 LOG_NAME = "registrations.log"
 ASIDE_NAME = "registrations.corrupt"
 RESULTS_NAME = "results.log"
+RESTART_NAME = "restarting"
 _NOT_WRITABLE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS})
 _T = TypeVar("_T")
 
@@ -222,6 +224,19 @@ class Store:
         except OSError as error:
             raise self._unusable(error) from error
         return made
+
+    def note_restart(self) -> None:
+        """Record that a planned restart begins now, if the disk can be written."""
+        if self.directory is not None:
+            with contextlib.suppress(OSError):
+                write_durably(self.directory / RESTART_NAME, b"")
+
+    def last_restart_s(self) -> float:
+        """Return the wall time at which the last planned restart began; 0 if there was none."""
+        if self.directory is not None:
+            with contextlib.suppress(OSError):
+                return (self.directory / RESTART_NAME).stat().st_mtime
+        return 0.0
 
     def put(self, table: Table, key: str, value: msgspec.Struct) -> None:
         """Set a value; `flush` writes it to disk."""

@@ -68,30 +68,44 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
+class Stop(asyncio.Event):
+    """Event that a signal sets.
+
+    Attributes:
+        number: The signal; None before it.
+    """
+
+    number: signal.Signals | None = None
+
+
 @contextlib.contextmanager
 def stop_on_signals(
-    reload: Callable[[], None], *, on_stop: Callable[[], None] | None = None
-) -> Iterator[asyncio.Event]:
+    reload: Callable[[], None],
+    *,
+    on_stop: Callable[[], None] | None = None,
+    also: tuple[signal.Signals, ...] = (),
+) -> Iterator[Stop]:
     """Give an event that SIGTERM and SIGINT set; they also call `on_stop`. SIGHUP calls `reload`.
 
-    A second SIGTERM or SIGINT ends the process at once, because an orderly stop may hang when the
-    network is down.
+    The signals in `also` act like SIGTERM. A second such signal ends the process at once, because
+    an orderly stop may hang when the network is down.
     """
     loop = asyncio.get_running_loop()
-    stop = asyncio.Event()
+    stop = Stop()
 
     def end(number: signal.Signals) -> None:
         if stop.is_set():
             os._exit(128 + number)
+        stop.number = number
         stop.set()
         if on_stop is not None:
             on_stop()
 
-    for number in (signal.SIGTERM, signal.SIGINT):
+    for number in (signal.SIGTERM, signal.SIGINT, *also):
         loop.add_signal_handler(number, end, number)
     loop.add_signal_handler(signal.SIGHUP, reload)
     try:
         yield stop
     finally:
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, *also):
             loop.remove_signal_handler(number)

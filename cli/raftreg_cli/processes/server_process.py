@@ -7,7 +7,7 @@ import dataclasses
 import errno
 import socket
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from random import Random
 from typing import Any
@@ -23,17 +23,18 @@ from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.http.exposure import warn_if_open
-from raftreg.raft.api import ReplicaAPI
+from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access import DnsIdentity
 from raftreg_agent.api.routes import agent_routes
+from raftreg_agent.ending import RESTART_SIGNAL, Ending, ending_of
 from raftreg_agent.fastpath import check_endpoints
 from raftreg_agent.host_problems import host_problems
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.metrics import AgentCollector, ExternalCollector
-from raftreg_agent.notify import READY, RELOADING, STOPPING, sd_notify
+from raftreg_agent.notify import READY, RELOADING, STOPPING, keep_sockets, sd_notify
 from raftreg_agent.reloading import DNS, SettingsReloader, reloaded_dns
 from raftreg_agent.stopping import begin_stop
 from raftreg_cli.processes.adapters import (
@@ -127,8 +128,9 @@ async def run_server_process(parts: ServerParts) -> None:
         AsyncExitStack() as stack,
     ):
         agent = LocalAgent(settings.agent(), client, clock, rng, catalog=parts.catalog)
+        keep_sockets(agent.settings)
         hangup = asyncio.Event()
-        with stop_on_signals(hangup.set) as stop:
+        with stop_on_signals(hangup.set, also=(RESTART_SIGNAL,)) as stop:
             await _start(stack, parts, agent, own, own_token, tasks)
             reloading = tasks.create_task(
                 keep_running("reload", partial(_reload_on, hangup, parts, agent))
@@ -147,8 +149,8 @@ async def run_server_process(parts: ServerParts) -> None:
             failure = await _wait_for_end(stop, agent, parts.failed)
             begin_stop()
             sd_notify(STOPPING)
-            # The host stays registered, so that a restart ends no session and shows no gap. A
-            # server that is removed for good gets a request to leave, or its lease runs out.
+            if stop.number is not None and failure is None and not agent.left.is_set():
+                await _end_host(ending_of(stop.number, agent.settings), agent, parts.replica)
             await stack.aclose()
     if isinstance(failure, ConfigurationError):
         raise failure
@@ -227,6 +229,18 @@ async def _start(
         await _start_part(stack, dns.start, dns.stop)
         reloader.on(DNS, lambda new: dns.configure(reloaded_dns(settings.dns, new.dns)))
     replica.begin()
+
+
+async def _end_host(ending: Ending, agent: LocalAgent, replica: ReplicaAPI) -> None:
+    """Deregister this host or extend its lease, while the server still runs."""
+    if ending is Ending.LEAVE:
+        await agent.leave()
+    elif ending is Ending.RESTART:
+        # First the transfer: a successor of version 0.2 knows only the extensions sent to it.
+        if replica.status().role is Role.LEADER:
+            with suppress(RaftregError):
+                await replica.transfer_leadership()
+        await agent.prepare_restart()
 
 
 async def _stop_unless_left(agent: LocalAgent) -> None:

@@ -20,6 +20,7 @@ from aiohttp.web_protocol import RequestHandler
 from raftreg.config import HttpLimits, join_host_port
 from raftreg.config.binding import listen_on_all, listening_sockets
 from raftreg.config.descriptors import descriptor_limit
+from raftreg.config.kept_sockets import KEPT
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
 from raftreg.http.admission import Admission
@@ -41,6 +42,8 @@ REQUEST_LINE_BYTES_MAX: Final = 64 * 1024  #: a key of 8 KiB with every byte esc
 FIELD_BYTES_MAX: Final = 32 * 1024  #: tokens and browsers' cookies can be long
 LISTEN_BACKLOG: Final = 4096
 SHUTDOWN_S: Final = 2.0
+#: Time for the last accepted connections to send their request, if later ones wait for a restart.
+LAST_REQUESTS_S: Final = 0.1
 #: Refused connections that may still read their response; further ones are closed at once.
 REFUSED_MAX: Final = 16
 #: Shortest time between two log lines about refused connections, or about failed handshakes.
@@ -285,6 +288,8 @@ class HttpListener:
     async def stop(self) -> None:
         """Finish the requests in progress, and close all connections."""
         await self._stop_listening()
+        if KEPT.is_used:
+            await asyncio.sleep(LAST_REQUESTS_S)
         for connection in list(self._connections):
             connection.finish()
         if self.admission is not None:

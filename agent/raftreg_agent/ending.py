@@ -1,0 +1,33 @@
+"""What becomes of the host's registration when a signal ends its process (ADR 8). Pure."""
+
+from __future__ import annotations
+
+import enum
+import signal
+from typing import Final
+
+from raftreg.config import AgentSettings
+
+#: Ends a server or an agent for a planned restart; `RestartKillSignal` of the units. It ends a
+#: process of version 0.2 like a crash, so that its host is not deregistered either.
+RESTART_SIGNAL: Final = signal.SIGUSR2
+
+
+class Ending(enum.Enum):
+    """Ways in which a server or an agent ends."""
+
+    LEAVE = enum.auto()  #: the host is deregistered
+    STAY = enum.auto()  #: the host stays until its lease ends
+    RESTART = enum.auto()  #: the lease is extended first
+
+
+def ending_of(number: signal.Signals, settings: AgentSettings) -> Ending:
+    """Return how a signal ends a process.
+
+    A host without a lasting id leaves instead of a restart. It returns as another host, which would
+    have to wait for its name until the extended lease has ended.
+    """
+    leaves = settings.leave_on_terminate if number == signal.SIGTERM else None
+    if number == RESTART_SIGNAL or leaves is False:
+        return Ending.RESTART if settings.data_dir or settings.node_id else Ending.LEAVE
+    return Ending.LEAVE if leaves or not settings.server else Ending.STAY
