@@ -128,6 +128,7 @@ class LocalAgent:
         problems: What is wrong on this host now.
         servers: Returns the HTTP addresses of the servers whose distance is measured.
         tokens: Tokens of this process.
+        reload_first: First step of `reload`, for the files of the server in this process.
         left: Set when the agent has deregistered this host.
     """
 
@@ -199,6 +200,7 @@ class LocalAgent:
         self._stopped = False
         self._reloader = SettingsReloader(settings)
         self._reloading = asyncio.Lock()
+        self.reload_first: Callable[[], None] = lambda: None
         self.aliases = AliasChecks(self.state, catalog or Catalog, clock.monotonic, self._edge)
         self.registrations = Registrations(
             settings,
@@ -383,7 +385,12 @@ class LocalAgent:
         """
         errors = []
         async with self._reloading:
-            for step in (self._reloader.reload, self._reload_secrets, self._reload_definitions):
+            for step in (
+                self._reload_server,
+                self._reloader.reload,
+                self._reload_secrets,
+                self._reload_definitions,
+            ):
                 try:
                     await step()
                 except ConfigurationError as error:
@@ -397,6 +404,9 @@ class LocalAgent:
             fact = f"The last reload was refused: {errors[0].message}."
             self.problems.set("reload_refused", fact, "Correct it: the next start fails with it.")
             raise errors[0]
+
+    async def _reload_server(self) -> None:
+        self.reload_first()
 
     async def _reload_secrets(self) -> None:
         self.tokens.reload()

@@ -74,7 +74,7 @@ class ServerParts:
         machine: The state machine of the replica.
         clock: Source of time.
         rng: Source of randomness.
-        reload: Called on SIGHUP, in addition to the reload of the agent's definitions.
+        reload: Called first in each reload. It may raise `ConfigurationError`.
         reloader: Reads the settings again; None: they stay as they are.
         failed: Returns a future that is done when the replica had to stop by itself.
         ready: Called once all parts have started.
@@ -133,7 +133,7 @@ async def run_server_process(parts: ServerParts) -> None:
         with stop_on_signals(hangup.set, also=(RESTART_SIGNAL,)) as stop:
             await _start(stack, parts, agent, own, own_token, tasks)
             reloading = tasks.create_task(
-                keep_running("reload", partial(_reload_on, hangup, parts, agent))
+                keep_running("reload", partial(_reload_on, hangup, agent))
             )
             stack.callback(reloading.cancel)
             sd_notify(READY)
@@ -170,6 +170,7 @@ async def _start(
     settings, replica, machine = parts.settings, parts.replica, parts.machine
     reloader = parts.reloader or SettingsReloader(settings)
     agent.follow(reloader)
+    agent.reload_first = parts.reload
     # Created before the replica starts, so that it observes every change of role.
     server = own.server = RegistryServer(
         settings,
@@ -274,14 +275,13 @@ async def _wait_for_end(
     return failure.result() if failure is not None and failure.done() else None
 
 
-async def _reload_on(hangup: asyncio.Event, parts: ServerParts, agent: LocalAgent) -> None:
+async def _reload_on(hangup: asyncio.Event, agent: LocalAgent) -> None:
     """Read the files of this process again on each SIGHUP; invalid ones change nothing."""
     while True:
         await hangup.wait()
         hangup.clear()
         sd_notify(RELOADING)
         try:
-            parts.reload()
             await agent.reload()
         except RaftregError as error:
             _log.error("reload_refused", reason=error.message)
