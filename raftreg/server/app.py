@@ -64,6 +64,7 @@ from raftreg.server.api.snapshot import Snapshots
 from raftreg.server.api.status import Operator
 from raftreg.server.api.txn import Transactions
 from raftreg.server.api.ui import UserInterface
+from raftreg.server.backups import Backups
 from raftreg.server.call_records import CallRecords
 from raftreg.server.certificate_issuer import CertificateIssuer
 from raftreg.server.chaos.dates import DateKeeper
@@ -84,7 +85,7 @@ from raftreg.server.leader_channel import LeaderChannel
 from raftreg.server.leadership import Leadership
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.maintenance import BootstrapEntries, Maintenance
-from raftreg.server.metrics import QuotaCollector, ServerCollector, counters_of
+from raftreg.server.metrics import BackupCollector, QuotaCollector, ServerCollector, counters_of
 from raftreg.server.prepared_queries import QueryRunner
 from raftreg.server.quota import Quota
 from raftreg.server.reads import Reads
@@ -120,6 +121,7 @@ class RegistryServer:
     Attributes:
         authorizer: Finds the rights of callers.
         access_reports: Denials of the cluster, and agents without access control.
+        backups: Writes the scheduled backups.
         hub: Wakes blocking queries.
         metrics: Registry for the metrics of the whole process.
         overload: Signs that this server is overloaded.
@@ -194,7 +196,10 @@ class RegistryServer:
             return None if counters is None else counters.fsync_s
 
         self.quota = Quota(machine, settings.quota_bytes)
-        self._disks = Disks(replica, leader, clock, settings.data_dir, log_syncs, self.quota)
+        self.backups = Backups(settings, replica, machine, clock)
+        self._disks = Disks(
+            replica, leader, clock, settings.data_dir, log_syncs, self.quota, self.backups.report
+        )
         self.chaos = ChaosLeader(replica, leader, machine, self.leases, self.records, clock, rng)
         leader.handle(RENEW, self.chaos.renew)
         leader.handle(SILENCE, self.leases.silence.report)
@@ -281,20 +286,17 @@ class RegistryServer:
         self._extra_endpoints = tuple(extra_endpoints)
         self._work: asyncio.Task[None] | None = None
         self._http: HttpListener | None = None
-        self.metrics.register(self.meter)
-        self.metrics.register(self._views)
-        self.metrics.register(QuotaCollector(self.quota))
-        self.metrics.register(CertificateCollector(settings))
-        self.metrics.register(
+        for collector in (
+            self.meter,
+            self._views,
+            QuotaCollector(self.quota),
+            BackupCollector(self.backups),
+            CertificateCollector(settings),
             ServerCollector(
-                replica,
-                machine,
-                self.hub,
-                self.leases,
-                self.expiry,
-                self.authorizer.url_tokens,
-            )
-        )
+                replica, machine, self.hub, self.leases, self.expiry, self.authorizer.url_tokens
+            ),
+        ):
+            self.metrics.register(collector)
 
     async def start(self, tasks: asyncio.TaskGroup) -> None:
         """Open the HTTP port and start the background tasks.
@@ -357,6 +359,7 @@ class RegistryServer:
             "maintenance": self._maintenance.run,
             "call records": self.records.run,
             "disks": self._disks.run,
+            "backups": self.backups.run,
             "access reports": self.access_reports.run,
             "rollouts": self.rollouts.run,
             "dates": self.dates.run,

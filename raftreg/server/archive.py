@@ -12,8 +12,6 @@ from __future__ import annotations
 
 import gzip
 import hashlib
-import io
-import shutil
 import tarfile
 import zlib
 from collections import deque
@@ -61,6 +59,11 @@ class Meta(msgspec.Struct, frozen=True, kw_only=True):
     time_s: float
     servers: tuple[tuple[str, str], ...]
 
+    @property
+    def file_time_s(self) -> int:
+        """The time within the range that gzip can store, whatever the clock says."""
+        return min(max(int(self.time_s), 0), 2**32 - 1)
+
     @staticmethod
     def of(status: ReplicaStatus, now_s: float) -> Meta:
         """Describe the state of a server. Call it in the same step as `machine.snapshot`."""
@@ -79,6 +82,7 @@ def write_archive(
     state: IO[bytes],
     out: IO[bytes],
     authority: Mapping[str, bytes] | None = None,
+    pause: Callable[[], None] = lambda: None,
 ) -> int:
     """Write an archive.
 
@@ -88,12 +92,13 @@ def write_archive(
         state: Empty temporary file for state.bin.
         out: File for the archive.
         authority: Files of the server's `authority_dir` by name, if it has any.
+        pause: Called after each chunk. It may raise an error to end the work.
 
     Returns:
         Size of the archive in bytes.
     """
     digest = hashlib.sha256()
-    for chunk in chunks:
+    for chunk in paced(chunks, pause):
         digest.update(chunk)
         state.write(chunk)
     size_bytes = state.tell()
@@ -104,15 +109,28 @@ def write_archive(
     sums = (
         f"{hashlib.sha256(meta_bytes).hexdigest()}  meta.json\n{digest.hexdigest()}  state.bin\n"
     ).encode()
-    mtime_s = int(meta.time_s)
+    mtime_s = meta.file_time_s
     with gzip.GzipFile(
         fileobj=out, mode="wb", compresslevel=COMPRESS_LEVEL, mtime=mtime_s
     ) as packed:
-        _add(packed, _META, io.BytesIO(meta_bytes), len(meta_bytes), mtime_s)
-        _add(packed, _STATE, state, size_bytes, mtime_s)
-        _add(packed, _SUMS, io.BytesIO(sums), len(sums), mtime_s)
+        _add(packed, _META, [meta_bytes], len(meta_bytes), mtime_s)
+        _add(
+            packed,
+            _STATE,
+            paced(iter(lambda: state.read(COPY_BYTES), b""), pause),
+            size_bytes,
+            mtime_s,
+        )
+        _add(packed, _SUMS, [sums], len(sums), mtime_s)
         packed.write(_END)
     return out.tell()
+
+
+def paced(chunks: Iterable[bytes], pause: Callable[[], None]) -> Iterator[bytes]:
+    """Yield the chunks, and call `pause` after each."""
+    for chunk in chunks:
+        yield chunk
+        pause()
 
 
 def _meta_json(meta: Meta, size_bytes: int) -> dict[str, Any]:
@@ -134,12 +152,13 @@ def _meta_json(meta: Meta, size_bytes: int) -> dict[str, Any]:
     }
 
 
-def _add(tar: gzip.GzipFile, name: str, data: IO[bytes], size: int, mtime_s: int) -> None:
+def _add(tar: gzip.GzipFile, name: str, data: Iterable[bytes], size: int, mtime_s: int) -> None:
     """Write a tar member: header, data, and zeros up to the next block."""
     member = tarfile.TarInfo(name)
     member.size, member.mode, member.mtime = size, 0o600, mtime_s
     tar.write(member.tobuf(tarfile.GNU_FORMAT))
-    shutil.copyfileobj(data, tar, COPY_BYTES)
+    for chunk in data:
+        tar.write(chunk)
     tar.write(bytes(-size % tarfile.BLOCKSIZE))
 
 

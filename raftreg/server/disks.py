@@ -1,4 +1,4 @@
-"""Disk space and sync times of all servers, for `/v1/operator/autopilot/health`.
+"""Disk space, sync times and backups of all servers, for `/v1/operator/autopilot/health`.
 
 Each server measures its own disk and reports to the leader, which keeps the latest reports in
 memory. The response to a report has those of all servers, from which each one learns how large a
@@ -23,6 +23,7 @@ from raftreg.errors import RaftregError
 from raftreg.quota import StoreUsage
 from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
+from raftreg.server.backups import BackupReport
 from raftreg.server.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.quota import Quota
 
@@ -47,6 +48,7 @@ class DiskReport(msgspec.Struct, frozen=True, kw_only=True):
             of the metric; None: there were no syncs.
         store_bytes_max: Largest store for which this disk has room; None: unknown.
         store: Size and quota of the store at this server; None: unknown.
+        backup: Its scheduled backups; None: they are off, or unknown.
     """
 
     server: str
@@ -55,6 +57,7 @@ class DiskReport(msgspec.Struct, frozen=True, kw_only=True):
     fsync_ms: float | None = None
     store_bytes_max: int | None = None
     store: StoreUsage | None = None
+    backup: BackupReport | None = None
 
 
 class _Known(msgspec.Struct, frozen=True):
@@ -75,6 +78,7 @@ class Disks:
         syncs: Returns the durations of log syncs; None: the log is in memory, so there is no disk
             to report.
         quota: Learns how large a store the disks can hold.
+        backup: Returns the state of the scheduled backups.
     """
 
     def __init__(
@@ -85,8 +89,10 @@ class Disks:
         directory: str,
         syncs: Callable[[], Distribution | None],
         quota: Quota,
+        backup: Callable[[], BackupReport | None],
     ) -> None:
         self._quota = quota
+        self._backup = backup
         self._replica = replica
         self._leader = leader
         self._clock = clock
@@ -106,7 +112,7 @@ class Disks:
         """
         if self._own is None:
             return {}
-        reports: tuple[DiskReport, ...] = (self._with_store(self._own),)
+        reports: tuple[DiskReport, ...] = (self._completed(self._own),)
         if not stale:
             with suppress(RaftregError):
                 reports = (await self._leader.send(_REPORT, reports[0])).reports
@@ -119,14 +125,15 @@ class Disks:
             self._own = await self._measure()
             self._limit_store((*reports, self._own))
             try:
-                reports = (await self._leader.send(_REPORT, self._with_store(self._own))).reports
+                reports = (await self._leader.send(_REPORT, self._completed(self._own))).reports
                 self._limit_store(reports)
             except RaftregError as error:
                 _log.debug("disk_not_reported", reason=error.message)
             await asyncio.sleep(PERIOD_S)
 
-    def _with_store(self, report: DiskReport) -> DiskReport:
-        return msgspec.structs.replace(report, store=self._quota.usage())
+    def _completed(self, report: DiskReport) -> DiskReport:
+        """Add what needs no measurement, as it is now."""
+        return msgspec.structs.replace(report, store=self._quota.usage(), backup=self._backup())
 
     def _limit_store(self, reports: Iterable[DiskReport]) -> None:
         """Lower the quota to what the disks hold. The last report of each server counts."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Final
 
@@ -20,6 +21,7 @@ from raftreg.model import BRIDGE_TIMES, SERF_HEALTH, SERVER_SERVICE, Status
 from raftreg.raft.api import ReplicaAPI, ReplicaStatus, Role
 from raftreg.raft.metrics import Distribution, NodeMetrics
 from raftreg.server.api.autopilot import health_json, settings_of
+from raftreg.server.backups import Backups
 from raftreg.server.expiry.keys import KeyExpiry
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.machine import RegistryMachine
@@ -210,6 +212,22 @@ class QuotaCollector(Collector):
         usage = self._quota.usage()
         yield _gauge("store_bytes", "Size of the store, as its quota counts it", usage.size_bytes)
         yield _gauge("store_quota_bytes", "Size up to which the store may grow", usage.quota_bytes)
+
+
+class BackupCollector(Collector):
+    """Collects age and failure of the scheduled backups, unless they are off."""
+
+    def __init__(self, backups: Backups) -> None:
+        self._backups = backups
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the metrics."""
+        report = self._backups.report()
+        if report is None:
+            return
+        age_s = math.nan if report.age_s is None else report.age_s
+        yield _gauge("backup_age_seconds", "Age of this server's newest backup", age_s)
+        yield _gauge("backup_failing", "1 while backups fail or are overdue", bool(report.problem))
 
 
 def counters_of(replica: object) -> NodeMetrics | None:

@@ -27,6 +27,7 @@ from tests.support.waiting import eventually
 
 OF_SERVERS = (
     "raftreg.server.access_reports:AccessReports.run",
+    "raftreg.server.backups:Backups.run",
     "raftreg.server.call_records:CallRecords.run",
     "raftreg.server.chaos.dates:DateKeeper.run",
     "raftreg.server.chaos.leader:ChaosLeader.run",

@@ -22,7 +22,7 @@ from raftreg_cli.call import Call, with_client
 from raftreg_cli.output import coloured, printable
 from raftreg_cli.status import report as status_report
 from raftreg_cli.status.host import HostReport, host_report, problems_in_stats
-from raftreg_cli.status.report import ExpiryHold, FailingCheck, Member, Observation
+from raftreg_cli.status.report import Backup, ExpiryHold, FailingCheck, Member, Observation
 
 _HEALTH: Final = "/v1/operator/autopilot/health"
 _OUTPUT_CHARS_MAX: Final = 100
@@ -183,7 +183,7 @@ def _member(server: Mapping[str, Any], hold: ExpiryHold | None) -> Member:
     """Convert a server of any of the endpoints that list servers. Some fields may be missing."""
     contact_s = _contact_s(str(server.get("LastContact", "")))
     connected = server.get("SerfStatus", "alive") == "alive"
-    disk_bytes = server.get("DiskTotalBytes")
+    disk_bytes, backup = server.get("DiskTotalBytes"), server.get("Backup")
     return Member(
         id=str(server.get("ID", "")),
         name=str(server.get("Name") or server.get("Node", "")),
@@ -194,6 +194,7 @@ def _member(server: Mapping[str, Any], hold: ExpiryHold | None) -> Member:
         contact_s=contact_s,
         disk_free=server["DiskFreeBytes"] / disk_bytes if disk_bytes else None,
         store=_store(server),
+        backup=Backup(age_s=backup["AgeSeconds"], problem=backup["Problem"]) if backup else None,
         copies_at=tuple(server.get("CopiesAt") or ()),
         replacement_at=str(server.get("ReplacementAt", "")),
         overload=str(server.get("Overload", "")),

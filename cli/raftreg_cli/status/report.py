@@ -57,6 +57,18 @@ class ExpiryHold(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
+class Backup(msgspec.Struct, frozen=True, kw_only=True):
+    """Scheduled backups of a server.
+
+    Attributes:
+        age_s: Age of its newest backup; None before the first one.
+        problem: Cause and remedy while they fail or are overdue; "" otherwise.
+    """
+
+    age_s: float | None = None
+    problem: str = ""
+
+
 class Member(msgspec.Struct, frozen=True, kw_only=True):
     """A server of the cluster.
 
@@ -64,6 +76,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
         contact_s: Seconds since the leader last heard from it; None: unknown.
         disk_free: Free share of its disk, 0 to 1; None: unknown.
         store: Size and quota of its store; None: unknown.
+        backup: Its scheduled backups; None: they are off, or unknown.
         copies_at: Addresses of further live processes with its id.
         replacement_at: Address of a server with its name and without its data; "" for none.
         overload: Its last sign of lasting overload; "" for none.
@@ -79,6 +92,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     contact_s: float | None = None
     disk_free: float | None = None
     store: StoreUsage | None = None
+    backup: Backup | None = None
     copies_at: tuple[str, ...] = ()
     replacement_at: str = ""
     overload: str = ""
@@ -322,11 +336,28 @@ def _address_problems(seen: Observation) -> Iterator[str]:
             )
 
 
+def warnings(seen: Observation) -> list[str]:
+    """Return a sentence for each fault of raftreg that does not change the exit code."""
+    own = (str(problem) for problem in seen.own_problems if problem.warning)
+    backups = (
+        f"Backups of {server.name} fail: {server.backup.problem}"
+        for server in seen.servers
+        if server.backup is not None and server.backup.problem
+    )
+    return [*own, *backups]
+
+
+def newest_backup(servers: Iterable[Member]) -> tuple[float, str] | None:
+    """Return the age of the newest backup and the name of its server; None if none is known."""
+    ages = ((each.backup.age_s, each.name) for each in servers if each.backup is not None)
+    return min(((age_s, name) for age_s, name in ages if age_s is not None), default=None)
+
+
 def lines(seen: Observation) -> Iterator[str]:
     """Yield the lines of the whole output."""
     found = problems(seen)
-    warnings = sum(problem.warning for problem in seen.own_problems)
-    well = f"No problem, {counted(warnings, 'warning')}." if warnings else "All is well."
+    warned = len(warnings(seen))
+    well = f"No problem, {counted(warned, 'warning')}." if warned else "All is well."
     yield f"{counted(len(found), 'problem')}:" if found else well
     for problem in found[:PROBLEMS_MAX]:
         yield f"  - {problem}"
@@ -358,11 +389,21 @@ def _parts(seen: Observation) -> Iterator[str]:
     else:
         for label, count in (("Hosts", seen.hosts), ("Services", seen.services)):
             yield _line(label, f"unknown; {count} in old data" if count else "unknown")
-    warnings = [str(problem) for problem in seen.own_problems if problem.warning]
-    warnings += [str(check) for check in seen.checks if check.status == "warning"]
-    for label, texts in (("Warnings", warnings), ("Paused", seen.maintenance)):
+    warned = [*warnings(seen), *(str(check) for check in seen.checks if check.status == "warning")]
+    for label, texts in (
+        ("Backup", _backup(seen)),
+        ("Warnings", warned),
+        ("Paused", seen.maintenance),
+    ):
         for number, text in enumerate(texts[:PROBLEMS_MAX]):
             yield _line("" if number else label, text)
+
+
+def _backup(seen: Observation) -> list[str]:
+    """Return the text about the newest backup; none if no server has scheduled backups."""
+    if newest := newest_backup(seen.servers):
+        return [f"{duration_text(newest[0])} old, on {newest[1]}"]
+    return ["none yet"] if any(server.backup is not None for server in seen.servers) else []
 
 
 def _asked(seen: Observation) -> Iterator[str]:
@@ -399,14 +440,17 @@ def _line(label: str, text: str) -> str:
 
 def shape(seen: Observation) -> dict[str, Any]:
     """Return the state for JSON output."""
+    newest = newest_backup(seen.servers)
     return {
         "ok": exit_code(seen) == 0,
         "problems": problems(seen),
+        "warnings": warnings(seen),
         "host_problems": [msgspec.structs.asdict(problem) for problem in seen.own_problems],
         "leader": seen.leader,
         "servers": msgspec.to_builtins(list(seen.servers)),
         "hosts": {"total": seen.hosts, "silent": seen.silent_hosts},
         "services": seen.services,
+        "backup_age_s": None if newest is None else newest[0],
         "checks": [msgspec.structs.asdict(check) for check in seen.checks],
         "maintenance": seen.maintenance,
         "age_s": seen.age_s,

@@ -378,7 +378,7 @@ def _health_of(
 
 
 def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:
-    """Add disk and store of a server to its health, as far as they are known."""
+    """Add disk, store and backups of a server to its health, as far as they are known."""
     if disk is None:
         return
     if disk.free_bytes is not None and disk.total_bytes is not None:
@@ -390,6 +390,9 @@ def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:
         server["StoreBytes"] = disk.store.size_bytes
         server["QuotaBytes"] = disk.store.quota_bytes
         server["QuotaByDisk"] = disk.store.by_disk
+    if disk.backup is not None:
+        age_s = None if disk.backup.age_s is None else int(disk.backup.age_s)
+        server["Backup"] = {"AgeSeconds": age_s, "Problem": disk.backup.problem}
 
 
 def _add_silence(health: ClusterHealthJson, report: SilenceReport) -> None:

@@ -31,6 +31,17 @@ class TransferJson(TypedDict):
     Leader: str
 
 
+class BackupJson(TypedDict):
+    """Scheduled backups of a server.
+
+    `AgeSeconds` is null before the first one. `Problem` has cause and remedy while they fail or are
+    overdue, and is "" otherwise.
+    """
+
+    AgeSeconds: int | None
+    Problem: str
+
+
 class ServerHealthJson(TypedDict):
     """Health of a server.
 
@@ -40,7 +51,7 @@ class ServerHealthJson(TypedDict):
     setting, since the disks have no room for more. `CopiesAt` has the addresses of refused
     processes that run on a copy of this server's data. At `ReplacementAt` a new, empty server waits
     to take the place of this missing one. `Overload` is the last sign of a server that has been
-    overloaded for some seconds.
+    overloaded for some seconds. `Backup` is missing if the server has no scheduled backups.
     """
 
     ID: str
@@ -63,6 +74,7 @@ class ServerHealthJson(TypedDict):
     CopiesAt: NotRequired[list[str]]
     ReplacementAt: NotRequired[str]
     Overload: NotRequired[str]
+    Backup: NotRequired[BackupJson]
 
 
 class ExpiryHoldJson(TypedDict):

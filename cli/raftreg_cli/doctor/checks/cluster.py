@@ -12,7 +12,7 @@ from raftreg.core import levels
 from raftreg.quota import WARNING_SHARE
 from raftreg.version import build
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
-from raftreg_cli.doctor.facts import Facts, Process, Skip, known
+from raftreg_cli.doctor.facts import Facts, Process, Skip, Unknown, known
 from raftreg_cli.durations import duration_text
 from raftreg_cli.status.report import (
     CLOCK_OFF_S,
@@ -23,11 +23,13 @@ from raftreg_cli.status.report import (
     OVERLOAD_REMEDY,
     Member,
     fullest_store,
+    newest_backup,
     state,
 )
 
 #: Uptime after which servers should have been asked for a backup.
 BACKUP_AFTER_S: Final = 2 * 86_400.0
+_WHY_BACKUPS: Final = "After the loss of most disks, or a mistaken deletion, only a backup helps."
 
 
 def _voters(facts: Facts) -> list[Member]:
@@ -198,7 +200,30 @@ def _versions(facts: Facts) -> Iterator[Finding]:
 
 
 def _backups(facts: Facts) -> Iterator[Finding]:
-    """Look for a cluster without a backup."""
+    """Look for scheduled backups that fail. Without a schedule, look for saved snapshots."""
+    servers = () if isinstance(facts.servers, Unknown) else facts.servers
+    scheduled = {each.name: each.backup for each in servers if each.backup is not None}
+    failing = {name: backup for name, backup in scheduled.items() if backup.problem}
+    for name, backup in failing.items():
+        newest = (
+            "it has none"
+            if backup.age_s is None
+            else f"its newest is {duration_text(backup.age_s)} old"
+        )
+        yield Finding(
+            what=f"Backups of {name} fail, and {newest}.",
+            why=_WHY_BACKUPS,
+            fix=f"On {name}, {backup.problem}",
+            severity=Severity.WARNING,
+        )
+    if not scheduled:
+        yield from _saved_snapshots(facts)
+    elif not failing and newest_backup(servers) is None:
+        raise Skip("the first backup is not written yet")
+
+
+def _saved_snapshots(facts: Facts) -> Iterator[Finding]:
+    """Look for a cluster from which nobody has saved a snapshot."""
     processes = _processes(facts)
     if any(process.backups for process in processes):
         return
@@ -212,9 +237,9 @@ def _backups(facts: Facts) -> Iterator[Finding]:
         raise Skip(f"a server started only {duration_text(max(up_s, 0.0))} ago")
     yield Finding(
         what=f"No snapshot was saved in the last {duration_text(up_s)}.",
-        why="After the loss of most disks, or a mistaken deletion, only a backup helps.",
-        fix="Run `raftreg snapshot save FILE` every day, and keep the file on another host. It "
-        "holds private keys.",
+        why=_WHY_BACKUPS,
+        fix="Set backup.dir on the servers, or run `raftreg snapshot save FILE` every day. Keep "
+        "copies on another host; they hold private keys.",
         severity=Severity.WARNING,
     )
 

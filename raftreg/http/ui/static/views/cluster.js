@@ -1,4 +1,4 @@
-// The servers of the registry: are they healthy, may one stop, and is there space on their disks?
+// The servers of the registry: are they healthy, may one stop, is there space on their disks, and are there backups?
 
 import { html } from "../vendor/preact.js";
 import { Page, State, Verdict, count, useLive } from "../parts.js";
@@ -30,6 +30,10 @@ function verdictOf({ Healthy, FailureTolerance, Servers, ExpiryHold: hold }) {
   }
   const bad = Servers.filter((server) => !server.Healthy).length;
   const full = Servers.filter(isNearlyFull).map((server) => server.Name);
+  const failing = Servers.find((server) => server.Backup?.Problem);
+  if (Healthy && !full.length && failing) {
+    return { status: "warning", text: `Backups of ${failing.Name} fail`, about: failing.Backup.Problem };
+  }
   const text = bad
     ? `${count(bad, "server")} of ${Servers.length} unhealthy`
     : full.length ? `The disk of ${full.join(" and ")} is nearly full` : "The registry is healthy";
@@ -45,9 +49,11 @@ const isNearlyFull = (server) => server.DiskFreeBytes < FREE_MIN * server.DiskTo
 function Servers({ servers }) {
   const newest = Math.max(...servers.map((server) => server.LastIndex));
   const areOnDisk = servers.some((server) => server.DiskTotalBytes); // not with `raftreg dev`
+  const haveBackups = servers.some((server) => server.Backup);
   return html`<section><h2>Servers</h2><table class="numbers">
     <thead><tr><th>Server</th><th class="left">Status</th><th class="left">Role</th><th class="wide">Last contact</th><th class="wide">Behind</th>
-      ${areOnDisk && html`<th>Disk free</th><th class="wide" title="99 of 100 syncs of the log in the last minute took at most this long">Log sync, p99</th>`}</tr></thead>
+      ${areOnDisk && html`<th>Disk free</th><th class="wide" title="99 of 100 syncs of the log in the last minute took at most this long">Log sync, p99</th>`}
+      ${haveBackups && html`<th>Backup</th>`}</tr></thead>
     <tbody>${servers.map((server) => html`<tr key=${server.ID}>
       <th scope="row">${server.Name}<div class="quiet">${server.Address}</div></th>
       <td class="left"><${State} status=${server.Healthy ? "passing" : "critical"} word=${server.Healthy ? "healthy" : "unhealthy"} /></td>
@@ -56,12 +62,20 @@ function Servers({ servers }) {
       <td class="wide">${count(newest - server.LastIndex, "entry", "entries")}</td>
       ${areOnDisk && html`<td class=${isNearlyFull(server) ? "critical" : ""}>${disk(server)}</td>
         <td class="wide ${server.FsyncP99Ms > SLOW_SYNC_MS ? "warning" : ""}">${server.FsyncP99Ms ? `≤ ${server.FsyncP99Ms} ms` : "–"}</td>`}
+      ${haveBackups && html`<td class=${server.Backup?.Problem ? "warning" : ""} title=${server.Backup?.Problem}>${backup(server.Backup)}</td>`}
     </tr>`)}</tbody>
   </table></section>`;
 }
 
 function disk({ DiskFreeBytes: free, DiskTotalBytes: total }) {
   return total ? html`${size.format(free / 1e9)}<span class="wide"> of ${size.format(total / 1e9)}</span>` : "unknown";
+}
+
+function backup(found) {
+  if (!found) return "–";
+  const minutes = Math.floor(found.AgeSeconds / 60);
+  const age = found.AgeSeconds === null ? "none yet" : minutes < 120 ? `${minutes} min old` : `${Math.floor(minutes / 60)} h old`;
+  return found.Problem ? `failing, ${age}` : age;
 }
 
 /** Make "1 ms ago" of "1.234ms". */

@@ -1,0 +1,185 @@
+"""Scheduled backups of a server: when one is due, and what is reported about them.
+
+The schedule runs on the monotonic clock. The wall clock only tells, once after the start, how old
+the newest file is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+
+from raftreg.clock import Clock, pause
+from raftreg.config import ServerSettings
+from raftreg.config.authority import read_authority
+from raftreg.core.state import State
+from raftreg.errors import NoLeader, RaftregError, StoreFull
+from raftreg.raft.api import ReplicaAPI
+from raftreg.server.archive import Meta
+from raftreg.server.backup_files import BackupFiles
+from raftreg.server.machine import RegistryMachine
+
+CHECK_S: Final = 1.0
+#: Time after a failure until the next attempt, unless the interval is shorter.
+RETRY_S: Final = 60.0
+#: A backup that has been due for this long is reported, even if nothing has failed.
+OVERDUE_S: Final = 600.0
+#: The thread sleeps this long after each chunk, so that the event loop gets the interpreter's lock.
+_PAUSE_S: Final = 0.0005
+
+_log = structlog.get_logger(__name__)
+
+
+class BackupReport(msgspec.Struct, frozen=True, kw_only=True):
+    """Scheduled backups of a server.
+
+    Attributes:
+        age_s: Age of its newest backup; None: it has none, or the age is unknown.
+        problem: Why a backup has failed or is overdue, and the remedy; "" for none.
+    """
+
+    age_s: float | None = None
+    problem: str = ""
+
+
+class Backups:
+    """Writes the backups of this server by the settings `[backup]`.
+
+    Args:
+        settings: Settings of the server.
+        replica: Confirms that the state is up to date.
+        machine: Holds the state.
+        clock: Source of time.
+    """
+
+    def __init__(
+        self, settings: ServerSettings, replica: ReplicaAPI, machine: RegistryMachine, clock: Clock
+    ) -> None:
+        self._settings = settings
+        self._replica = replica
+        self._machine = machine
+        self._clock = clock
+        self._files: BackupFiles | None = None
+        self._failure = ""
+        # Monotonic times: of the newest backup, when the next is due, and of the next attempt.
+        self._newest_s: float | None = None
+        self._due_s = self._attempt_s = clock.monotonic()
+
+    def report(self) -> BackupReport | None:
+        """Return the state of the backups; None if they are off."""
+        if not self._settings.backup.dir:
+            return None
+        now_s, problem = self._clock.monotonic(), self._failure
+        if not problem and now_s - self._due_s > OVERDUE_S:
+            problem = (
+                f"a backup is overdue by {(now_s - self._due_s) / 60:.0f} minutes. Check that this "
+                f"server has a leader, and that the disk of {self._settings.backup.dir} responds."
+            )
+        age_s = None if self._newest_s is None else now_s - self._newest_s
+        return BackupReport(age_s=age_s, problem=problem)
+
+    async def run(self) -> None:
+        """Write each backup when it is due, until cancelled. Returns at once if they are off."""
+        while self._settings.backup.dir:
+            await self.write_if_due()
+            await asyncio.sleep(CHECK_S)
+
+    async def write_if_due(self) -> None:
+        """Write a backup if one is due, and the state is up to date. A failure is only reported."""
+        if self._clock.monotonic() < self._attempt_s:
+            return
+        try:
+            self._files = self._files or await self._resume()
+            now_s = self._clock.monotonic()
+            if now_s >= self._due_s and await self._is_current():
+                await self._write(self._files, now_s)
+        except StoreFull as error:
+            self._fail(error.message, "Make room, lower backup.keep, or set another backup.dir.")
+        except RaftregError as error:
+            self._fail(error.message, "Check that file and its disk.")
+        except OSError as error:
+            self._fail(
+                f"{error.filename or self._settings.backup.dir}: {error.strerror or error}",
+                "Check that the server may write there and has room, or set another backup.dir.",
+            )
+        except Exception as error:  # noqa: BLE001 - a bug must not repeat this work every second
+            _log.exception("background_loop_failed", loop="backups")
+            self._fail(type(error).__name__, "The log of the server has more.")
+
+    def _fail(self, reason: str, remedy: str) -> None:
+        """Report a failure, and delay the next attempt."""
+        _log.warning("backup_failed", reason=reason)
+        self._failure = f"{reason}. {remedy}"
+        self._attempt_s = self._clock.monotonic() + min(RETRY_S, self._settings.backup.interval_s)
+
+    async def _is_current(self) -> bool:
+        """Wait until the state is up to date; False if it is empty, or no leader confirms it.
+
+        That is usual after a start, so it is reported only when the backup is overdue.
+        """
+        try:
+            await self._replica.read_index(self._settings.http.read_timeout_s)
+        except NoLeader:
+            return False
+        return self._machine.state.index > State().index
+
+    async def _write(self, files: BackupFiles, current_s: float) -> None:
+        """Write a backup, then remove the oldest ones.
+
+        Args:
+            files: The directory.
+            current_s: Monotonic time at which the state was up to date.
+
+        Raises:
+            RaftregError, OSError: See `BackupFiles` and `read_authority`.
+        """
+        settings = self._settings
+        await asyncio.to_thread(files.prepare)
+        await asyncio.to_thread(files.check_room, self._machine.size_bytes, Path(settings.data_dir))
+        authority = await asyncio.to_thread(read_authority, settings.authority_dir)
+        meta, chunks = Meta.of(self._replica.status(), self._clock.wall()), self._machine.snapshot()
+        path = await _in_thread(lambda paused: files.write(chunks, meta, authority, paused))
+        _log.info("backup_written", file=str(path), index=meta.index)
+        self._saved_at(current_s)
+        await asyncio.to_thread(files.prune, settings.backup.keep)
+        self._failure = ""
+
+    async def _resume(self) -> BackupFiles:
+        """Open the directory, and take the schedule from its newest file, unless that is ahead."""
+        settings = self._settings
+        files = BackupFiles(Path(settings.backup.dir), settings.node, self._replica.status().id)
+        await asyncio.to_thread(files.prepare)
+        with suppress(OSError):  # a lower `keep` must make room; errors show after the next backup
+            await asyncio.to_thread(files.prune, settings.backup.keep)
+        found = await asyncio.to_thread(files.all)
+        self._failure = ""
+        if found and (age_s := self._clock.wall() - found[-1].saved_s) >= 0:
+            self._saved_at(self._clock.monotonic() - age_s)
+        return files
+
+    def _saved_at(self, newest_s: float) -> None:
+        """Note the newest backup. The time in which the server was down is not overdue."""
+        self._newest_s = newest_s
+        self._due_s = max(newest_s + self._settings.backup.interval_s, self._due_s)
+
+
+async def _in_thread(write: Callable[[Callable[[], None]], Path]) -> Path:
+    """Call `write` in a thread. Its argument pauses, and ends the thread after a cancellation."""
+    is_over = threading.Event()
+
+    def paused() -> None:
+        if is_over.is_set():
+            raise asyncio.CancelledError
+        pause(_PAUSE_S)
+
+    try:
+        return await asyncio.to_thread(write, paused)
+    finally:
+        is_over.set()
