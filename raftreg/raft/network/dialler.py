@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
-from raftreg.raft.network.handshake import AuthenticationFailed, HandshakeTimeout
+from raftreg.raft.network.handshake import HandshakeTimeout
 from raftreg.raft.network.peers import Address, TransportLimits
 from raftreg.raft.network.security import tls_failure
 
@@ -42,7 +42,7 @@ class Dialler:
     Attributes:
         connection: Current connection or attempt.
         peer_id: Id of the last peer that answered at this address; None before the first answer.
-        refusals: Number of attempts that have failed in the authentication.
+        refusals: Number of attempts that have ended after the peer's greeting, unauthenticated.
     """
 
     def __init__(
@@ -95,7 +95,6 @@ class Dialler:
         while True:
             began_s = self._clock()
             error = await self._hold_connection()
-            self.refusals += isinstance(error, AuthenticationFailed)
             # A peer that accepts and closes at once must not be dialled in a tight loop.
             lasted = self._clock() - began_s >= limits.backoff_s_max
             failures = 0 if lasted and isinstance(error, Disconnected) else failures + 1
@@ -134,6 +133,8 @@ class Dialler:
             self._give_up(connection, str(self.address), error)
         finally:
             self.connection = None
+        # Version 0.2 refuses a key by closing the connection, without a reason.
+        self.refusals += bool(connection.peer_id) and not connection.is_authenticated
         return connection.error
 
     async def _connect(self, connection: Connection) -> None:

@@ -42,7 +42,7 @@ class Rotation:
         if now == self._seen:
             return False
         self._seen, self._changed_at_s = now, self._clock()
-        log.info("raft_credentials", accepts=list(now.accepts), uses=now.uses)
+        log.info("raft_credentials", accepts=" ".join(now.accepts), uses=now.uses)
         return True
 
     def is_outdated(self, connection: Connection) -> bool:
