@@ -93,6 +93,9 @@ def named_files(found: SettingsFile) -> tuple[File, ...] | Unknown:
             found.settings.encrypt_key_file: "the key of the cluster",
             found.settings.key_file: "a private key",
         }
+        next_key = f"{found.settings.encrypt_key_file}.next"
+        if found.settings.encrypt_key_file and os.access(next_key, os.F_OK):
+            named[next_key] = "the next key of the cluster"
     try:
         return tuple(
             _file(Path(name), content, is_secret=has_token or name != found.path)

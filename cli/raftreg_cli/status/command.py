@@ -198,6 +198,7 @@ def _member(server: Mapping[str, Any], hold: ExpiryHold | None) -> Member:
         copies_at=tuple(server.get("CopiesAt") or ()),
         replacement_at=str(server.get("ReplacementAt", "")),
         overload=str(server.get("Overload", "")),
+        holds_level=server.get("FeatureLevelHeld"),
         hold=hold if server.get("Leader") else None,
     )
 

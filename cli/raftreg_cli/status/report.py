@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.config.addresses import is_loopback
+from raftreg.core import levels
 from raftreg.errors import NoLeader
 from raftreg.quota import WARNING_SHARE, StoreUsage
 from raftreg_cli.durations import duration_text
@@ -34,6 +35,10 @@ COPY_REMEDY: Final = (
 )
 HOLD_REMEDY: Final = "Check the network between hosts and servers, and the load of the servers."
 OVERLOAD_REMEDY: Final = "Give it more CPU, or find the clients that keep it busy."
+LEVEL_REMEDY: Final = (
+    "Once you will not go back to the older version, remove feature_level_max there, and reload "
+    "(restart, if it is a variable)."
+)
 _LABEL_CHARS: Final = 10
 
 
@@ -80,6 +85,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
         copies_at: Addresses of further live processes with its id.
         replacement_at: Address of a server with its name and without its data; "" for none.
         overload: Its last sign of lasting overload; "" for none.
+        holds_level: Feature level at which it holds the cluster; None: it does not.
         hold: Its hold on expiries; only the leader has one.
     """
 
@@ -96,6 +102,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     copies_at: tuple[str, ...] = ()
     replacement_at: str = ""
     overload: str = ""
+    holds_level: int | None = None
     hold: ExpiryHold | None = None
 
 
@@ -344,7 +351,19 @@ def warnings(seen: Observation) -> list[str]:
         for server in seen.servers
         if server.backup is not None and server.backup.problem
     )
-    return [*own, *backups]
+    held = held_level(seen.servers)
+    return [*own, *backups, *([f"{held} {LEVEL_REMEDY}"] if held else [])]
+
+
+def held_level(servers: Iterable[Member]) -> str:
+    """Return which servers hold the feature level, and what is off meanwhile; "" if none does."""
+    holds = {each.name: each.holds_level for each in servers if each.holds_level is not None}
+    if not holds:
+        return ""
+    return (
+        f"The feature level is held at {min(holds.values())} by {', '.join(sorted(holds))}. Until "
+        f"it rises to {levels.NEWEST}, the cluster lacks {levels.NEWEST_FEATURES}."
+    )
 
 
 def newest_backup(servers: Iterable[Member]) -> tuple[float, str] | None:

@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, TypedDict
 import msgspec
 from aiohttp import web
 
+from raftreg.core import levels
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import ConfigSet
 from raftreg.core.state import State
@@ -374,6 +375,8 @@ def _health_of(
         health["CopiesAt"] = status.copies_at[server.id]
     if server.id in status.replacements:
         health["ReplacementAt"] = status.replacements[server.id]
+    if status.level_holds.get(server.id, levels.NEWEST) <= status.level < levels.NEWEST:
+        health["FeatureLevelHeld"] = status.level
     return health
 
 

@@ -52,6 +52,7 @@ class ServerHealthJson(TypedDict):
     processes that run on a copy of this server's data. At `ReplacementAt` a new, empty server waits
     to take the place of this missing one. `Overload` is the last sign of a server that has been
     overloaded for some seconds. `Backup` is missing if the server has no scheduled backups.
+    `FeatureLevelHeld` is the level at which its `feature_level_max` holds the cluster.
     """
 
     ID: str
@@ -75,6 +76,7 @@ class ServerHealthJson(TypedDict):
     ReplacementAt: NotRequired[str]
     Overload: NotRequired[str]
     Backup: NotRequired[BackupJson]
+    FeatureLevelHeld: NotRequired[int]
 
 
 class ExpiryHoldJson(TypedDict):

@@ -20,9 +20,11 @@ from raftreg_cli.status.report import (
     EMPTY_SERVER,
     EMPTY_SERVER_REMEDY,
     HOLD_REMEDY,
+    LEVEL_REMEDY,
     OVERLOAD_REMEDY,
     Member,
     fullest_store,
+    held_level,
     newest_backup,
     state,
 )
@@ -166,6 +168,14 @@ def _clocks(facts: Facts) -> Iterator[Finding]:
 
 def _level(facts: Facts) -> Iterator[Finding]:
     """Look for a cluster that can't use the features of its newest version."""
+    if not isinstance(facts.servers, Unknown) and (held := held_level(facts.servers)):
+        yield Finding(
+            what=held,
+            why="Meanwhile every server can go back to the older version.",
+            fix=LEVEL_REMEDY,
+            severity=Severity.WARNING,
+        )
+        return
     process = known(facts.process)
     if process.feature_level is None:
         raise Skip
