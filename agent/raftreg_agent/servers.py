@@ -10,6 +10,10 @@ Requests therefore wait neither for DNS nor for servers that have left the clust
 fleet, agents that still have a link to a member spread these questions over time: the servers are
 probably just slow.
 
+A server of a recovered cluster tells which clusters and servers that one replaces (ADR 0031). It is
+also used at the address of another member. From then on the agent ignores the replaced servers, and
+uses an address of `join` only after it has asked who is there.
+
 Each agent has the members in a random order of its own. It uses the first one, its home, keeps a
 link to a second one in reserve, and returns home within minutes after a failure.
 """
@@ -66,11 +70,12 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class _Saved(msgspec.Struct, frozen=True):
-    """Content of the file: the members, the `join` under which they were learned, `spread_s`."""
+    """Content of the file: the `join` under which the rest was learned, and `spread_s`."""
 
     join: frozenset[str]
     members: tuple[Member, ...]
     spread_s: int = 0
+    replaced: frozenset[str] = frozenset()
 
 
 class KnownServers:
@@ -84,6 +89,7 @@ class KnownServers:
         members: The registry's list.
         confirmed: Members that have answered at their URL.
         reached: Addresses behind the seeds at which the last search found a leader's cluster.
+        replaced: Ids of the clusters and servers that a recovery has replaced.
     """
 
     def __init__(self, seeds: Sequence[str]) -> None:
@@ -91,6 +97,19 @@ class KnownServers:
         self.members: tuple[Member, ...] = ()
         self.confirmed: set[Member] = set()
         self.reached: list[str] = []
+        self.replaced: frozenset[str] = frozenset()
+
+    def is_successor(self, identity: Identity, epoch: str) -> bool:
+        """Return whether a server is of a working recovery of the cluster with this identity."""
+        own = {epoch, *self.replaced, *(member.id for member in self.members)}
+        return identity.knows_leader and not identity.replaces.isdisjoint(own)
+
+    def follow(self, identity: Identity) -> None:
+        """Note which servers the cluster in use has replaced, and stop using them."""
+        has_state = identity.knows_leader and identity.cluster  # a new server gets it later
+        if has_state and identity.replaces != self.replaced:
+            self.replaced, self.reached = identity.replaces, []
+            self.confirmed = {each for each in self.confirmed if each.id not in self.replaced}
 
     def learn(self, members: Iterable[Member]) -> None:
         """Replace the list of members."""
@@ -110,7 +129,7 @@ class KnownServers:
     def urls(self) -> list[str]:
         """Return the URLs to call, the most promising ones first."""
         confirmed = [member.url for member in self.members if member in self.confirmed]
-        seeds = () if self.is_complete else self.seeds
+        seeds = () if self.is_complete or self.replaced else self.seeds
         return list(dict.fromkeys((*self.reached, *confirmed, *seeds)))[:ADDRESSES_MAX]
 
 
@@ -160,6 +179,7 @@ class ServerFinder:
         self._saved: _Saved | None = None
         self._save_failed = False
         self._was_in_contact = False
+        self._epoch = ""  # of the view, when a member with a leader last answered
         self._rounds = 0  # of questions since the last change
         self.due_s = clock.monotonic() + ASK_S  # the requests to `join` get their time first
         self._return_s = self._next_return_s()
@@ -201,6 +221,9 @@ class ServerFinder:
         members = (Member(each.id, self._usable(each.url, secure=False)) for each in saved.members)
         self._known.learn(members)
         self.due_s = 0.0
+        if saved.replaced:
+            self._known.replaced = saved.replaced
+            self._apply()
 
     def add(self, address: str) -> None:
         """Use a server that was just seen to answer, as if it were in `join`."""
@@ -243,6 +266,7 @@ class ServerFinder:
             await self._learn_during(
                 self._confirm(self._to_ask()) if in_contact else self._search()
             )
+            await self._save()
             backoff = CONFIRM_BACKOFF if in_contact else SEARCH_BACKOFF
             self.due_s = self._clock.monotonic() + backoff.delay_s(self._rounds, self._rng)
             self._rounds += 1
@@ -288,8 +312,14 @@ class ServerFinder:
         self._apply()
 
     def _to_ask(self) -> list[Member]:
-        """Return the members that have not answered yet, and others while a reserve is missing."""
+        """Return the members that have not answered yet, and others while a reserve is missing.
+
+        A new epoch of the view may mean a recovery, so all are asked then.
+        """
         known, links = self._known, self._links
+        self._epoch = self._epoch or self._view.epoch
+        if self._view.epoch != self._epoch:
+            return list(known.members)
         lacks_reserve = sum(url in links for url in known.urls()) < LINKS_KEPT
         return [
             member
@@ -344,16 +374,19 @@ class ServerFinder:
 
     async def _confirm(self, members: Iterable[Member]) -> bool:
         """Ask members who they are, and use those that answer; return whether one has a leader."""
-        known = self._known
+        known, epoch = self._known, self._view.epoch
 
         async def confirm(member: Member) -> bool:
             identity = await self._ask(member.url)
             if identity is None or member not in known.members:
                 return False
-            if identity.id != member.id:
+            if identity.id != member.id or identity.is_among(known.replaced):
                 known.confirmed.discard(member)
-                return False
+                return self._use_successor(identity, member.url)
+            known.follow(identity)
             known.confirmed.add(member)
+            if identity.knows_leader:
+                self._epoch = epoch
             self._apply()
             return identity.knows_leader
 
@@ -363,8 +396,17 @@ class ServerFinder:
         self._apply()
         return led
 
+    def _use_successor(self, identity: Identity, url: str) -> bool:
+        """Use the server at a member's address if it is of a recovery; return whether it is."""
+        known = self._known
+        if identity.is_among(known.replaced) or not known.is_successor(identity, self._view.epoch):
+            return False
+        known.follow(identity)
+        self._reach(url)
+        return True
+
     async def _search_seeds(self, found: Callable[[str], None]) -> list[str]:
-        """Return the addresses behind the seeds whose server knows a leader.
+        """Return the addresses behind the seeds whose server knows a leader and was not replaced.
 
         Args:
             found: Called with each of them as soon as it has answered.
@@ -373,7 +415,8 @@ class ServerFinder:
 
         async def ask(url: str) -> None:
             identity = await self._ask(url)
-            if identity is not None and identity.knows_leader:
+            if identity and identity.knows_leader and not identity.is_among(self._known.replaced):
+                self._known.follow(identity)
                 urls.append(url)
                 found(url)
 
@@ -424,7 +467,8 @@ class ServerFinder:
 
     async def _save(self) -> None:
         """Write the list to disk if it has changed. An error is logged once."""
-        saved = _Saved(self._join, self._known.members, self._links.pacer.spread_s)
+        known = self._known
+        saved = _Saved(self._join, known.members, self._links.pacer.spread_s, known.replaced)
         if self._path is None or not saved.members or saved == self._saved:
             return
         try:

@@ -32,6 +32,8 @@ from raftreg.model import KV_TTL_MS_MAX, KV_TTL_MS_MIN, KVEntry
 WriteResult = bool | Refused
 #: A write drops all tombstones if their keys are longer than this together.
 TOMBSTONES_BYTES_MAX = 16 * 1024 * 1024
+#: Key in `State.lock_delays` whose delay holds for every key, after a recovery. No key is empty.
+ALL_KEYS = ""
 
 
 def write(state: State, op: KVOp, changes: Changes) -> WriteResult:
@@ -86,7 +88,8 @@ def expire(state: State, command: KVExpire, changes: Changes) -> bool:
 
 def is_lock_delayed(state: State, key: str) -> bool:
     """Return True while a lock delay prevents a new lock on the key."""
-    return state.lock_delays.get(key, 0) > state.time_ms
+    delayed = (key, ALL_KEYS) if state.level >= levels.RECOVERY else (key,)
+    return any(state.lock_delays.get(each, 0) > state.time_ms for each in delayed)
 
 
 def _store(

@@ -42,6 +42,8 @@ LONG_TRANSACTIONS: Final = 1
 ONE_AGENT_A_NAME: Final = 1
 #: Keys can be shared with Consul, which then owns some of them.
 SHARED_KEYS: Final = 1
+#: After a recovery a lock delay holds for all keys, and a restore keeps the lineage.
+RECOVERY: Final = 2
 #: Commands are refused if they exceed a limit of `raftreg.core.limits`.
 LIMITS: Final = 2
 #: `get-tree` in a transaction reads only the ranges of keys that the command names.

@@ -6,7 +6,7 @@ hold locks that the state does not show.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -14,7 +14,8 @@ import msgspec
 from raftreg.core.apply import apply
 from raftreg.core.commands import SessionDestroy
 from raftreg.core.identity import IDENTITY, identity_entry
-from raftreg.core.lineage import ALL_KEYS, LINEAGE, Lineage, lineage_of, marks_of
+from raftreg.core.kv import ALL_KEYS
+from raftreg.core.lineage import LINEAGE, Lineage, lineage_of
 from raftreg.core.sessions import LOCK_DELAY_S_MAX
 from raftreg.core.state import State
 from raftreg.model import ConfigEntry
@@ -29,12 +30,7 @@ _ADDRESSES_MAX: Final = 32
 
 
 def make_successor(
-    state: State,
-    members: Mapping[str, str],
-    *,
-    recovery_id: str,
-    now_ms: int,
-    also_replaces: Iterable[str] = (),
+    state: State, members: Mapping[str, str], *, recovery_id: str, now_ms: int
 ) -> None:
     """Give a state a new identity, lineage and index, end all sessions, and delay all locks.
 
@@ -43,13 +39,12 @@ def make_successor(
         members: Raft addresses of the lost cluster's servers, by id.
         recovery_id: A new random id.
         now_ms: Wall time.
-        also_replaces: Marks of further clusters that must stop.
     """
     former = lineage_of(state)
-    marks = (*also_replaces, *marks_of(state, members), *former.replaces)
+    marks = filter(None, (former.id, *members, *former.replaces))
     lineage = Lineage(
         id=recovery_id,
-        founded_ms=max(now_ms, former.founded_ms + 1),
+        recovered_ms=max(now_ms, former.recovered_ms + 1),
         replaces=tuple(dict.fromkeys(marks))[:_MARKS_MAX],
         addresses=tuple(dict.fromkeys((*members.values(), *former.addresses)))[:_ADDRESSES_MAX],
     )

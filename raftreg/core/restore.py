@@ -14,6 +14,8 @@ import msgspec
 from raftreg.core.changes import ALL, Changes
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.identity import IDENTITY, identity_entry
+from raftreg.core.levels import RECOVERY
+from raftreg.core.lineage import LINEAGE
 from raftreg.core.results import Refused
 from raftreg.core.shared_keys import ENTRY, entry_of, owners_after_restore, shared_keys
 from raftreg.core.snapshot import SnapshotError, restoring
@@ -78,6 +80,8 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     if isinstance(restored, SnapshotError):
         return _refused(f"restore: {restored}")
     owners = owners_after_restore(shared_keys(state), shared_keys(restored))
+    if state.level >= RECOVERY:
+        _keep_lineage(state, restored)
     state.replace_content(restored, keep_acl=last.keep_acl)
     if owners is not None:
         state.config[ENTRY] = entry_of(owners, state.index)
@@ -88,6 +92,14 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     )
     changes.topics[ALL] = None
     return True
+
+
+def _keep_lineage(state: State, restored: State) -> None:
+    """Give the restored tables the lineage of this cluster: it describes servers, not content."""
+    if LINEAGE in state.config:
+        restored.config[LINEAGE] = state.config[LINEAGE]
+    elif LINEAGE in restored.config:
+        del restored.config[LINEAGE]
 
 
 def _refused(message: str) -> Refused:

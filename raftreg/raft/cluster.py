@@ -7,11 +7,13 @@ are in `bootstrap.py`). `membership_changes.py` changes the configuration of an 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 import structlog
 
+from raftreg.core.lineage import Lineage
 from raftreg.errors import ConfigurationError, Excluded, NoLeader
 from raftreg.raft.bootstrap import Begin, Candidate, Pin, Wait, next_step
 from raftreg.raft.copies import REMEDY, Copies
@@ -21,12 +23,23 @@ from raftreg.raft.membership import (
     encode_configuration,
 )
 from raftreg.raft.network.handshake import PROTOCOL_VERSION
-from raftreg.raft.network.hello import Relation, known_to, number, refusal, relation
+from raftreg.raft.network.hello import (
+    Relation,
+    Succession,
+    advertised_address,
+    known_to,
+    lineage_in,
+    number,
+    refusal,
+    relation,
+    succession,
+)
 from raftreg.raft.network.peers import Address
 from raftreg.raft.network.transport import PeerTransport
 from raftreg.raft.node_runner import NodeRunner
-from raftreg.raft.settings import ReplicaSettings
+from raftreg.raft.settings import RAFT_PORT, ReplicaSettings
 from raftreg.raft.storage.disk import Disk
+from raftreg.raft.superseded import Successor, Superseded, write_successor
 
 log = structlog.get_logger(__name__)
 
@@ -36,7 +49,10 @@ _STARTING_S = 60.0
 #: A healthy majority elects a leader long before this.
 _NO_LEADER_LOGGED_S = 3.0
 PEERS_MAX = 64
-_RECOVERY = 'see "A majority is gone for good" in docs/operations.md'
+_RECOVERY = (
+    "if the majority is lost for good, use `raftreg operator recover` on a survivor, or "
+    "`--restore` with a backup (docs/recovery.md)"
+)
 
 
 class OtherCluster(ConfigurationError):
@@ -90,6 +106,8 @@ class Cluster:
         copies: Knows the copies of servers.
         transport: Connections to the other servers.
         runner: Runs this server's node.
+        disk: The data directory.
+        lineage: Returns the lineage of this server's cluster.
 
     Attributes:
         hellos: Last hello of each peer, by id, with its advertised address in "address".
@@ -104,7 +122,12 @@ class Cluster:
         copies: Copies,
         transport: PeerTransport,
         runner: NodeRunner,
+        *,
+        disk: Disk,
+        lineage: Callable[[], Lineage],
     ) -> None:
+        self._disk = disk
+        self._lineage = lineage
         self._settings = settings
         self._pin = pin
         self._copies = copies
@@ -130,6 +153,10 @@ class Cluster:
     def hello(self) -> dict[str, Any]:
         """Return the hello that this server sends to its peers."""
         hello = self._own_hello() | self._copies.hello_fields()
+        if self._lineage().recovered_ms:
+            # A replaced server of version 0.2 would refuse the level before it sees its removal.
+            # This server still refuses every peer that is too old.
+            del hello["level"]
         # Peers must not act on a configuration that may never be committed.
         committed = self._node.configuration_tracker.committed
         return hello if committed else {**hello, "members": {}}
@@ -156,6 +183,17 @@ class Cluster:
             "met": {} if member else self._met(),
             "level": node.configuration.level,
             "newest_level": node.newest_level,
+            **self._lineage_fields(),
+        }
+
+    def _lineage_fields(self) -> dict[str, Any]:
+        lineage, node = self._lineage(), self._node
+        fields = {"lineage": msgspec.to_builtins(msgspec.structs.replace(lineage, addresses=()))}
+        if not lineage.recovered_ms:
+            return fields
+        return fields | {
+            "led": node.leader_id is not None,
+            "alone": len(node.configuration.servers) == 1,
         }
 
     def _is_member(self) -> bool:
@@ -183,11 +221,19 @@ class Cluster:
         """Return why a peer is refused because of its hello; None to accept it.
 
         If the hello shows that this server's data belongs to another cluster than the one it was
-        told to join, this server stops.
+        told to join, or to one that a recovery has replaced, this server stops.
+
+        Raises:
+            OSError: The data directory can't be marked as replaced.
         """
         own = self._own_hello()
         same_datacenter = own["datacenter"] == hello["datacenter"]
-        if same_datacenter and relation(own, hello) is Relation.STRANGER:
+        if same_datacenter and succession(own, hello) is Succession.REPLACED:
+            address = advertised_address(hello.get("remote") or hello["address"], hello)
+            successor = Successor(hello["name"], str(address), lineage_in(hello).id)
+            write_successor(self._disk, successor)
+            self._runner.fail(Superseded(successor, self._settings.data_dir))
+        elif same_datacenter and relation(own, hello) is Relation.STRANGER:
             self._check_joins_other_cluster(own, hello)
         return refusal(own, hello)
 
@@ -196,11 +242,13 @@ class Cluster:
 
         This happens if it was once started without --join: services registered there would not be
         found in the cluster. Some time after the start it is no reason to stop, since another
-        server may by then have got one of the addresses in --join.
+        server may by then have got one of the addresses in --join. A cluster that was founded
+        offline is meant to have one member.
         """
         settings = self._settings
         starting = self._runner.now() - self._opened_s < _STARTING_S
-        if starting and settings.seeds and set(own["members"]) == {own["id"]}:
+        by_itself = own["pinned"] and not self._lineage().recovered_ms
+        if starting and by_itself and settings.seeds and set(own["members"]) == {own["id"]}:
             address = Address(str(hello["host"]), int(hello["port"]))
             self._runner.fail(
                 OtherCluster(
@@ -240,6 +288,14 @@ class Cluster:
         }
         addresses.pop(self._node.server.id, None)
         self._transport.set_peers(addresses, seeks=not servers)
+
+    def connect_seeds(self) -> None:
+        """Dial the addresses of --join, and those of former clusters, whose servers must stop."""
+        seeds = [Address.parse(seed, RAFT_PORT) for seed in self._settings.seeds]
+        for address in self._lineage().addresses:
+            with suppress(ConfigurationError):
+                seeds.append(Address.parse(address, RAFT_PORT))
+        self._transport.set_seeds(seeds)
 
     # --- bootstrap
 
@@ -288,6 +344,7 @@ class Cluster:
             if seen is not None and configuration.level > seen.level:
                 log.info("feature_level_raised", feature_level=configuration.level)
             self._seen_configuration = configuration
+            self.connect_seeds()
             self.connect_known()
         if self._runner.now() >= self._sweep_at_s:
             self._sweep()
@@ -363,7 +420,7 @@ class Cluster:
     def _why_no_cluster(self) -> str:
         """Return what this server waits for before it belongs to a cluster."""
         if any(hello.get("member") for hello in self._transport.hellos().values()):
-            return f"{self._waiting_for}; if it has no leader, {_RECOVERY}"
+            return f"{self._waiting_for}; {_RECOVERY}"
         addresses = ", ".join(map(str, self._transport.unanswered_seeds()))
         return (
             f"{self._waiting_for}; no connection to {addresses}" if addresses else self._waiting_for
@@ -435,5 +492,5 @@ class LeaderLog:
                 "no_leader",
                 reason=why() or "no election has succeeded",
                 consequence="writes fail, and only stale reads are answered",
-                remedy="start the missing servers, or check the network between them",
+                remedy=f"start the missing servers, or check the network between them; {_RECOVERY}",
             )

@@ -33,7 +33,7 @@ log = structlog.get_logger(__name__)
 
 Hello = Mapping[str, Any]
 
-_MARK_FILE: Final = "copied"
+COPIED_FILE: Final = "copied"
 _RIVALS_MAX: Final = 16
 REMEDY: Final = (
     "stop the copy; to make it a server of its own, move its raft directory away and give it "
@@ -91,7 +91,7 @@ class Copies:
         runner: NodeRunner,
         limits: TransportLimits,
     ) -> None:
-        self.is_copy = _MARK_FILE in disk.list()
+        self.is_copy = COPIED_FILE in disk.list()
         self._run = run
         self._disk = disk
         self._transport = transport
@@ -153,7 +153,7 @@ class Copies:
         # A server that hears a leader is the one that counts, whatever a copied cluster says.
         if own and own.proved and not self.is_copy and self._node.leader_id is None:
             self.is_copy = True
-            self._disk.write_durably(_MARK_FILE, b"")
+            self._disk.write_durably(COPIED_FILE, b"")
         for peer, kept in self._transport.hellos().items():
             if self._must_yield(kept):
                 reason = f"a peer is connected to another process of server {kept['name']!r}"

@@ -14,6 +14,7 @@ import msgspec
 import structlog
 
 from raftreg.clock import Clock, new_id, pause
+from raftreg.core.lineage import Lineage
 from raftreg.errors import InvalidRequest, NoLeader, NotProposed, RaftregError, UnknownOutcome
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
 from raftreg.raft.cluster import Cluster, PinFile
@@ -30,10 +31,11 @@ from raftreg.raft.network.transport import PeerTransport
 from raftreg.raft.node import RaftNode
 from raftreg.raft.node_runner import NodeRunner
 from raftreg.raft.proposals import Key, ProposalDone
-from raftreg.raft.settings import RAFT_PORT, ReplicaSettings
+from raftreg.raft.settings import ReplicaSettings
 from raftreg.raft.storage.disk import RealDisk, measure
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore
+from raftreg.raft.superseded import Superseded, read_successor
 
 log = structlog.get_logger(__name__)
 
@@ -87,6 +89,7 @@ class Replica:
         machine: The replicated state machine; empty, `start` restores it.
         clock: Source of time.
         rng: Source of election timeouts and jitter.
+        lineage: Returns the lineage of the cluster, which is part of the machine's state.
 
     Attributes:
         runner: Runs the node; set by `start`, like the following.
@@ -101,8 +104,14 @@ class Replica:
     transport: PeerTransport
 
     def __init__(
-        self, settings: ReplicaSettings, machine: StateMachine, clock: Clock, rng: Random
+        self,
+        settings: ReplicaSettings,
+        machine: StateMachine,
+        clock: Clock,
+        rng: Random,
+        lineage: Callable[[], Lineage] = Lineage,
     ) -> None:
+        self._lineage = lineage
         self.settings = settings
         self._machine = machine
         self._clock = clock
@@ -124,6 +133,7 @@ class Replica:
 
         Raises:
             StorageError: The data directory can't be used as it is.
+            Superseded: A recovered cluster has replaced that of the data directory.
             BindFailed: The listen address can't be used.
         """
         self.runner = NodeRunner(self._clock, self._after_tick)
@@ -142,7 +152,7 @@ class Replica:
                 raise DiskFailure.of(error) from error
             raise
         self._open = True
-        self.transport.set_seeds(Address.parse(seed, RAFT_PORT) for seed in self.settings.seeds)
+        self._cluster.connect_seeds()
         if begin:
             self.begin()
         self.runner.wake()
@@ -154,6 +164,8 @@ class Replica:
 
     def _open_parts(self) -> None:
         """Open the log and create all parts of the replica."""
+        if (successor := read_successor(self._disk)) is not None:
+            raise Superseded(successor, self.settings.data_dir)
         server = self._server()
         self._journal = DurableJournal.open(
             self._disk, on_durable=lambda _: self._on_durable(), on_failure=self.runner.fail
@@ -190,7 +202,15 @@ class Replica:
         self.node.on_role_change(self._role_changed)
         self.runner.start(self.node)
         self._copies = Copies(run, self._disk, self.transport, self.runner, self.settings.transport)
-        self._cluster = Cluster(self.settings, pin, self._copies, self.transport, self.runner)
+        self._cluster = Cluster(
+            self.settings,
+            pin,
+            self._copies,
+            self.transport,
+            self.runner,
+            disk=self._disk,
+            lineage=self._lineage,
+        )
         self._peer_requests = PeerRequests(self.transport.send, self.runner.spawn)
         self._leader = LeaderRequests(
             self._peer_requests, self._cluster, self.transport, self.runner
@@ -516,7 +536,11 @@ class Replica:
 
 
 def open_replica(
-    settings: ReplicaSettings, machine: StateMachine, clock: Clock, rng: Random
+    settings: ReplicaSettings,
+    machine: StateMachine,
+    clock: Clock,
+    rng: Random,
+    lineage: Callable[[], Lineage] = Lineage,
 ) -> Replica:
     """Create a replica; its `start` opens it.
 
@@ -526,4 +550,4 @@ def open_replica(
     """
     if not settings.name:
         raise InvalidRequest("a server needs a name")
-    return Replica(settings, machine, clock, rng)
+    return Replica(settings, machine, clock, rng, lineage)

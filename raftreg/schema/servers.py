@@ -31,13 +31,21 @@ class ListedServer(msgspec.Struct, frozen=True):
     https: str = ""
 
 
-class Identity(msgspec.Struct, frozen=True):
+class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     """The server that answers at an address.
 
     Attributes:
         id: Its id in the Raft configuration.
         knows_leader: It is a member of a cluster that has a leader.
+        cluster: Id of its cluster's lineage (`raftreg.core.lineage`).
+        replaces: Ids of the clusters and servers that a recovery of its cluster has replaced.
     """
 
     id: str
     knows_leader: bool
+    cluster: str = ""
+    replaces: frozenset[str] = frozenset()
+
+    def is_among(self, replaced: frozenset[str]) -> bool:
+        """Return whether another server's `replaces` means this server, as `Lineage.marks` does."""
+        return self.cluster in replaced or (self.id in replaced and not self.replaces)

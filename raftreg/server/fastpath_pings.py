@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from raftreg.core.access.rights import Level, Resource
+from raftreg.core.lineage import lineage_of
 from raftreg.core.vivaldi import origin
 from raftreg.http.denials import AGENT_SOURCE
 from raftreg.http.fastpath.reads import ReadContext, send_error, send_json, send_written
@@ -68,9 +69,10 @@ def ping_body(context: Context, client: str, *, sees_client: bool) -> bytes:
 
 
 def identity_body(context: Context) -> bytes:
-    """Return this server's id, and whether it knows a leader."""
-    status = context.replica.status()
-    return msgspec.json.encode(Identity(status.id, knows_leader(status)))
+    """Return this server's id, whether it knows a leader, and the lineage of its cluster."""
+    status, lineage = context.replica.status(), lineage_of(context.machine.state)
+    identity = Identity(status.id, knows_leader(status), lineage.id, frozenset(lineage.replaces))
+    return msgspec.json.encode(identity, order="deterministic")
 
 
 class _Identity:

@@ -57,12 +57,14 @@ class Server:
 
     def __init__(self, server_id, knows_leader):
         self.id, self.knows_leader, self.asked, self.url = server_id, knows_leader, 0, ""
+        self.replaces = []
 
     async def identity(self, request):
         """Answer; an address that is not confirmed must get no token."""
         assert "X-Consul-Token" not in request.headers
         self.asked += 1
-        return web.json_response({"id": self.id, "knows_leader": self.knows_leader})
+        lineage = {"cluster": "recovered", "replaces": self.replaces} if self.replaces else {}
+        return web.json_response({"id": self.id, "knows_leader": self.knows_leader, **lineage})
 
     @property
     def listed(self):
@@ -102,7 +104,7 @@ async def finding(join, data_dir=None, *, tls=False):
         RegistryClient(join, tls=secured, may_be_empty=True) as client,
         asyncio.TaskGroup() as tasks,
     ):
-        rig = Rig(address="", servers=(), catalog=Catalog(), client=client)
+        rig = Rig(address="", epoch="first", servers=(), catalog=Catalog(), client=client)
         rig.finder = ServerFinder(
             join,
             [client],
@@ -288,3 +290,31 @@ async def test_an_agent_returns_to_its_first_server_when_that_has_a_leader(serve
         home.knows_leader = True
         await eventually(lambda: moves)
         assert moves[0] == home.url
+
+
+async def test_a_restored_server_is_used_at_a_learned_address(server):
+    """It has a new id, and is not in `join`. A recovery of another cluster does not count."""
+    a, b = await server("a"), await server("b")
+    async with finding([a.url]) as rig:
+        await feed(rig, a, a, b)
+        a.knows_leader, rig.address = False, ""
+        b.id, b.replaces = "new", ["x", "y"]
+        await uses(rig, a)
+        b.replaces = ["a", "b"]
+        await uses(rig, b)
+        await feed(rig, b, b)
+
+
+async def test_replaced_servers_are_never_used_again(server, tmp_path):
+    """Not through `join`, not while only they have a leader, and not after a restart."""
+    a, b, c = [await server(name) for name in "abc"]
+    async with finding([a.url, b.url, c.url], tmp_path) as rig:
+        await feed(rig, a, a, b, c)
+        a.replaces, rig.epoch = ["b", "c"], "recovered"
+        await feed(rig, a, a)
+        await eventually(lambda: '"b"' in (tmp_path / FILE_NAME).read_text().split("replaced")[1])
+    a.knows_leader, asked = False, b.asked
+    async with finding([a.url, b.url, c.url], tmp_path) as rig:
+        assert not rig.client.uses(b.url)
+        await eventually(lambda: b.asked >= asked + 3)
+        assert rig.finder.urls == [a.url]

@@ -8,6 +8,7 @@ import random
 import shutil
 import tempfile
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -15,10 +16,11 @@ import msgspec
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.core.commands import KVOp, KVVerb, encode
+from raftreg.core.lineage import Lineage, lineage_of
 from raftreg.raft.replica import Replica, open_replica
 from raftreg.server.archive import Meta, write_archive
 from raftreg.server.machine import RegistryMachine
-from raftreg_cli.processes.run_server import replica_settings
+from raftreg_cli.processes.replica_settings import replica_settings
 from tests.raft.replica_rig import STEP_S
 from tests.raft.transport_rig import FAST
 from tests.support.ports import free_port
@@ -51,7 +53,8 @@ class Servers:
                 replica_settings(self.settings[name]), transport=FAST, bootstrap_expect=expect
             )
             machine = self.machines[name] = RegistryMachine()
-            replica = open_replica(settings, machine, SystemClock(), random.Random(name))
+            lineage = partial(_lineage, machine)
+            replica = open_replica(settings, machine, SystemClock(), random.Random(name), lineage)
             await replica.start()
             self.replicas[name] = replica
 
@@ -94,6 +97,10 @@ class Servers:
         with tempfile.TemporaryFile() as state, path.open("wb") as file:
             write_archive(self.machines[name].snapshot(), meta, state, file)
         return path
+
+
+def _lineage(machine: RegistryMachine) -> Lineage:
+    return lineage_of(machine.state)
 
 
 @contextlib.asynccontextmanager

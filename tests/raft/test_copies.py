@@ -167,9 +167,11 @@ async def test_empty_replacements_of_a_lost_majority_point_to_the_recovery(tmp_p
             await cluster.start(name, expect=3)
         waiting = {name: _address(cluster, name) for name in "bc"}
         await eventually(lambda: _health(a, "ReplacementAt") == waiting)
-        with pytest.raises(NoLeader, match=r"without data, and can't vote: b, c; see \"A majority"):
+        with pytest.raises(
+            NoLeader, match=r"without data, and can't vote: b, c; .* operator recover"
+        ):
             await a.read_index(0.01)
-        with pytest.raises(NoLeader, match=r"a cluster exists.* see \"A majority"):
+        with pytest.raises(NoLeader, match=r"a cluster exists.* operator recover"):
             await cluster.replicas["b"].read_index(0.01)
 
 

@@ -17,7 +17,13 @@ from raftreg_cli.status.command import servers
 from raftreg_cli.status.report import Member, state
 
 
-@click.group(cls=LazyGroup)
+@click.group(
+    cls=LazyGroup,
+    found_at={
+        "keep-lease": "raftreg_cli.commands.keep_lease:keep_lease",
+        "recover": "raftreg_cli.commands.recover:recover",
+    },
+)
 def operator() -> None:
     """Manage the server cluster."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -16,6 +17,9 @@ from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft import offline
 from raftreg.raft.api import Server
 from raftreg.server import archive
+
+#: File in the Raft directory with the path of the backup from which it was founded.
+_SOURCE_FILE = "restored-from"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -74,23 +78,28 @@ def read_backup(path: Path) -> Backup:
     return Backup(state=backup.state, authority=backup.authority, saved_s=backup.saved_s)
 
 
-def found_cluster(settings: ServerSettings, state: State) -> None:
+def found_cluster(settings: ServerSettings, state: State, *, source: str = "") -> None:
     """Write the data of a cluster whose only member is this server.
 
     After a crash the directory has the whole cluster, or `has_cluster` is still False.
+
+    Args:
+        settings: Settings of the server.
+        state: First state of the cluster, with its feature level.
+        source: Later the result of `restored_from`.
 
     Raises:
         ConfigurationError: The directory has a cluster's data; nothing was changed.
         DiskFailure: It is in use, or can't be written.
     """
     directory = raft_directory(settings.data_dir)
-    address = join_host_port(settings.advertise or settings.bind, settings.raft_port)
     with offline.locked(directory) as disk:
         if offline.holds_cluster(disk):
             raise directory_taken(directory)
+        disk.write_durably(_SOURCE_FILE, os.fsencode(source))
         offline.found(
             disk,
-            Server(id=new_id(), name=settings.node, address=address),
+            as_member(settings, new_id()),
             level=state.level,
             index=state.index,
             time_ms=state.time_ms,
@@ -98,10 +107,24 @@ def found_cluster(settings: ServerSettings, state: State) -> None:
         )
 
 
+def restored_from(data_dir: str) -> str:
+    """Return the path of the backup from which `--restore` has founded a directory; else ""."""
+    try:
+        return os.fsdecode((raft_directory(data_dir) / _SOURCE_FILE).read_bytes())
+    except OSError:
+        return ""
+
+
+def as_member(settings: ServerSettings, server_id: str) -> Server:
+    """Return the server with these settings as a member of a configuration."""
+    address = join_host_port(settings.advertise or settings.bind, settings.raft_port)
+    return Server(id=server_id, name=settings.node, address=address)
+
+
 def directory_taken(directory: Path) -> ConfigurationError:
     """Create the refusal to found a cluster in a directory that has one."""
     return ConfigurationError(
-        f"{directory} has the data of a cluster, or a server runs on it; nothing was changed. If "
-        "that cluster has lost its majority, `raftreg operator recover` keeps these data. To begin "
-        "without them, stop the server and move the directory away"
+        f"{directory} has the data of a cluster, or a server runs on it; nothing was changed. To "
+        "keep these data, start the server without --restore, or use `raftreg operator recover` if "
+        "its majority is lost. To drop them, stop the server and move that directory away"
     )

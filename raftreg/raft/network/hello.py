@@ -4,7 +4,9 @@ Required fields are `id`, `name`, `datacenter`, `host`, `port` and `version`. A 
 `members`, the addresses of its cluster's servers by id, once that configuration is committed, and
 `members_at`, a log index that is higher for a later configuration. A server without a cluster sends
 `met`, the addresses of the servers it is connected to, so that new servers find each other through
-any one of them. `copies.py` adds fields of its own. Version 0.1 sends only the required fields.
+any one of them. `lineage` tells which clusters its own has replaced; a recovered cluster adds `led`
+(it has a leader) and `alone` (it has one member). `copies.py` adds fields of its own. Version 0.1
+sends only the required fields.
 """
 
 from __future__ import annotations
@@ -14,13 +16,16 @@ import enum
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+import msgspec
+
+from raftreg.core.lineage import Lineage
 from raftreg.errors import ConfigurationError
 from raftreg.raft.network.connection import Connection
-from raftreg.raft.network.handshake import MAC_BYTES, PROTOCOL_VERSION, AuthenticationFailed
+from raftreg.raft.network.handshake import MAC_BYTES, PROTOCOL_VERSION, AuthenticationFailed, Side
 from raftreg.raft.network.peer_errors import Refused
 from raftreg.raft.network.peers import Address
 from raftreg.raft.network.security import Security
-from raftreg.raft.network.wire import OversizeFrame, WireError, encode_map
+from raftreg.raft.network.wire import Kind, OversizeFrame, WireError, encode_map
 
 _REQUIRED_FIELDS: Final[Mapping[str, type]] = {
     "id": str,
@@ -92,7 +97,14 @@ class HelloExchange:
             self._on_error(error)
             raise Refused("the hello could not be checked") from error
         if reason is not None:
+            self._tell_of_recovery(connection, hello)
             raise Refused(reason)
+
+    def _tell_of_recovery(self, connection: Connection, hello: dict[str, Any]) -> None:
+        """Send this server's hello to a refused listener, which may have to stop because of it."""
+        is_related = succession(self._describe(), hello) is not None
+        if connection.side is Side.DIALLER and is_related and (body := self.encode()):
+            connection.write(Kind.HELLO, body)
 
 
 def _check_fields(hello: Mapping[str, Any]) -> None:
@@ -161,6 +173,58 @@ def relation(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> Relation:
     return Relation.REMOVED if removed else Relation.FRIEND
 
 
+class Succession(enum.Enum):
+    """Relation between two clusters of which at least one comes from a recovery (ADR 0031)."""
+
+    #: This server's cluster has replaced the peer's.
+    REPLACES = "replaces"
+    #: The peer's cluster has replaced this server's, which must stop.
+    REPLACED = "replaced"
+    #: Both are recoveries of one cluster, and this server need not stop.
+    RIVAL = "rival"
+
+
+def lineage_in(hello: Mapping[str, Any]) -> Lineage:
+    """Return the lineage in a hello; an empty one if it has no valid one."""
+    try:
+        return msgspec.convert(hello.get("lineage", {}), Lineage)
+    except msgspec.ValidationError:
+        return Lineage()
+
+
+def succession(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> Succession | None:
+    """Compare the lineages in two hellos; None for one cluster, and for unrelated ones.
+
+    Of two recoveries of one cluster, one with several members outranks one with a single member,
+    and then the later one the earlier one. A cluster without a leader stops no rival.
+    """
+    ours, other = lineage_in(own), lineage_in(theirs)
+    if ours.id == other.id or not (ours.replaces or other.replaces):
+        return None
+    if own["id"] in members_of(theirs) and theirs["id"] in members_of(own):
+        return None
+    if not set(other.replaces).isdisjoint(ours.marks((own["id"], *members_of(own)))):
+        return Succession.REPLACED
+    if not set(ours.replaces).isdisjoint(other.marks((theirs["id"], *members_of(theirs)))):
+        return Succession.REPLACES
+    if set(ours.replaces).isdisjoint(other.replaces):
+        return None
+    is_outranked = _rank(own, ours) < _rank(theirs, other)
+    return Succession.REPLACED if is_outranked and theirs.get("led") else Succession.RIVAL
+
+
+def _rank(hello: Mapping[str, Any], lineage: Lineage) -> tuple[bool, int, str]:
+    return not hello.get("alone"), lineage.recovered_ms, lineage.id
+
+
+_SUCCESSION_REFUSALS: Final = {
+    Succession.REPLACES: "is of the cluster that this one has replaced: stop it, move its raft "
+    "directory away, and let it join again",
+    Succession.REPLACED: "is of a recovered cluster that has replaced this one",
+    Succession.RIVAL: "is of another recovery of the same cluster: stop one of the two clusters",
+}
+
+
 def refusal(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> str | None:
     """Return why a peer must be refused, as a sentence for the log; None to accept it.
 
@@ -174,6 +238,8 @@ def refusal(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> str | None:
             f"server {name!r} is in datacenter {theirs.get('datacenter')!r}, this server "
             f"({own['name']!r}) in {own['datacenter']!r}"
         )
+    if (found := succession(own, theirs)) is not None:
+        return f"server {name!r} {_SUCCESSION_REFUSALS[found]}"
     if relation(own, theirs) is Relation.STRANGER:
         return f"server {name!r} belongs to another cluster than this server ({own['name']!r})"
     needed, known = number(own, "level"), number(theirs, "newest_level")

@@ -1,0 +1,129 @@
+"""`raftreg operator recover`: makes a stopped server a cluster of one, with all that it holds."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+
+from raftreg import config
+from raftreg.config import ServerSettings
+from raftreg.errors import ConfigurationError, InvalidRequest
+from raftreg.raft import offline
+from raftreg.raft.errors import DirectoryInUse
+from raftreg_cli.call import with_output
+from raftreg_cli.output import Output, confirm, counted, show, yes_option
+from raftreg_cli.processes import process
+from raftreg_cli.processes.founding import has_cluster, raft_directory
+from raftreg_cli.processes.recovery import check_cluster_is_lost
+from raftreg_cli.processes.survivor import Survivor
+
+
+@click.command()
+@click.option(
+    "--config",
+    "config_file",
+    type=click.Path(path_type=Path),
+    envvar="RAFTREG_CONFIG",
+    show_envvar=True,
+    metavar="FILE",
+    help="Settings file of the server.  [default: /etc/raftreg/server.toml]",
+)
+@click.option("--data-dir", metavar="DIR", help="Data directory, for a server without that file.")
+@yes_option
+@with_output
+def recover(config_file: Path | None, data_dir: str | None, yes: bool, output: Output) -> None:
+    """Make this stopped server a cluster of one, after the majority is lost for good.
+
+    It keeps all that its log holds. Writes that only the lost servers had are lost, and all
+    sessions end. The other servers can then join only without their data.
+    """
+    settings = _settings(config_file, data_dir)
+    directory = raft_directory(settings.data_dir)
+    with contextlib.ExitStack() as stack:
+        with _as_owner(directory):
+            survivor = _open(stack, settings)
+        facts = {
+            "node": survivor.server.name,
+            "last_index": survivor.last_index,
+            "members": [member.name for member in survivor.members],
+        }
+        if survivor.is_cluster_of_one:
+            text = f"{survivor.server.name} is a cluster of one already. Start it."
+            show(output, facts | {"recovered": False}, text)
+            return
+        state, own_id = survivor.become_successor(), survivor.id_if_usable
+        process.run(check_cluster_is_lost(settings, state, survivor=own_id))
+        click.echo(_plan(survivor), err=True)
+        if not yes and not sys.stdin.isatty():
+            raise InvalidRequest("nothing was changed: without a terminal, confirm with --yes")
+        confirm(f"Make {survivor.server.name} a cluster of one?", yes=yes)
+        with _as_owner(directory):
+            survivor.write()
+    text = f"{survivor.server.name} is now a cluster of one. Start it, then let other servers join."
+    show(output, facts | {"recovered": True}, text)
+
+
+def _settings(file: Path | None, data_dir: str | None) -> ServerSettings:
+    """Load the server's settings: from the default file, unless file or directory are given."""
+    if file is None and not data_dir and config.env_name("data_dir") not in os.environ:
+        file = Path(os.environ.get("RAFTREG_DIR") or "/etc/raftreg", "server.toml")
+        if not os.path.lexists(file):
+            raise ConfigurationError(
+                f"found no {file}: run this as root on the server, or give --config or --data-dir"
+            )
+    return config.load(ServerSettings, flags={"data_dir": data_dir}, env=os.environ, file=file)
+
+
+def _open(stack: contextlib.ExitStack, settings: ServerSettings) -> Survivor:
+    """Lock the data directory until the stack ends, and read it."""
+    directory = raft_directory(settings.data_dir)
+    if not has_cluster(settings.data_dir):
+        raise ConfigurationError(
+            f"{directory} has no data of a cluster: run this on a server that has, or found a "
+            "cluster from a backup with --restore"
+        )
+    try:
+        return Survivor(stack.enter_context(offline.locked(directory)), settings)
+    except DirectoryInUse:
+        raise DirectoryInUse(f"a server runs on {directory}: stop it first") from None
+
+
+def _plan(survivor: Survivor) -> str:
+    """Describe what the server has, and what a recovery loses."""
+    others = ", ".join(each.name for each in survivor.members if each.id != survivor.server.id)
+    keys, sessions = counted(survivor.keys, "key"), counted(survivor.sessions, "session")
+    lines = [
+        f"{survivor.server.name} has the log up to index {survivor.last_index}, with {keys} and "
+        f"{sessions}. The other members are: {others or 'none'}.",
+        "Writes that only they had are lost. If several servers are left, recover only the one "
+        "with the highest index.",
+        "All sessions end, and no lock is granted in the first minute.",
+        "The other members stop for good when they return, and can join only without their data.",
+    ]
+    if (successor := survivor.successor) is not None:
+        lines.append(
+            f"The recovered cluster of {successor.name} at {successor.address} has replaced this "
+            "one. It stops for good, too, and all that was written there is lost."
+        )
+    return "\n".join(lines)
+
+
+@contextlib.contextmanager
+def _as_owner(directory: Path) -> Iterator[None]:
+    """Let root act as the owner of a directory in a block: the server must own the new files."""
+    if os.geteuid() != 0 or not directory.exists():
+        yield
+        return
+    found, group = directory.stat(), os.getegid()
+    os.setegid(found.st_gid)
+    os.seteuid(found.st_uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(group)

@@ -1,0 +1,79 @@
+"""`raftreg server --restore`, and the check that a cluster is lost before it is replaced."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import structlog
+
+from raftreg.config import RAFT_PORT_DEFAULT, ServerSettings
+from raftreg.config.authority import write_authority
+from raftreg.core.lineage import lineage_of
+from raftreg.core.state import State
+from raftreg.errors import ConfigurationError, Conflict
+from raftreg.raft.network.peers import Address
+from raftreg.raft.probe import working_cluster
+from raftreg_cli.processes.founding import (
+    directory_taken,
+    found_cluster,
+    has_cluster,
+    raft_directory,
+    read_backup,
+    restored_from,
+)
+from raftreg_cli.processes.replica_settings import replica_settings
+
+_log = structlog.get_logger(__name__)
+
+
+async def restore_once(settings: ServerSettings) -> None:
+    """Found a cluster from the backup in `settings.restore`, unless an earlier start has done so.
+
+    Raises:
+        ConfigurationError: The data directory has other data; nothing was changed.
+        RaftregError: The backup can't be used, or its cluster still works.
+    """
+    source = os.path.abspath(settings.restore)  # noqa: ASYNC240, PTH100 - links may change
+    if has_cluster(settings.data_dir):
+        if restored_from(settings.data_dir) != source:
+            raise directory_taken(raft_directory(settings.data_dir))
+        _log.warning("restore_skipped", reason="it was done before", remedy="remove --restore")
+        return
+    backup = read_backup(Path(source))
+    if settings.authority_dir:
+        write_authority(settings.authority_dir, backup.authority)
+    await check_cluster_is_lost(settings, backup.state)
+    found_cluster(settings, backup.state, source=source)
+    _log.info("cluster_restored", backup=source, index=backup.state.index)
+
+
+async def check_cluster_is_lost(
+    settings: ServerSettings, successor: State, *, survivor: str = ""
+) -> None:
+    """Refuse a recovery while a cluster works at the former addresses or at those of `join`.
+
+    The recovered cluster would stop its servers.
+
+    Args:
+        settings: Settings of this server.
+        successor: First state of the recovered cluster.
+        survivor: Id of this server, if it could simply be started.
+
+    Raises:
+        Conflict: A majority of a cluster's servers answers.
+        ConfigurationError: The key or the certificates of this server can't be read.
+    """
+    addresses: list[Address] = []
+    for text in (*settings.join, *lineage_of(successor).addresses):
+        with suppress(ConfigurationError):
+            addresses.append(Address.parse(text, RAFT_PORT_DEFAULT))
+    security = replica_settings(settings).security()
+    if names := await working_cluster(security, addresses, counting=survivor):
+        step = "start this server as it is" if survivor else "let this server join it"
+        raise Conflict(
+            f"a cluster with {', '.join(names)} still has a majority, and a recovered one would "
+            f"stop it for good; nothing was recovered. To keep that cluster, {step}. To replace "
+            "it, stop its servers first"
+        )

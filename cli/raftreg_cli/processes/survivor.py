@@ -1,0 +1,85 @@
+"""A stopped server whose cluster has lost its majority, and its change into a cluster of one."""
+
+from __future__ import annotations
+
+import msgspec
+
+from raftreg.clock import SystemClock, new_id
+from raftreg.config import ServerSettings
+from raftreg.core.recovery import make_successor
+from raftreg.core.state import State
+from raftreg.raft import offline
+from raftreg.raft.copies import COPIED_FILE
+from raftreg.raft.storage.disk import Disk
+from raftreg.raft.superseded import SUPERSEDED_FILE, read_successor
+from raftreg.server.machine import RegistryMachine
+from raftreg_cli.processes.founding import as_member
+
+
+class Survivor:
+    """All that the data directory of a server holds. Only `write` changes the directory.
+
+    The server keeps its id. So agents know it, and members of version 0.2 that return learn from
+    its hello that they were removed.
+
+    Args:
+        disk: The locked directory.
+        settings: Settings of the server.
+
+    Attributes:
+        server: The server, as a voter.
+        members: The newest configuration in its log.
+        last_index: Index of the last entry of its log.
+        keys, sessions: Their number after that entry.
+        successor: The recovered cluster that has stopped this server; None if none has.
+
+    Raises:
+        StorageError: The data is damaged, or of a newer version.
+    """
+
+    def __init__(self, disk: Disk, settings: ServerSettings) -> None:
+        self._disk = disk
+        self._machine = RegistryMachine()
+        self._node = node = offline.replay(disk, self._machine)
+        self._bans = [name for name in (SUPERSEDED_FILE, COPIED_FILE) if name in disk.list()]
+        member = node.configuration.get(node.server.id) or as_member(settings, node.server.id)
+        self.server = msgspec.structs.replace(member, voter=True)
+        self.members = sorted(node.configuration.servers, key=lambda each: each.name)
+        self.last_index = node.last_log_index
+        self.keys, self.sessions = len(self._machine.state.kv), len(self._machine.state.sessions)
+        self.successor = read_successor(disk)
+
+    @property
+    def is_cluster_of_one(self) -> bool:
+        """True if the server leads when it is started as it is."""
+        return self.members == [self.server] and not self._bans
+
+    @property
+    def id_if_usable(self) -> str:
+        """Id of the server if it can take part in its cluster as it is; otherwise ""."""
+        return "" if self._bans else self.server.id
+
+    def become_successor(self) -> State:
+        """Turn the state in memory into that of the recovered cluster, and return it."""
+        former = {each.id: each.address for each in self.members if each.id != self.server.id}
+        if self.successor is not None:
+            former[self.successor.cluster] = self.successor.address
+        now_ms = int(SystemClock().wall() * 1000)
+        make_successor(self._machine.state, former, recovery_id=new_id(), now_ms=now_ms)
+        return self._machine.state
+
+    def write(self) -> None:
+        """Write the recovered cluster. After a crash the directory has that or the former one."""
+        state = self._machine.state
+        time_ms, requests, chunks = self._node.capture()
+        offline.found(
+            self._disk,
+            self.server,
+            level=state.level,
+            index=state.index,
+            time_ms=time_ms,
+            chunks=chunks,
+            requests=requests,
+        )
+        for name in self._bans:
+            self._disk.remove(name)
