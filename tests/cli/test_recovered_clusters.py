@@ -16,6 +16,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
+from raftreg.core import levels
 from raftreg.core.commands import KVOp, KVVerb, encode
 from raftreg.errors import ConfigurationError, Conflict, InvalidRequest
 from raftreg.raft.api import RequestId
@@ -39,6 +40,7 @@ async def servers(tmp_path: Path) -> AsyncIterator[Servers]:
     """Three servers, of which each has the key "old"."""
     async with servers_in(tmp_path, "a", "b", "c") as found:
         await found.start("a", "b", "c", expect=3)
+        await eventually(lambda: found.machines["a"].state.level == levels.NEWEST, STEP_S)
         await found.put("a", "old")
         await eventually(lambda: all("old" in found.keys(name) for name in "abc"), STEP_S)
         yield found

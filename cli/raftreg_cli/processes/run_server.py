@@ -20,6 +20,8 @@ from raftreg_cli.processes.recovery import restore_once
 from raftreg_cli.processes.replica_settings import replica_settings
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 
+__all__ = ["replica_settings", "run_server"]
+
 _log = structlog.get_logger(__name__)
 
 

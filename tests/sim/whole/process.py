@@ -19,7 +19,7 @@ from raftreg.config.acl import AccessSettings, AclTokens
 from raftreg.errors import RaftregError
 from raftreg.raft.compaction import CompactionLimits
 from raftreg_agent.app import AgentApp
-from raftreg_cli.processes.replica_settings import replica_settings
+from raftreg_cli.processes.run_server import replica_settings
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 from tests.sim.sim_disk import SimDisk
 from tests.sim.whole.loop import ProcessLoop
