@@ -7,9 +7,10 @@ import contextlib
 import random
 import shutil
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from pathlib import Path
+from unittest import mock
 
 import msgspec
 
@@ -18,6 +19,7 @@ from raftreg.config import ServerSettings
 from raftreg.core.commands import KVOp, KVVerb, encode
 from raftreg.core.lineage import Lineage, lineage_of
 from raftreg.raft.replica import Replica, open_replica
+from raftreg.raft.storage import disk
 from raftreg.server.archive import Meta, write_archive
 from raftreg.server.machine import RegistryMachine
 from raftreg_cli.processes.replica_settings import replica_settings
@@ -117,3 +119,15 @@ async def servers_in(folder: Path, *names: str) -> AsyncIterator[Servers]:
 def files_of(folder: Path) -> dict[Path, bytes]:
     """Return the content of all files below a directory."""
     return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+@contextlib.contextmanager
+def copies_at_syncs(directory: Path) -> Iterator[list[Path]]:
+    """Copy a directory in place of each sync in a block: a kill there would leave the same."""
+    copies: list[Path] = []
+
+    def copy(_: int) -> None:
+        copies.append(shutil.copytree(directory, directory.with_name(f"copy-{len(copies)}")))
+
+    with mock.patch.multiple(disk, sync_data=copy, sync_file=copy):
+        yield copies

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from raftreg.config import ServerSettings
-from raftreg.core import levels, snapshot
+from raftreg.core import levels
 from raftreg.core.apply import apply
 from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError
+from raftreg.raft.offline import locked, replay
+from raftreg.server.machine import RegistryMachine
 from raftreg_cli.processes.founding import found_cluster, has_cluster
-from tests.cli.founding_rig import files_of, servers_in
+from tests.cli.founding_rig import copies_at_syncs, files_of, servers_in
 from tests.raft.replica_rig import STEP_S
 from tests.support.waiting import eventually
 
@@ -65,20 +66,16 @@ async def test_a_server_that_has_only_waited_has_no_cluster(tmp_path: Path) -> N
         assert servers.keys("a") == {"first", "second"}
 
 
-def test_an_interrupted_founding_leaves_no_cluster(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """And it can be run again."""
-
-    def interrupted(_: State) -> Iterator[bytes]:
-        yield snapshot.MAGIC
-        raise KeyboardInterrupt
-
-    settings = ServerSettings(data_dir=str(tmp_path))
-    with monkeypatch.context() as patch:
-        patch.setattr(snapshot, "snapshot", interrupted)
-        with pytest.raises(KeyboardInterrupt):
-            found_cluster(settings, _state())
-    assert not has_cluster(settings.data_dir)
-    found_cluster(settings, _state())
-    assert has_cluster(settings.data_dir)
+def test_a_kill_leaves_no_cluster_or_a_whole_one(tmp_path: Path) -> None:
+    """The directory is copied at each sync. A copy without a cluster can be founded again."""
+    with copies_at_syncs(tmp_path / "a") as copies:
+        found_cluster(ServerSettings(data_dir=str(tmp_path / "a")), _state())
+    assert {has_cluster(str(copy)) for copy in copies} == {False, True}
+    for copy in copies:
+        if not has_cluster(str(copy)):
+            found_cluster(ServerSettings(data_dir=str(copy)), _state())
+        machine = RegistryMachine()
+        with locked(copy / "raft") as disk:
+            node = replay(disk, machine)
+        assert node.configuration.voters() == {node.server.id}
+        assert set(machine.state.kv.rows) == {"first"}

@@ -16,20 +16,21 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
+from raftreg.config import ServerSettings
 from raftreg.core import levels
 from raftreg.core.commands import KVOp, KVVerb, encode
+from raftreg.core.lineage import lineage_of
 from raftreg.errors import ConfigurationError, Conflict, InvalidRequest
 from raftreg.raft.api import RequestId
 from raftreg.raft.entries import Batch, Proposal, encode_batch
 from raftreg.raft.offline import locked, replay
 from raftreg.raft.storage.journal import DurableJournal
-from raftreg.raft.storage.snapshots import SnapshotWriter
 from raftreg.raft.superseded import Superseded
 from raftreg.server.machine import RegistryMachine
 from raftreg_cli.main import cli
 from raftreg_cli.processes.founding import has_cluster, raft_directory
 from raftreg_cli.processes.recovery import restore_once
-from tests.cli.founding_rig import Servers, files_of, servers_in
+from tests.cli.founding_rig import Servers, copies_at_syncs, files_of, servers_in
 from tests.e2e.cluster import raftreg
 from tests.raft.replica_rig import STEP_S
 from tests.support.waiting import eventually
@@ -107,20 +108,21 @@ async def test_what_recover_refuses(servers: Servers) -> None:
     assert servers.keys("b") == {"old", "new"}
 
 
-async def test_an_interrupted_recovery_changes_nothing(
-    servers: Servers, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The server is still a member of its cluster."""
-
-    def interrupted(_: SnapshotWriter) -> None:
-        raise KeyboardInterrupt
-
+async def test_a_kill_leaves_the_former_cluster_or_the_recovered_one(servers: Servers) -> None:
+    """The directory is copied at each sync. The command can be run again on each copy."""
     await servers.kill("a", "b", "c")
-    with monkeypatch.context() as patch:
-        patch.setattr(SnapshotWriter, "commit", interrupted)
-        assert (await _recover(servers, "a", "--yes")).exit_code != 0
-    await servers.start("a", "b", "c")
-    await servers.have_voters("a", "b", "c")
+    with copies_at_syncs(servers.folder / "a") as copies:
+        await _recovered(servers, "a")
+    outcomes = set()
+    for copy in copies:
+        machine = RegistryMachine()
+        with locked(copy / "raft") as disk:
+            members = replay(disk, machine).configuration.servers
+        outcomes.add((len(members), bool(lineage_of(machine.state).replaces)))
+        assert set(machine.state.kv.rows) == {"old"}
+        servers.settings["copy"] = ServerSettings(data_dir=str(copy))
+        await _recovered(servers, "copy")
+    assert outcomes == {(3, False), (1, True)}
 
 
 async def test_recover_reads_the_default_settings(
