@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import gzip
 import io
 import json
+import subprocess
 import tarfile
 from pathlib import Path
 
@@ -25,6 +27,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.server.archive import Meta, read_backup, write_archive
 from raftreg_cli.main import cli
 from tests.server.conftest import Running, running
+from tests.support.tools import find
 
 FILES = {name: f"content of {name}".encode() for name in AUTHORITY_FILES}
 META = Meta(id="1-2-3", index=2, term=1, time_s=1.0, servers=())
@@ -99,3 +102,14 @@ def test_inspect_names_the_cas_and_does_not_print_them(tmp_path, output):
     for data in FILES.values():
         assert data.decode() not in result.output
         assert base64.b64encode(data).decode() not in result.output
+
+
+@pytest.mark.system
+async def test_consul_saves_an_archive_with_cas(tmp_path):
+    """Its command verifies the archive, and would refuse a further member."""
+    write_authority(str(tmp_path), FILES)
+    path = tmp_path / "backup.snap"
+    async with running(SystemClock(), authority_dir=str(tmp_path)) as api:
+        command = (find("consul"), "snapshot", "save", f"-http-addr={api.url}", str(path))
+        await asyncio.to_thread(subprocess.run, command, check=True, env={}, timeout=60)
+    assert read_backup(path, list).authority == FILES
