@@ -25,9 +25,11 @@ PROBLEMS_MAX: Final = 15
 #: More silent hosts share one line.
 HOSTS_NAMED_MAX: Final = 5
 EMPTY_SERVER: Final = "was started again without its data, and can't vote."
-EMPTY_SERVER_REMEDY: Final = (
-    'Start it on its old data directory. If that is lost, see "A majority is gone for good" in '
-    "docs/operations.md."
+EMPTY_SERVER_REMEDY: Final = "Start it on its old data directory."
+RECOVERY_REMEDY: Final = (
+    "If a majority is lost for good, stop a surviving server and run `sudo raftreg operator "
+    "recover` there. Without a survivor, use `sudo raftreg init --restore FILE` or `raftreg server "
+    "--restore FILE`. See docs/recovery.md."
 )
 COPY_REMEDY: Final = (
     "Stop the copy. To make it a server of its own, move its `raft` directory away and give it "
@@ -197,7 +199,11 @@ def problems(seen: Observation) -> list[str]:
     """Return a sentence for each problem, the worst first."""
     # The problems of the cluster name each missing server.
     told = {"servers_missing"} if seen.servers and seen.leader is None else set()
-    own = [str(each) for each in seen.own_problems if not each.warning and each.code not in told]
+    own = [
+        f"{each} {RECOVERY_REMEDY}" if each.code == "servers_missing" else str(each)
+        for each in seen.own_problems
+        if not each.warning and each.code not in told
+    ]
     if seen.failure_code:
         return own
     return [
@@ -239,7 +245,7 @@ def _cluster_problems(seen: Observation) -> Iterator[str]:
     elif seen.leader is None:
         yield (
             f"There is no leader: changes are refused. {alive} of {len(voters)} servers "
-            f"{'is' if alive == 1 else 'are'} alive, {needed} are needed."
+            f"{'is' if alive == 1 else 'are'} alive, {needed} are needed. {RECOVERY_REMEDY}"
         )
     for server in seen.servers:
         yield from _server_problems(seen, server, is_critical=server.voter and alive == needed)

@@ -9,6 +9,7 @@ import pytest
 from raftreg.quota import StoreUsage
 from raftreg_cli.status.host import HostProblem
 from raftreg_cli.status.report import (
+    RECOVERY_REMEDY,
     FailingCheck,
     Member,
     Observation,
@@ -113,7 +114,8 @@ def test_without_a_leader_the_missing_servers_are_counted() -> None:
     alone = _server(name="a", address="10.0.0.1:8300")
     seen = _with(servers=(alone, _DEAD, _server(name="b", address="", alive=False)))
     assert problems(seen)[0] == (
-        "There is no leader: changes are refused. 1 of 3 servers is alive, 2 are needed."
+        "There is no leader: changes are refused. 1 of 3 servers is alive, 2 are needed. "
+        + RECOVERY_REMEDY
     )
     assert exit_code(seen) == 6
 
@@ -172,9 +174,16 @@ def test_empty_replacements_of_a_lost_majority_point_to_the_recovery() -> None:
     """They are not called silent, and the hosts are not called alive without a leader."""
     empty = (_server(name, address="", alive=False, replacement_at="x:1") for name in "bc")
     text = "\n".join(lines(_with(servers=(_server("a", address=""), *empty))))
-    assert text.count('see "A majority is gone for good"') == 2
+    assert text.count("raftreg operator recover") == 1
     assert "silent" not in text
     assert "Hosts     unknown; 4 in old data" in text
+
+
+def test_a_lost_majority_points_to_the_recovery_if_the_token_can_not_be_checked() -> None:
+    """The server then tells only its own problem."""
+    missing = HostProblem("servers_missing", "There is no leader.", "Start the missing servers.")
+    seen = Observation(asked="a", is_server=True, own_problems=(missing,), failure_code=6)
+    assert problems(seen) == [f"{missing} {RECOVERY_REMEDY}"]
 
 
 def test_old_data_of_an_earlier_agent_are_a_problem() -> None:

@@ -22,6 +22,7 @@ from raftreg_cli.status.report import (
     HOLD_REMEDY,
     LEVEL_REMEDY,
     OVERLOAD_REMEDY,
+    RECOVERY_REMEDY,
     Member,
     fullest_store,
     held_level,
@@ -67,7 +68,7 @@ def _missing(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             what="There is no leader.",
             why="All changes are refused.",
-            fix="Start the missing servers: `raftreg status` names them.",
+            fix=f"Start the missing servers: `raftreg status` names them. {RECOVERY_REMEDY}",
         )
     for server in servers:
         for address in server.copies_at:
