@@ -25,6 +25,7 @@ from raftreg.core import (
     shared_key_writes,
     txn,
 )
+from raftreg.core.access import invitation_writes
 from raftreg.core.access import writes as access_writes
 from raftreg.core.access.commands import (
     AclBootstrap,
@@ -36,6 +37,7 @@ from raftreg.core.access.commands import (
     AclTokenDelete,
     AclTokenSet,
 )
+from raftreg.core.access.invitations import HostAdmit, InvitationCreate, InvitationRevoke
 from raftreg.core.changes import ALL, Changes, Topic
 from raftreg.core.commands import (
     Command,
@@ -184,4 +186,7 @@ _HANDLERS: dict[type[Any], Callable[[State, Any, Changes], Result]] = {
     SharedKeysSet: shared_key_writes.change,
     KeysCopy: shared_key_writes.copy,
     RequestClaim: shared_key_writes.claim,
+    InvitationCreate: invitation_writes.create,
+    InvitationRevoke: invitation_writes.revoke,
+    HostAdmit: invitation_writes.admit,
 }

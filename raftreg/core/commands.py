@@ -23,6 +23,7 @@ from raftreg.core.access.commands import (
     AclTokenDelete,
     AclTokenSet,
 )
+from raftreg.core.access.invitations import HostAdmit, InvitationCreate, InvitationRevoke
 from raftreg.core.config.entry_history import UNSIGNED, Stamp
 from raftreg.core.connect_ca import AuthoritySet
 from raftreg.core.events import Event
@@ -435,6 +436,9 @@ Command = (
     | SharedKeysSet
     | KeysCopy
     | RequestClaim
+    | InvitationCreate
+    | InvitationRevoke
+    | HostAdmit
 )
 
 

@@ -18,9 +18,10 @@ from raftreg.core.access.commands import (
     AclTokenDelete,
     AclTokenSet,
 )
+from raftreg.core.access.invitations import HostAdmit, InvitationCreate, InvitationRevoke
 from raftreg.core.commands import KeysCopy, KVOp, RequestClaim, RestoreChunk, SharedKeysSet
 from raftreg.core.connect_ca import AuthoritySet
-from raftreg.core.levels import FIRST, READABLE_TREES
+from raftreg.core.levels import FIRST, INVITATIONS, READABLE_TREES
 
 _T = TypeVar("_T")
 _NESTED = (tuple, msgspec.Struct)
@@ -35,6 +36,9 @@ COMMANDS: Final[Mapping[type[msgspec.Struct], int]] = {
     AclRoleSet: 1,
     AclTokenDelete: 1,
     AclTokenSet: 1,
+    HostAdmit: INVITATIONS,
+    InvitationCreate: INVITATIONS,
+    InvitationRevoke: INVITATIONS,
     KeysCopy: 1,
     RequestClaim: 1,
     SharedKeysSet: 1,

@@ -50,3 +50,5 @@ LIMITS: Final = 2
 READABLE_TREES: Final = 2
 #: Policies may have rules that older servers can't read: capitals, empty levels, unknown names.
 LENIENT_RULES: Final = 2
+#: Hosts can join by an invitation.
+INVITATIONS: Final = 2

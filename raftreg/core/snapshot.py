@@ -24,6 +24,7 @@ from typing import Any
 
 import msgspec
 
+from raftreg.core.access.invitations import Invitation
 from raftreg.core.access.records import AclPolicy, AclRole, AclSettings, AclToken
 from raftreg.core.config.entry_history import History, Version
 from raftreg.core.config.entry_table import ConfigTable
@@ -91,6 +92,7 @@ class Table(enum.IntEnum):
     #: Has a row if the checks are stored without the tags of their instances. Versions that would
     #: not add them again refuse the snapshot.
     TAGS_OMITTED = 27
+    INVITATIONS = 28
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):
@@ -161,6 +163,7 @@ _decoders: dict[Table, MsgpackDecoder[_Rows]] = {
     Table.ACL_ROLES: MsgpackDecoder(list[AclRole]),
     Table.ACL_TOKENS: MsgpackDecoder(list[AclToken]),
     Table.TAGS_OMITTED: MsgpackDecoder(list[bool]),
+    Table.INVITATIONS: MsgpackDecoder(list[Invitation]),
 }
 
 
@@ -211,6 +214,7 @@ def snapshot(state: State) -> Iterator[bytes]:
         (Table.ACL_POLICIES, state.acl.written_policies()),
         (Table.ACL_ROLES, list(state.acl.roles.values())),
         (Table.ACL_TOKENS, state.acl.written_tokens()),
+        (Table.INVITATIONS, list(state.invitations.values())),
         (Table.STAGED, [] if staging is None else list(staging.parts)),
     ]
     return _encode_tables(tables, state.level)
@@ -310,7 +314,7 @@ def restoring(chunks: Iterable[bytes], cluster_level: int) -> Generator[None, No
     if needed > cluster_level:
         raise SnapshotError(
             f"the snapshot needs feature level {needed}, and this cluster works at "
-            f"{cluster_level} until all of its servers run the newer version"
+            f"{cluster_level}: upgrade all servers, and remove their feature_level_max"
         )
     try:
         return (yield from _build(header, level, tables))
@@ -476,6 +480,7 @@ def _build(header: Header, level: int, tables: dict[Table, _Rows]) -> Generator[
         tables[Table.ACL_POLICIES],
         tables[Table.ACL_ROLES],
     )
+    state.invitations = {row.id: row for row in tables[Table.INVITATIONS]}
     if header.staging is not None:
         state.staging = Staging(*header.staging, tables[Table.STAGED])
     return state
@@ -510,7 +515,8 @@ def _level(rows: list[int]) -> int:
     level = rows[-1] if rows else FIRST
     if level > NEWEST:
         raise SnapshotError(
-            f"the snapshot is of a newer version: it has feature level {level}, known is {NEWEST}"
+            f"the snapshot is of a newer version: it has feature level {level}, known is {NEWEST}; "
+            "use the version that saved it"
         )
     return level
 

@@ -6,6 +6,7 @@ back.
 
 from __future__ import annotations
 
+from raftreg.core.access.invitations import Invitation
 from raftreg.core.access.table import AclTable
 from raftreg.core.catalog import Catalog
 from raftreg.core.config.entry_history import History
@@ -46,6 +47,7 @@ class State:
         queries: Prepared queries.
         coordinates: Network coordinates of nodes.
         acl: Settings, tokens, policies and roles of access control.
+        invitations: Invitations by id. A restore keeps them: it must not make an ended one valid.
         staging: Parts of a snapshot that is being restored through the log; None if there is none.
     """
 
@@ -60,6 +62,7 @@ class State:
         "coordinates",
         "events",
         "index",
+        "invitations",
         "kv",
         "lock_delays",
         "lock_delays_kept",
@@ -91,6 +94,7 @@ class State:
         self.queries = PreparedQueryTable()
         self.coordinates = Coordinates()
         self.acl = AclTable()
+        self.invitations: dict[str, Invitation] = {}
         self.staging: Staging | None = None
 
     @property

@@ -19,6 +19,9 @@ from raftreg.core.access.rules_text import rules_text
 
 MANAGEMENT_NAME: Final = "global-management"
 READ_ONLY_NAME: Final = "builtin/global-read-only"
+#: Templates for the two tokens of a host that has joined by an invitation.
+HOST: Final = "builtin/host"
+HOST_LOOKUP: Final = "builtin/host-lookup"
 #: Stands for the name in a template.
 _NAME: Final = "${name}"
 
@@ -54,6 +57,12 @@ _DISCOVERY: Final = (
     Rule(Resource.SERVICE, "", True, Level.READ),
     Rule(Resource.INTENTION, "", True, Level.READ, is_weak=True),
     Rule(Resource.NODE, "", True, Level.READ),
+)
+#: Look-ups, and what `raftreg status` reads.
+_STATUS: Final = (
+    *_DISCOVERY,
+    Rule(Resource.QUERY, "", True, Level.READ),
+    Rule(Resource.OPERATOR, "", False, Level.READ),
 )
 
 
@@ -99,6 +108,12 @@ TEMPLATES: Final[Mapping[str, tuple[Rule, ...]]] = {
         Rule(Resource.INTENTION, _NAME, False, Level.READ, is_weak=True),
         *_DISCOVERY,
     ),
+    HOST: (
+        Rule(Resource.NODE, _NAME, False, Level.WRITE),
+        Rule(Resource.AGENT, _NAME, False, Level.WRITE),
+        *_STATUS,
+    ),
+    HOST_LOOKUP: (Rule(Resource.AGENT, _NAME, False, Level.READ), *_STATUS),
 }
 
 

@@ -1,0 +1,131 @@
+"""Rules for invitations: which host is admitted, and under which name."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from raftreg.core.access import writes
+from raftreg.core.access.commands import AclPolicySet, AclTokenDelete, AclTokenSet
+from raftreg.core.access.invitations import (
+    HostAdmit,
+    Invitation,
+    InvitationCreate,
+    InvitationRevoke,
+    Standing,
+    invitation_id,
+)
+from raftreg.core.changes import Changes
+from raftreg.core.results import Refused, quoted
+from raftreg.core.state import State
+from raftreg.model import SERF_HEALTH, Status
+
+#: Invitations that have ended stay until there are this many, so that a refusal names its cause.
+INVITATIONS_MAX: Final = 1_000
+#: Time for which a host that was admitted counts as alive before it has registered.
+ARRIVAL_MS: Final = 30_000
+NEW_INVITATION: Final = "get a new one with `raftreg invite` on a server"
+_ENDED: Final = {
+    Standing.REVOKED: "was revoked",
+    Standing.USED: "is used up",
+    Standing.EXPIRED: "has expired",
+}
+
+
+def create(state: State, command: InvitationCreate, changes: Changes) -> str | Refused:
+    """Add an invitation, in a full table in place of the oldest one that has ended."""
+    del changes
+    rows, new = state.invitations, command.invitation
+    if new.id in rows:
+        return Refused("conflict", f"invitation {new.id} exists already", 409)
+    if len(rows) >= INVITATIONS_MAX:
+        ended = (row.id for row in rows.values() if row.standing(new.created_ms) in _ENDED)
+        if (oldest := next(ended, None)) is None:
+            text = f"there are {INVITATIONS_MAX} valid invitations: see `raftreg invite list`"
+            return Refused("too_many", f"{text}, and revoke some", 400)
+        del rows[oldest]
+    rows[new.id] = new
+    return new.id
+
+
+def revoke(state: State, command: InvitationRevoke, changes: Changes) -> bool:
+    """End an invitation; return False if it is unknown."""
+    del changes
+    row = state.invitations.get(command.id)
+    if row is not None:
+        state.invitations[row.id] = replace(row, revoked=True)
+    return row is not None
+
+
+def invitation_with(state: State, secret_hash: bytes) -> Invitation | None:
+    """Return the invitation whose secret has this hash, whether or not it has ended."""
+    row = state.invitations.get(invitation_id(secret_hash))
+    return row if row is not None and row.secret_hash == secret_hash else None
+
+
+def admit(state: State, command: HostAdmit, changes: Changes) -> bool | Refused:
+    """Count a use of an invitation, and give the host its tokens in place of a former host's."""
+    own = state.acl.tokens.get(command.token.accessor)
+    if own is not None and own.secret_hash == command.token.secret_hash:
+        return True
+    if refused := admit_refusal(state, command):
+        return refused
+    if command.policy is not None and command.policy.id not in state.acl.policies:
+        written = writes.write_policy(state, AclPolicySet(policy=command.policy), changes)
+        if isinstance(written, Refused):
+            return written
+    tokens = (command.token, command.lookup_token)
+    former = AclTokenDelete(accessors=tuple(token.accessor for token in tokens))
+    writes.delete_tokens(state, former, changes)
+    for token in tokens:
+        writes.write_token(state, AclTokenSet(token=token), changes, is_limited=False)
+    row = state.invitations[invitation_id(command.secret_hash)]
+    state.invitations[row.id] = replace(row, uses=row.uses + 1)
+    return True
+
+
+def admit_refusal(state: State, command: HostAdmit) -> Refused | None:
+    """Return why a new host is not admitted; None if it is."""
+    row = invitation_with(state, command.secret_hash)
+    if row is None:
+        return unknown_invitation()
+    if ended := _ENDED.get(row.standing(command.token.created_ms)):
+        return Refused("forbidden", f"invitation {row.id} {ended}: {NEW_INVITATION}", 403)
+    if why := _why_name_is_taken(state, command, row):
+        return Refused("conflict", f"the name {quoted(command.node)} {why}", 409)
+    table = state.acl
+    for token in (command.token, command.lookup_token):
+        if table.token_with(token.secret_hash) not in (None, table.tokens.get(token.accessor)):
+            text = "this host has joined under another name: use that one, or `raftreg leave`"
+            return Refused("conflict", text, 409)
+    if command.token.accessor not in table.tokens and len(table.tokens) + 2 > writes.TOKENS_MAX:
+        text = f"there are {writes.TOKENS_MAX} tokens: `raftreg forget` hosts that are gone"
+        return Refused("too_many", text, 400)
+    return None
+
+
+def unknown_invitation() -> Refused:
+    """Return the refusal of a secret that no invitation has."""
+    return Refused("forbidden", f"the cluster does not know this invitation: {NEW_INVITATION}", 403)
+
+
+def _why_name_is_taken(state: State, command: HostAdmit, invitation: Invitation) -> str:
+    """Return the end of a sentence about the name of a host; "" if it may have the name."""
+    former = state.acl.tokens.get(command.token.accessor)
+    node = state.catalog.node_named(command.node)
+    if node is None and former is None:
+        return ""
+    lease = None if node is None else state.catalog.check(node.name, SERF_HEALTH)
+    if node is not None and lease is None:
+        return "is that of a host without an agent: choose another with --node, or deregister it"
+    is_new = former is not None and abs(command.token.created_ms - former.created_ms) < ARRIVAL_MS
+    is_arriving = is_new and former and (lease is None or lease.modify_index < former.create_index)
+    if is_arriving or (lease is not None and lease.status is not Status.CRITICAL):
+        return "is taken by a host that is alive, or has just joined: choose another with --node"
+    if not invitation.may_replace:
+        return (
+            "is taken by a host that is down: choose another with --node, remove that host with "
+            "`raftreg forget`, or use an invitation with --may-replace"
+        )
+    return ""

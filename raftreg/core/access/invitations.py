@@ -1,0 +1,100 @@
+"""Invitations, by which new hosts get their tokens: rows and commands."""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+import msgspec
+
+from raftreg.core.access.records import AclPolicy, AclToken
+
+_ID_BYTES: Final = 6
+
+
+class Standing(enum.Enum):
+    """Whether an invitation admits a host, or why not."""
+
+    VALID = "valid"
+    REVOKED = "revoked"
+    USED = "used"
+    EXPIRED = "expired"
+
+
+class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """An invitation. Its secret is not stored, only a hash.
+
+    Attributes:
+        secret_hash: See `hash_secret`.
+        server: It makes a server, which gets all secrets of the cluster.
+        uses_max: Number of hosts that it admits; 0: any number.
+        uses: Number of hosts that it has admitted.
+        services: Services that these hosts may register: names, and prefixes with `*` at the end.
+            Empty: all.
+        may_replace: A host may take the name of one whose lease has ended.
+        created_ms, expires_ms: Milliseconds since the Unix epoch; `expires_ms` 0: never.
+    """
+
+    secret_hash: bytes
+    server: bool = False
+    uses_max: int = 0
+    uses: int = 0
+    services: tuple[str, ...] = ()
+    may_replace: bool = False
+    revoked: bool = False
+    created_ms: int = 0
+    expires_ms: int = 0
+
+    @property
+    def id(self) -> str:
+        """Public id."""
+        return invitation_id(self.secret_hash)
+
+    def standing(self, now_ms: int) -> Standing:
+        """Return its standing at a time in milliseconds since the Unix epoch."""
+        if self.revoked:
+            return Standing.REVOKED
+        if 0 < self.uses_max <= self.uses:
+            return Standing.USED
+        return Standing.EXPIRED if 0 < self.expires_ms <= now_ms else Standing.VALID
+
+
+def invitation_id(secret_hash: bytes) -> str:
+    """Return the public id of the invitation whose secret has this hash."""
+    return secret_hash[:_ID_BYTES].hex()
+
+
+class InvitationCreate(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="invitation-create"
+):
+    """Creates an invitation. The result is its id."""
+
+    invitation: Invitation
+
+
+class InvitationRevoke(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="invitation-revoke"
+):
+    """Ends an invitation; hosts that have used it stay. The result is False if it is unknown."""
+
+    id: str
+
+
+class HostAdmit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="host-admit"):
+    """Uses an invitation, and creates the tokens of a host. The result is True.
+
+    For a host that has these tokens already it changes nothing, whatever the invitation is.
+
+    Attributes:
+        secret_hash: That of the invitation.
+        node: Name of the host.
+        token: The host's own token. Its `created_ms` is the time of the request.
+        lookup_token: The token for programs on the host that have none.
+        policy: Policy that `token` links to; it is created unless one has its id.
+    """
+
+    secret_hash: bytes
+    node: str
+    token: AclToken
+    lookup_token: AclToken
+    policy: AclPolicy | None = None
