@@ -36,6 +36,7 @@ def load(
     flags: Mapping[str, object],
     env: Mapping[str, str],
     file: Path | None = None,
+    base_file: Path | None = None,
     warn: Callable[[str], None] = lambda text: None,
 ) -> _S:
     """Build the settings of a process.
@@ -45,6 +46,7 @@ def load(
         flags: Field to value as given on the command line; None and () mean not given.
         env: Environment; only names that begin with `RAFTREG_` are read.
         file: Settings file; None reads none.
+        base_file: Settings file for what `file` leaves open.
         warn: Called with a sentence for settings without effect, and if other hosts will not reach
             the process.
 
@@ -52,7 +54,7 @@ def load(
         ConfigurationError: A value can't be used; the text names it and where it came from.
     """
     source = Sources(kind, warn)
-    values = source.read_all(flags, env, file)
+    values = source.read_all(flags, env, file, base_file)
     if not issubclass(kind, ProcessSettings):
         return _built(kind, values)
     if source.consuls & {"auto_encrypt.tls", "ports.https"} and not values.get("tls.cert_file"):

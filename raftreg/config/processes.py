@@ -180,6 +180,11 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         return self.advertise or self.found_address or self.bind
 
     @property
+    def server_name(self) -> str:
+        """The name in the HTTPS certificates of all servers."""
+        return f"server.{self.datacenter}.{self.dns.domain}"
+
+    @property
     def join_names(self) -> tuple[str, ...]:
         """The host names in `join`, without its IP addresses."""
         hosts = (
@@ -274,6 +279,10 @@ class AgentSettings(ProcessSettings, frozen=True, kw_only=True):
             help="Data directory of Consul's agent, whose services and ports are taken over.",
             metavar="DIR",
         ),
+    ] = ""
+    invitation_file: Annotated[
+        str,
+        Flag(help="Join by the invitation in this file first, as in a container.", metavar="FILE"),
     ] = ""
     forget_after_s: Seconds | None = None
     server: bool = False

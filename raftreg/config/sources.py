@@ -52,10 +52,15 @@ class Sources:
         self._warn = warn
 
     def read_all(
-        self, flags: Mapping[str, object], env: Mapping[str, str], file: Path | None
+        self, flags: Mapping[str, object], env: Mapping[str, str], *files: Path | None
     ) -> Values:
-        """Read the settings of all sources; see `load`. An empty address counts as not given."""
-        values = self._read(file, may_define=False) if file else {}
+        """Read the settings of all sources; see `load`. An empty address counts as not given.
+
+        Of several files the first one wins.
+        """
+        values: Values = {}
+        for file in filter(None, files):
+            values = self._read(file, may_define=False) | values
         for name in self.known:
             if (variable := env_name(name)) in env:
                 values[name] = self._converted(name, env[variable], variable, is_text=True)

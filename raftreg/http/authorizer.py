@@ -26,6 +26,7 @@ from raftreg.http.access import (
     PermissionDenied,
     authorization_of,
 )
+from raftreg.http.connection_kind import connection_kind
 from raftreg.http.denials import AGENT_SOURCE, Denials
 from raftreg.http.guard import SAFE_METHODS
 from raftreg.http.operation import needs_of
@@ -117,6 +118,7 @@ class Authorizer:
             tables have not arrived yet. Then all requests wait for `confirm`.
         is_closed: Returns whether the mode counts as `ENFORCE` meanwhile. So DNS, which does not
             wait, shows nothing.
+        default_is_local: The default token counts only on connections from this host.
 
     Attributes:
         denials: Denials of this process.
@@ -137,7 +139,9 @@ class Authorizer:
         lags: Callable[[], bool] = lambda: False,
         awaits_tables: Callable[[], bool] = lambda: False,
         is_closed: Callable[[], bool] = lambda: False,
+        default_is_local: bool = False,
     ) -> None:
+        self._default_is_local = default_is_local
         self.denials = Denials(now_ms)
         self.url_tokens = UrlTokens()
         self.principals = Principals(table, datacenter)
@@ -243,8 +247,15 @@ class Authorizer:
 
     def token_of(self, request: web.BaseRequest) -> Token:
         """Return the token of a request, or else the default token of this process."""
-        found: Token | None = request.get(TOKEN)
-        return found or token_of(request, self.default_token())
+        found: Token = request.get(TOKEN) or token_of(request)
+        if found.secret:
+            return found
+        is_local = connection_kind(request.transport).is_local
+        return or_default(found, self.default_for(is_local=is_local))
+
+    def default_for(self, *, is_local: bool) -> str:
+        """Return the secret for a request without a token, by its connection; "" for none."""
+        return self.default_token() if is_local or not self._default_is_local else ""
 
     async def admit(self, request: web.Request) -> None:
         """Authorize a request, and check the permission that its route declares.

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Awaitable, Callable
-from enum import Enum, auto
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,6 +16,7 @@ import structlog
 from aiohttp import web
 
 from raftreg.config.processes import ProcessSettings
+from raftreg.http.connection_kind import ConnectionKind, connection_kind
 from raftreg.http.cors import is_preflight, preflight_answer, share
 from raftreg.http.guard import SAFE_METHODS, Guard, host_name
 from raftreg.http.middleware import RequestMeter
@@ -31,19 +31,8 @@ Handler = Callable[[Any], Awaitable[web.StreamResponse]]
 #: Unknown names that are logged. The limit is for clients that invent names.
 _NAMES_LOGGED_MAX: Final = 64
 _HOSTS_KEPT_MAX: Final = 256
-_LOOPBACK: Final = ("127.", "::1", "::ffff:127.")
 
 _log = structlog.get_logger(__name__)
-
-
-class ConnectionKind(Enum):
-    """Kind of a connection, which decides about unknown names in `Host`."""
-
-    LOOPBACK = auto()
-    NETWORK = auto()
-    UNIX_SOCKET = auto()  #: web pages can't open one
-    #: A browser shows no page under a name that the certificate does not have.
-    HTTPS = auto()
 
 
 #: Kinds of connections on which `Host` is not checked.
@@ -168,20 +157,6 @@ class Edge:
         if is_preflight(request) and self._guard.trusts(request.headers.get("Origin", "")):
             return "preflight", preflight_answer(request)
         return None
-
-
-def connection_kind(transport: Any) -> ConnectionKind:
-    """Return the kind of a connection. One that is closed counts as one from the network."""
-    if transport is not None and transport.get_extra_info("sslcontext") is not None:
-        return ConnectionKind.HTTPS
-    address = None if transport is None else transport.get_extra_info("sockname")
-    if isinstance(address, tuple):
-        return (
-            ConnectionKind.LOOPBACK
-            if str(address[0]).startswith(_LOOPBACK)
-            else ConnectionKind.NETWORK
-        )
-    return ConnectionKind.NETWORK if address is None else ConnectionKind.UNIX_SOCKET
 
 
 def edge_of(settings: ProcessSettings, meter: RequestMeter, now: Callable[[], float]) -> Edge:

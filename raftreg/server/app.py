@@ -229,6 +229,7 @@ class RegistryServer:
             lags=lambda: not leadership.is_certain(),
             awaits_tables=tables.are_awaited,
             is_closed=tables.is_closed,
+            default_is_local=settings.acl.default_token_local,
         )
         self.access_reports = AccessReports(
             replica,

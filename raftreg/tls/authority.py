@@ -1,4 +1,4 @@
-"""Make a CA, and certificates for the HTTP API."""
+"""Make CAs, and certificates for the HTTP API and the Raft port."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import (
@@ -44,15 +44,16 @@ class Pair(NamedTuple):
 
 
 class Validity(NamedTuple):
-    """Time in which a certificate is valid."""
+    """Time in which a certificate is valid: from `backdated` before `now`, until `days` after."""
 
     now: datetime.datetime
     days: int
+    backdated: datetime.timedelta = _BACKDATED
 
     @property
     def starts(self) -> datetime.datetime:
         """Start of the validity."""
-        return self.now - _BACKDATED
+        return self.now - self.backdated
 
     @property
     def ends(self) -> datetime.datetime:
@@ -112,6 +113,62 @@ def make_certificate(authority: Pair, role: Role, names: Sequence[str], validity
     return _pair(builder.sign(signer, hashes.SHA256()), key)
 
 
+def fits(certificate: bytes, authority: Pair, names: Sequence[str], validity: Validity) -> bool:
+    """Return whether a certificate in PEM format is of a CA, has these names, and lasts so long.
+
+    It need not outlive the CA. See `make_certificate` for the arguments and the error.
+    """
+    issuer, _ = _loaded(authority)
+    found = next(iter(_certificates(certificate)), None)
+    if found is None or not _has_issued(issuer, found):
+        return False
+    lasts = found.not_valid_after_utc >= min(validity.ends, issuer.not_valid_after_utc)
+    wanted = x509.SubjectAlternativeName(_general_names(names))
+    return lasts and any(extension.value == wanted for extension in found.extensions)
+
+
+def certificates_only(pem: bytes) -> bytes:
+    """Return the certificates in a PEM file, without the keys that it may have."""
+    return b"".join(each.public_bytes(Encoding.PEM) for each in _certificates(pem))
+
+
+def issuer_sha256(cas: bytes, chain: bytes) -> bytes:
+    """Return the fingerprint of the CA that has issued a chain. Both are in PEM format.
+
+    Raises:
+        ConfigurationError: None of the CAs has.
+    """
+    issued = _certificates(chain)
+    for issuer in _certificates(cas):
+        if any(_has_issued(issuer, each) for each in issued):
+            return issuer.fingerprint(hashes.SHA256())
+    raise ConfigurationError("ca_file in [tls] lacks the CA of cert_file: add it")
+
+
+def with_sha256(cas: bytes, fingerprint: bytes) -> bytes:
+    """Return the certificate with a fingerprint in PEM format; empty if there is none."""
+    found = (
+        each for each in _certificates(cas) if each.fingerprint(hashes.SHA256()) == fingerprint
+    )
+    return next((each.public_bytes(Encoding.PEM) for each in found), b"")
+
+
+def _certificates(pem: bytes) -> list[x509.Certificate]:
+    """Parse certificates; none if one of them is invalid."""
+    try:
+        return x509.load_pem_x509_certificates(pem)
+    except (ValueError, x509.InvalidVersion):
+        return []
+
+
+def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
+
+
 def _general_names(names: Sequence[str]) -> list[x509.GeneralName]:
     """Convert DNS names and IP addresses for a certificate.
 
@@ -131,8 +188,9 @@ def _general_names(names: Sequence[str]) -> list[x509.GeneralName]:
 
 
 def _loaded(authority: Pair) -> tuple[x509.Certificate, _SigningKey]:
+    """Parse a CA. Of several certificates, the one that belongs to the key counts."""
     try:
-        certificate = x509.load_pem_x509_certificate(authority.certificate)
+        certificates = x509.load_pem_x509_certificates(authority.certificate)
         key = load_pem_private_key(authority.key, None)
     except (ValueError, TypeError, UnsupportedAlgorithm):
         # The error may contain parts of the key.
@@ -140,9 +198,10 @@ def _loaded(authority: Pair) -> tuple[x509.Certificate, _SigningKey]:
         raise ConfigurationError(text) from None
     if not isinstance(key, _SigningKey):
         raise ConfigurationError("the CA's key must be an EC or RSA key")
-    if key.public_key() != certificate.public_key():
-        raise ConfigurationError("the key does not belong to the CA's certificate")
-    return certificate, key
+    for certificate in certificates:
+        if key.public_key() == certificate.public_key():
+            return certificate, key
+    raise ConfigurationError("the key does not belong to the CA's certificate")
 
 
 def _pair(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> Pair:

@@ -195,4 +195,4 @@ def certificate_files(settings: ProcessSettings) -> CertificateFiles:
     joined = (
         settings.join_names if isinstance(settings, AgentSettings) and not settings.server else ()
     )
-    return _shared(settings.tls, (f"server.{settings.datacenter}.{settings.dns.domain}", *joined))
+    return _shared(settings.tls, (settings.server_name, *joined))

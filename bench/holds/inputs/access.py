@@ -10,6 +10,7 @@ from bench.holds.store import Size
 from raftreg.core.access.rule_limits import TOKEN_RULES_CHARS_MAX
 from raftreg.core.access.rules import RULES_BYTES_MAX
 from raftreg.http.reply import AGENT_HEADER
+from raftreg.schema.joining import SERVICES_MAX
 from raftreg.server.acl.json import LINKS_MAX
 from raftreg.server.acl.routes import QUESTIONS_MAX
 
@@ -37,6 +38,7 @@ def inputs(size: Size) -> Iterator[Request]:
     yield from _policies(max(1, LINKS_MAX * size.percent // 100))
     yield from _tokens(size)
     yield from _denials()
+    yield from _invitations()
     for target in _CONSTANT:
         yield Request(f"GET /v1/acl/{target}")
     for line in _ABSENT:
@@ -44,6 +46,18 @@ def inputs(size: Size) -> Iterator[Request]:
     yield Request("POST /v1/acl/templated-policy/preview/builtin/service", {"Name": "web"})
     yield Request("PUT /v1/acl/mode", {"Mode": "enforce"})
     yield Request("PUT /v1/acl/bootstrap", token=Token.NONE, expect=(403,))
+
+
+def _invitations() -> Iterator[Request]:
+    """Yield the requests of joining. Without HTTPS, the server refuses to invite a host."""
+    services = [f"{n:0256}" for n in range(SERVICES_MAX)]
+    yield Request("PUT /v1/acl/invitations", {"Services": services}, expect=(409,))
+    yield Request("GET /v1/acl/invitations")
+    yield Request("DELETE /v1/acl/invitations/x", expect=(404,))
+    yield Request("GET /v1/acl/join/ca", token=Token.NONE)
+    unknown = {"Secret": "0" * 32, "Node": "x", "Token": "1" * 32}
+    yield Request("PUT /v1/acl/join", unknown, token=Token.NONE, expect=(403, 429))
+    yield Request("DELETE /v1/acl/hosts/x")
 
 
 def _large_policy(name: str) -> dict[str, str]:

@@ -21,7 +21,8 @@ from aiohttp import web
 from prometheus_client import CONTENT_TYPE_LATEST
 
 from raftreg.dataplane.listener import Listener
-from raftreg.http.edge import ConnectionKind, connection_kind, host_names
+from raftreg.http.connection_kind import ConnectionKind, connection_kind
+from raftreg.http.edge import host_names
 from raftreg.http.guard import SAFE_METHODS, Guard
 from raftreg.listening import AppRunner
 

@@ -18,16 +18,18 @@ class SentToken:
         token: The token; `NO_TOKEN` if the block has none.
 
     Attributes:
+        is_local: See `ConnectionKind.is_local`.
         used: This token, or the default one of the process.
         access: The last result.
         version: `FastAuthorizer.version` for which `access` holds whatever the time is; 0 for none.
         looked_up: `FastAuthorizer.version` at the last look-up.
     """
 
-    __slots__ = ("access", "expires_ms", "looked_up", "token", "used", "version")
+    __slots__ = ("access", "expires_ms", "is_local", "looked_up", "token", "used", "version")
 
     def __init__(self, token: Token = NO_TOKEN) -> None:
         self.token = token
+        self.is_local = False
         self.used = token
         self.access: Authorization | None = None
         self.version = 0
@@ -94,7 +96,7 @@ class FastAuthorizer:
         if not authorizer.is_on:
             sent.access, sent.version = UNCHECKED, self.version
             return
-        sent.used = or_default(sent.token, authorizer.default_token())
+        sent.used = or_default(sent.token, authorizer.default_for(is_local=sent.is_local))
         sent.access = authorizer.stored(sent.used)
         principal = None if sent.access is None else sent.access.principal
         sent.expires_ms = 0 if principal is None else principal.expires_ms

@@ -24,7 +24,8 @@ from raftreg.config.kept_sockets import KEPT
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
 from raftreg.http.admission import Admission
-from raftreg.http.edge import ConnectionKind, Edge, connection_kind, edge_of
+from raftreg.http.connection_kind import ConnectionKind, connection_kind
+from raftreg.http.edge import Edge, edge_of
 from raftreg.http.fastpath.acceptor import ACCEPTED_PER_TURN_MAX, Acceptor
 from raftreg.http.fastpath.connection import Connection
 from raftreg.http.fastpath.handshakes import HandshakeQueue
@@ -163,7 +164,8 @@ class HttpListener:
         self.links = AcceptedLinks(self._new_stream, self._limits.release, turns)
         #: One cache for each kind of connection, since the accepted hosts differ.
         self._heads = {
-            kind: HeaderCache(partial(self._accepts_host, kind=kind)) for kind in ConnectionKind
+            kind: HeaderCache(partial(self._accepts_host, kind=kind), is_local=kind.is_local)
+            for kind in ConnectionKind
         }
         self._connections: set[Connection] = set()
         self._handshakes: set[HttpsConnection] = set()

@@ -111,9 +111,11 @@ class HeaderCache:
 
     Args:
         accepts_host: Returns whether the fast path may answer requests with this `Host`.
+        is_local: The requests come by connections that only programs of this host can open.
     """
 
-    def __init__(self, accepts_host: Callable[[str], bool]) -> None:
+    def __init__(self, accepts_host: Callable[[str], bool], *, is_local: bool = False) -> None:
+        self._is_local = is_local
         #: Parsed blocks. Connections read this table directly.
         self.known: OrderedDict[bytes, HeaderFields] = OrderedDict()
         self._accepts_host = accepts_host
@@ -134,8 +136,10 @@ class HeaderCache:
             fields = self.known.get(block)
         if fields is None:
             fields = read_fields(block, self._accepts_host)
-            fits = len(block) <= BLOCK_KEPT_BYTES_MAX
-            if fields is not None and fits and (has_route or not fields.has_request_id):
+            if fields is None:
+                return None
+            fields.token.is_local = self._is_local
+            if len(block) <= BLOCK_KEPT_BYTES_MAX and (has_route or not fields.has_request_id):
                 self._keep(block, fields)
         return fields
 

@@ -37,6 +37,8 @@ from raftreg.server.acl.base import (
     route_table,
     while_on,
 )
+from raftreg.server.acl.invitations import Invitations
+from raftreg.server.acl.joining import Joining
 from raftreg.server.acl.json import (
     BODY_BYTES_MAX,
     PolicyJson,
@@ -113,7 +115,9 @@ class AccessControl:
     """
 
     def __init__(self, context: Context) -> None:
-        self._parts = (Tokens(context), Policies(context), Roles(context), _Others(context))
+        self._parts = [
+            kind(context) for kind in (Tokens, Policies, Roles, Invitations, Joining, _Others)
+        ]
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""

@@ -17,7 +17,8 @@ from structlog.testing import capture_logs
 
 from raftreg.config import HttpLimits, ServerSettings
 from raftreg.errors import ConfigurationError
-from raftreg.http.edge import ConnectionKind, edge_of, host_names
+from raftreg.http.connection_kind import ConnectionKind
+from raftreg.http.edge import edge_of, host_names
 from raftreg.http.fastpath import listener as listeners
 from raftreg.http.fastpath.limits import ConnectionLimits
 from raftreg.http.fastpath.listener import HttpListener, http_listener

@@ -1,0 +1,169 @@
+"""Formats of joining a cluster: the text of an invitation, and the bodies of its requests."""
+
+from __future__ import annotations
+
+import base64
+import zlib
+from typing import Annotated, Final, Literal
+
+import msgspec
+
+from raftreg.config import Label
+from raftreg.decoding import MsgpackDecoder
+from raftreg.errors import ConfigurationError
+
+PREFIX: Final = "rr1-"
+WORD_CHARS_MAX: Final = 16 * 1024
+ADDRESSES_MAX: Final = 16
+SERVICES_MAX: Final = 256
+CA_PATH: Final = "/v1/acl/join/ca"
+JOIN_PATH: Final = "/v1/acl/join"
+INVITATIONS_PATH: Final = "/v1/acl/invitations"
+HOSTS_PATH: Final = "/v1/acl/hosts"
+_CHECK_BYTES: Final = 4
+
+#: "host[:port]" of an HTTPS listener.
+Address = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9_.:\[\]-]{1,261}$")]
+_Service = Annotated[str, msgspec.Meta(pattern=r"^([A-Za-z0-9_.-]{1,256}\*?|\*)$")]
+_Secret = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f-]{32,36}$")]
+
+
+class Word(msgspec.Struct, frozen=True, array_like=True):
+    """An invitation as a host gets it.
+
+    Attributes:
+        server: It makes a server.
+        addresses: Addresses of servers.
+        server_name: Name in their certificates.
+        ca_sha256: Hash of the certificate of their CA, in DER.
+        secret: Sent only to a server that has a certificate of this CA.
+    """
+
+    server: bool
+    addresses: Annotated[tuple[Address, ...], msgspec.Meta(min_length=1, max_length=ADDRESSES_MAX)]
+    server_name: Address
+    ca_sha256: bytes
+    secret: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
+
+    def __repr__(self) -> str:
+        return "Word(…)"
+
+    def text(self) -> str:
+        """Return the invitation as one word, which needs no quotes in a shell, YAML or a URL."""
+        data = msgspec.msgpack.encode(self)
+        return PREFIX + base64.b32encode(data + _check(data)).decode().rstrip("=").lower()
+
+
+_decoder = MsgpackDecoder[Word](Word)
+
+
+def parse_word(text: str) -> Word:
+    """Parse an invitation. Letter case and white space, as from a wrapped line, are ignored.
+
+    Raises:
+        ConfigurationError: The text is no whole invitation. The message does not repeat it.
+    """
+    word = "".join(text.split()).lower()
+    if not word.startswith(PREFIX) or len(word) > WORD_CHARS_MAX:
+        raise ConfigurationError(
+            f"this is no invitation: `raftreg invite` prints one, which begins with {PREFIX}"
+        )
+    digits = word.removeprefix(PREFIX)
+    try:
+        data = base64.b32decode(digits + "=" * (-len(digits) % 8), casefold=True)
+        if data[-_CHECK_BYTES:] == _check(data[:-_CHECK_BYTES]):
+            return _decoder.decode(data[:-_CHECK_BYTES])
+    except (ValueError, msgspec.DecodeError):
+        pass
+    raise ConfigurationError("the invitation is cut short or mistyped: copy the whole word again")
+
+
+def _check(data: bytes) -> bytes:
+    return zlib.crc32(data).to_bytes(_CHECK_BYTES)
+
+
+class InviteBody(
+    msgspec.Struct, frozen=True, kw_only=True, rename="pascal", forbid_unknown_fields=True
+):
+    """Terms of a new invitation.
+
+    Attributes:
+        server: It makes a server, which gets all secrets of the cluster.
+        uses: Number of hosts that it admits; 0: any number. Default: 1 for a server, else 0.
+        ttl_s: Seconds for which it is valid; 0: for ever. Default: 1 h for a server, else 24 h.
+        services: Services that its hosts may register: names, and prefixes with `*`. Default: all.
+        may_replace: A host may take the name of one whose lease has ended. A server always may.
+        addresses: Addresses at which the hosts reach servers. Default: those of the servers.
+    """
+
+    server: bool = False
+    uses: Annotated[int, msgspec.Meta(ge=0, le=1 << 31)] | None = None
+    ttl_s: Annotated[float, msgspec.Meta(ge=0, le=1 << 32)] | None = msgspec.field(
+        default=None, name="TTLSeconds"
+    )
+    services: Annotated[tuple[_Service, ...], msgspec.Meta(max_length=SERVICES_MAX)] = ()
+    may_replace: bool = False
+    addresses: Annotated[tuple[Address, ...], msgspec.Meta(max_length=ADDRESSES_MAX)] = ()
+
+
+class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """An invitation; see `InviteBody`.
+
+    Attributes:
+        expires: Seconds since the Unix epoch; 0: never.
+        invitation: The word for `raftreg join`; only the response to its creation has it.
+    """
+
+    id: str = msgspec.field(name="ID")
+    status: Literal["valid", "revoked", "used", "expired"]
+    server: bool
+    uses: int
+    uses_max: int
+    services: tuple[str, ...]
+    may_replace: bool
+    expires: float
+    invitation: str = ""
+
+
+class JoinBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """Request of a host to join.
+
+    Attributes:
+        secret: That of the invitation, in hexadecimal digits.
+        node: Name of the host.
+        token: Secret that the host has chosen for its token. With it a request can be repeated.
+        dry_run: Only tell whether the host would be admitted.
+    """
+
+    secret: _Secret
+    node: Label
+    token: _Secret
+    dry_run: bool = False
+
+    def __repr__(self) -> str:
+        return f"JoinBody({self.node!r})"
+
+
+class Welcome(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """What a host needs to take part.
+
+    Attributes:
+        server: The host is a server.
+        domain: Domain of DNS.
+        https, raft: Addresses of the servers; `raft` only for a server.
+        files: Files of `authority_dir`, by name. An agent, and a dry run, get only `ca.pem`.
+        encrypt_key: Key of the Raft port, for a server of a cluster that has one.
+        has_key: The cluster has such a key.
+    """
+
+    server: bool
+    datacenter: Label
+    domain: str
+    https: tuple[str, ...]
+    raft: tuple[str, ...] = ()
+    files: dict[str, bytes] = {}
+    encrypt_key: bytes = b""
+    has_key: bool = False
+
+    def __repr__(self) -> str:
+        return f"Welcome({self.datacenter!r})"

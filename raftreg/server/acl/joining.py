@@ -1,0 +1,201 @@
+"""/v1/acl/join and /v1/acl/hosts: a host uses an invitation, and gives its tokens back."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+from aiohttp import web
+
+from raftreg.config.authority import HTTPS_CA, read_authority, read_pem
+from raftreg.core.access.commands import AclTokenDelete
+from raftreg.core.access.host_tokens import accessors_of, host_admit
+from raftreg.core.access.invitation_writes import admit_refusal, invitation_with, unknown_invitation
+from raftreg.core.access.invitations import Invitation
+from raftreg.core.access.records import MANAGEMENT_ID, AclToken, hash_secret
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.changes import fold
+from raftreg.core.results import quoted
+from raftreg.decoding import JsonDecoder
+from raftreg.errors import Conflict, RaftregError
+from raftreg.http.access import PUBLIC, Need
+from raftreg.http.operation import DATACENTER, PLAIN, operation
+from raftreg.http.params import DEFAULT_READ
+from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
+from raftreg.schema.joining import CA_PATH, HOSTS_PATH, JOIN_PATH, JoinBody, Welcome
+from raftreg.server.acl.base import OFF, AclEndpoints, while_on
+from raftreg.server.acl.invitations import ca_of, check_can_admit, decoded_body, https_addresses
+from raftreg.server.api.base import Context
+from raftreg.server.writes import RefusedByRules
+from raftreg.tls.authority import certificates_only
+
+#: Refused requests of one address in a period, and addresses that are told apart.
+REFUSALS_MAX: Final = 10
+REFUSALS_PERIOD_S: Final = 60.0
+_ADDRESSES_MAX: Final = 100
+
+_log = structlog.get_logger(__name__)
+_join_decoder = JsonDecoder[JoinBody](JoinBody)
+
+
+class TooManyRefusals(RaftregError):
+    """An address has sent too many unknown secrets."""
+
+    code = "too_many_refusals"
+    http_status = 429
+
+
+class _Refusals:
+    """Counts refused requests by address. Addresses beyond `_ADDRESSES_MAX` share a count.
+
+    Args:
+        now: Returns monotonic seconds.
+    """
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        self._now = now
+        self._since_s = now()
+        self._counts: Counter[str] = Counter()
+
+    def _key(self, address: str) -> str:
+        if self._now() - self._since_s >= REFUSALS_PERIOD_S:
+            self._since_s = self._now()
+            self._counts.clear()
+        return address if address in self._counts or len(self._counts) < _ADDRESSES_MAX else ""
+
+    def are_too_many(self, address: str) -> bool:
+        """Return whether an address has reached its limit."""
+        return self._counts[self._key(address)] >= REFUSALS_MAX
+
+    def add(self, address: str, node: str, reason: str) -> None:
+        """Count and log a refusal, unless the address has reached its limit."""
+        if not self.are_too_many(address):
+            self._counts[self._key(address)] += 1
+            _log.warning("join_refused", client=address, node=node, reason=reason)
+
+
+class Joining(AclEndpoints):
+    """Endpoints for `raftreg join` and `raftreg leave`."""
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        self._refusals = _Refusals(context.clock.monotonic)
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [
+            web.get(CA_PATH, self.ca),
+            web.put(JOIN_PATH, self.join),
+            web.delete(HOSTS_PATH + "/{node}", self.revoke),
+        ]
+
+    @operation(
+        "Returns the CAs of the servers' certificates", tag="acl", needs=PUBLIC, answer=PLAIN
+    )
+    async def ca(self, request: web.Request) -> Reply:
+        """Return the certificates in PEM format; a host compares them with its invitation."""
+        del request
+        return Reply(certificates_only(ca_of(self._context.settings)), 200, TEXT)
+
+    @operation(
+        "Admits a host by an invitation",
+        tag="acl",
+        needs=PUBLIC,
+        body=JoinBody,
+        answer=Welcome,
+        also={
+            **OFF,
+            403: "the invitation is unknown, or has ended",
+            409: "the name is taken",
+            429: "too many unknown invitations from this address",
+        },
+    )
+    @while_on
+    async def join(self, request: web.Request) -> Reply:
+        """Create the tokens of a host, unless it has them already. A refusal makes no log entry."""
+        body, client = await decoded_body(request, _join_decoder), request.remote or ""
+        # Hosts behind one address must not lock each other out, and no secret can be guessed.
+        if self._refusals.are_too_many(client) and not (
+            self._token(body) or self._invitation(body)
+        ):
+            raise TooManyRefusals(f"too many refused invitations from {client}: wait a minute")
+        await self._context.reads.ready(DEFAULT_READ)
+        if (token := self._token(body)) is not None:
+            is_server = MANAGEMENT_ID in token.grants.policies
+        else:
+            try:
+                is_server = await self._admit(body, client)
+            except (RefusedByRules, Conflict) as error:
+                self._refusals.add(client, body.node, error.message)
+                raise
+        return Reply(msgspec.json.encode(self._welcome(body, server=is_server)))
+
+    def _token(self, body: JoinBody) -> AclToken | None:
+        """Return the token of a host that was admitted before."""
+        token = self.table.token_with(hash_secret(body.token))
+        is_own = token is not None and token.accessor == accessors_of(body.node)[0]
+        return token if is_own else None
+
+    def _invitation(self, body: JoinBody) -> Invitation | None:
+        return invitation_with(self._context.machine.state, hash_secret(body.secret))
+
+    async def _admit(self, body: JoinBody, client: str) -> bool:
+        """Admit a new host, or check that it would be; return whether it is a server.
+
+        Raises:
+            RefusedByRules, Conflict: It is not admitted.
+        """
+        context, invitation = self._context, self._invitation(body)
+        if invitation is None:
+            raise RefusedByRules(unknown_invitation())
+        command = host_admit(invitation, body.node, body.token, self._now_ms())
+        if refused := admit_refusal(context.machine.state, command):
+            raise RefusedByRules(refused)
+        servers = {fold(server.name) for server in context.replica.status().servers}
+        former = self.table.tokens.get(command.token.accessor)
+        was_server = former is not None and MANAGEMENT_ID in former.grants.policies
+        if not invitation.server and (was_server or fold(body.node) in servers):
+            raise Conflict(f"{quoted(body.node)} is a server's name: choose another with --node")
+        check_can_admit(context.settings, server=invitation.server)
+        if not body.dry_run:
+            await context.writes.propose(command)
+            _log.info("host_admitted", client=client, node=body.node, invitation=invitation.id)
+        return invitation.server
+
+    def _welcome(self, body: JoinBody, *, server: bool) -> Welcome:
+        context, settings = self._context, self._context.settings
+        files, key = {HTTPS_CA: certificates_only(ca_of(settings))}, b""
+        if server and not body.dry_run:
+            files |= read_authority(settings.authority_dir)
+            if settings.encrypt_key_file:
+                key = read_pem(Path(settings.encrypt_key_file)) or b""
+        return Welcome(
+            server=server,
+            datacenter=settings.datacenter,
+            domain=settings.dns.domain,
+            https=https_addresses(context),
+            raft=tuple(each.address for each in context.replica.status().servers if server),
+            files=files,
+            encrypt_key=key,
+            has_key=server and bool(settings.encrypt_key_file),
+        )
+
+    @operation(
+        "Deletes the tokens that a host got when it joined; false if it has none",
+        tag="acl",
+        needs=Need(Resource.NODE, Level.WRITE, "node"),
+        query=(DATACENTER,),
+        answer=bool,
+        also=OFF,
+    )
+    @while_on
+    async def revoke(self, request: web.Request) -> Reply:
+        """Delete the tokens of a host, which frees its name."""
+        await self._read(request)
+        command = AclTokenDelete(accessors=accessors_of(request.match_info["node"]))
+        outcome = await self._context.writes.run(request, command)
+        return Reply(TRUE if outcome.result else FALSE)
