@@ -25,6 +25,7 @@ from raftreg.client.tls import ClientTls, TlsOptions, client_tls
 from raftreg.client.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from raftreg.clock import SystemClock
 from raftreg.config import token_in
+from raftreg_cli.client_file import read_client_file
 from raftreg_cli.durations import Duration
 from raftreg_cli.hidden_rows import EMPTY, explained
 from raftreg_cli.listener import check_listener
@@ -196,11 +197,13 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
         addresses: str = options.pop("addresses")
         timeout_s: float = options.pop("timeout_s")
         token = _token(options.pop("token"), options.pop("token_file"))
-        tls_options = _tls(options)
-        tls = client_tls(tls_options)
         context = click.get_current_context()
-        if tls.enabled and context.get_parameter_source("addresses") is ParameterSource.DEFAULT:
-            addresses = HTTPS_ADDR_DEFAULT
+        if context.get_parameter_source("addresses") is ParameterSource.DEFAULT:
+            addresses = ""
+        elif not addresses.strip(", "):
+            raise click.UsageError("--http-addr is empty: write HOST:PORT")
+        servers, tls_options, token = _with_host_defaults(addresses, _tls(options), token)
+        tls = client_tls(tls_options)
         context.meta["raftreg.takes_stale"] = any(
             param.name == "stale" for param in context.command.params
         )
@@ -215,9 +218,6 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
         )
 
         async def connected() -> int | None:
-            servers = tuple(part.strip() for part in addresses.split(",") if part.strip())
-            if not servers:
-                raise click.UsageError("--http-addr is empty: write HOST:PORT")
             if not patient:
                 await check_listener(servers, min(timeout_s, CONNECT_S_MAX), tls)
             async with (
@@ -231,6 +231,28 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
             sys.exit(code)
 
     return run
+
+
+def _with_host_defaults(
+    addresses: str, tls: TlsOptions, token: str
+) -> tuple[tuple[str, ...], TlsOptions, str]:
+    """Fill in what options and variables leave open, from the `client.toml` of this host.
+
+    Its token goes only to its own address, and to servers that its CA verifies.
+
+    Returns:
+        The addresses, the options for HTTPS, and the token.
+    """
+    host = read_client_file()
+    default = HTTPS_ADDR_DEFAULT if tls.enabled else host.http_addr or HTTP_ADDR_DEFAULT
+    servers = tuple(part.strip() for part in addresses.split(",") if part.strip()) or (default,)
+    is_verified = False
+    if host.ca_file and tls.verify and not (tls.ca_file or tls.ca_path or tls.server_name):
+        tls = msgspec.structs.replace(tls, ca_file=host.ca_file, server_name=host.tls_server_name)
+        schemes = {each.rpartition("://")[0].lower() for each in servers}
+        is_verified = schemes <= ({"https", ""} if tls.enabled else {"https"})
+    is_own = is_verified or servers == (host.http_addr,)
+    return servers, tls, token or (host.token() if is_own else "")
 
 
 def reads(command: F) -> F:

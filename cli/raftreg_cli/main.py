@@ -39,8 +39,12 @@ COMMANDS = {
     "envoy": "raftreg_cli.envoy.command:envoy",
     "forget": "raftreg_cli.commands.hosts:forget",
     "health": "raftreg_cli.commands.health:health",
+    "init": "raftreg_cli.setup.command:init",
     "intention": "raftreg_cli.commands.intention:intention",
+    "invite": "raftreg_cli.setup.invite:invite",
+    "join": "raftreg_cli.setup.command:join",
     "kv": "raftreg_cli.kv.command:kv",
+    "leave": "raftreg_cli.setup.command:leave",
     "lock": "raftreg_cli.commands.lock:lock",
     "lookup": "raftreg_cli.commands.lookup:lookup",
     "members": "raftreg_cli.commands.hosts:members",
@@ -201,10 +205,11 @@ def cli(ctx: click.Context, debug: bool) -> None:
     """A service registry replicated by Raft, with agents, health checks, DNS and Consul's API.
 
     To try it, start one in-memory server with `raftreg dev`, or a cluster with `raftreg demo`.
-    `raftreg status` shows the state of a registry. Commands connect to the address in --http-addr
-    or RAFTREG_HTTP_ADDR, read a token from RAFTREG_HTTP_TOKEN, and print JSON with --json. For
-    HTTPS they have the options --ca-file, --ca-path, --client-cert, --client-key and
-    --tls-server-name, and read the variables that Consul's commands read.
+    `raftreg init` and `raftreg join` set up real hosts, and `raftreg status` shows their state.
+    Commands connect to their own host, or to the address in --http-addr or RAFTREG_HTTP_ADDR. They
+    read a token from RAFTREG_HTTP_TOKEN, and print JSON with --json. For HTTPS they have the
+    options --ca-file, --ca-path, --client-cert, --client-key and --tls-server-name, and read the
+    variables that Consul's commands read.
     """
     ctx.meta["raftreg.debug"] = debug
 
@@ -228,8 +233,8 @@ def _debug(ctx: click.Context) -> bool:
 
 def _hint(error: RaftregError, *, takes_stale: bool) -> str:
     """Return advice for the command line, which the error's own text can't contain."""
-    if error.code == "tls_failed":
-        return ""  # the text names the setting. The class would import the whole client
+    if error.code in {"tls_failed", "no_server_reached"}:
+        return ""  # the text has the remedy. The classes would import the whole client
     if isinstance(error, NotHttp):
         return (
             "Commands need the HTTP port of an agent or server, 8500 unless configured otherwise."

@@ -10,6 +10,7 @@ from raftreg.client.options import Read, segment
 from raftreg.core.vivaldi import round_trip_s
 from raftreg.errors import Conflict, NotFound
 from raftreg.model import SERF_HEALTH, Coordinate, NodeCoordinate
+from raftreg.schema.joining import HOSTS_PATH
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.output import columns
 
@@ -64,16 +65,24 @@ def _meta(node: dict[str, Any]) -> str:
 async def forget(call: Call, host: str) -> None:
     """Remove a dead HOST and its services from the registry now, not after 72 hours.
 
-    Exit code 5 if the host is alive: stop its agent instead, which removes the host.
+    The tokens that it got by `raftreg join` are revoked, and its name is free. Exit code 5 if the
+    host is alive: run `raftreg leave` there, or stop its agent.
     """
     checks = await call.get(f"/v1/health/node/{segment(host)}")
     lease = next((check for check in checks if check["CheckID"] == SERF_HEALTH), None)
-    if lease is None:
+    if lease is not None:
+        if lease["Status"] != "critical":
+            raise Conflict(f"{host} is alive: stop its agent (SIGTERM), which removes the host")
+        await call.client.agent.force_leave(host)
+    # 401: access control is off. 404: the server is of version 0.2.
+    response = await call.client.request(
+        "DELETE", f"{HOSTS_PATH}/{segment(host)}", accept=(200, 401, 404)
+    )
+    revoked = response.status == 200 and response.json(bool)
+    if lease is None and not revoked:
         raise NotFound(f"no host {host!r} with an agent is registered; `raftreg nodes` lists hosts")
-    if lease["Status"] != "critical":
-        raise Conflict(f"{host} is alive: stop its agent (SIGTERM), which removes the host")
-    await call.client.agent.force_leave(host)
-    call.show({"node": host, "forgotten": True}, f"Removed {host} from the registry.")
+    text = f"Removed {host} from the registry{', and revoked its tokens' if revoked else ''}."
+    call.show({"node": host, "forgotten": True}, text)
 
 
 @click.command()

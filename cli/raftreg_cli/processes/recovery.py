@@ -8,6 +8,7 @@ from pathlib import Path
 
 import structlog
 
+from raftreg.clock import SystemClock
 from raftreg.config import RAFT_PORT_DEFAULT, ServerSettings
 from raftreg.config.authority import write_authority
 from raftreg.core.lineage import lineage_of
@@ -15,6 +16,7 @@ from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, Conflict
 from raftreg.raft.network.peers import Address
 from raftreg.raft.probe import working_cluster
+from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_cli.processes.founding import (
     directory_taken,
     found_cluster,
@@ -69,6 +71,7 @@ async def check_cluster_is_lost(
     for text in (*settings.join, *lineage_of(successor).addresses):
         with suppress(ConfigurationError):
             addresses.append(Address.parse(text, RAFT_PORT_DEFAULT))
+    OwnCertificates(settings, SystemClock()).at_start()
     security = replica_settings(settings).security()
     if names := await working_cluster(security, addresses, counting=survivor):
         step = "start this server as it is" if survivor else "let this server join it"

@@ -14,6 +14,7 @@ from raftreg.durable import for_this_process
 from raftreg.raft.api import Role
 from raftreg.raft.replica import open_replica
 from raftreg.server.machine import RegistryMachine
+from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_agent.reloading import SettingsReloader
 from raftreg_cli.processes.collector import ShortCollections
 from raftreg_cli.processes.recovery import restore_once
@@ -35,17 +36,25 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
     _warn_when_open(settings)
     if settings.restore:
         await restore_once(settings)
+    certificates = OwnCertificates(settings, clock)
+    certificates.at_start()
     machine = RegistryMachine()
     replica = open_replica(
         replica_settings(settings), machine, clock, rng, lambda: lineage_of(machine.state)
     )
+
+    def reload() -> None:
+        certificates.issue()
+        replica.reload()
+
     parts = ServerParts(
         settings=settings,
         replica=replica,
         machine=machine,
         clock=clock,
         rng=rng,
-        reload=replica.reload,
+        reload=reload,
+        loops={"own certificates": lambda: certificates.run(replica.reload)},
         reloader=reloader,
         failed=lambda: replica.failed,
     )

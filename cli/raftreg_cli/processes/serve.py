@@ -44,6 +44,11 @@ def agent(settings: AgentSettings, read_settings: Callable[[], AgentSettings]) -
     raise_descriptor_limit()
     from raftreg_agent.main import run_agent  # noqa: PLC0415  # heavy; not for --help
 
+    if settings.invitation_file:
+        from raftreg_cli.setup.join import join_for_agent  # noqa: PLC0415  # likewise
+
+        read_settings = join_for_agent(settings, read_settings)
+        settings = read_settings()
     reloader = _prepare(settings, read_settings)
     process.run(run_agent(settings, reloader=reloader), stays=True, stop_s=process.STOP_S)
 

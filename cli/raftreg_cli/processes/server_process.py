@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 import errno
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from random import Random
@@ -75,6 +75,7 @@ class ServerParts:
         clock: Source of time.
         rng: Source of randomness.
         reload: Called first in each reload. It may raise `ConfigurationError`.
+        loops: Further background tasks, by name.
         reloader: Reads the settings again; None: they stay as they are.
         failed: Returns a future that is done when the replica had to stop by itself.
         ready: Called once all parts have started.
@@ -86,6 +87,7 @@ class ServerParts:
     clock: Clock
     rng: Random
     reload: Callable[[], None] = _nothing
+    loops: Mapping[str, Callable[[], Awaitable[None]]] = dataclasses.field(default_factory=dict)
     reloader: SettingsReloader | None = None
     failed: Callable[[], asyncio.Future[BaseException]] | None = None
     ready: Callable[[], None] = _nothing
@@ -132,10 +134,9 @@ async def run_server_process(parts: ServerParts) -> None:
         hangup = asyncio.Event()
         with stop_on_signals(hangup.set, also=(RESTART_SIGNAL,)) as stop:
             await _start(stack, parts, agent, own, own_token, tasks)
-            reloading = tasks.create_task(
-                keep_running("reload", partial(_reload_on, hangup, agent))
-            )
-            stack.callback(reloading.cancel)
+            reloading = partial(_reload_on, hangup, agent)
+            for name, run in (("reload", reloading), *parts.loops.items()):
+                stack.callback(tasks.create_task(keep_running(name, run)).cancel)
             sd_notify(READY)
             _log.info(
                 "server_started",

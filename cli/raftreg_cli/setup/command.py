@@ -1,0 +1,194 @@
+"""`raftreg init`, `raftreg join` and `raftreg leave`."""
+
+from __future__ import annotations
+
+import functools
+import shlex
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+
+from raftreg.config import AgentSettings, Label
+from raftreg.config.values import converted
+from raftreg.schema.joining import parse_word
+from raftreg_cli import client_file
+from raftreg_cli.call import with_output
+from raftreg_cli.durations import Duration
+from raftreg_cli.output import Output, counted, show
+from raftreg_cli.processes import logs, process
+from raftreg_cli.setup import join as joining
+from raftreg_cli.setup import leave as leaving
+from raftreg_cli.setup.host import Host, Summary
+from raftreg_cli.setup.layout import Layout, Role, explained_files
+from raftreg_cli.setup.texts import SERVICES, Values, parsed_pairs
+
+_directory_option = click.option(
+    "--dir",
+    "directory",
+    type=click.Path(path_type=Path, file_okay=False),
+    envvar=client_file.DIRECTORY_VARIABLE,
+    show_envvar=True,
+    metavar="DIR",
+    help="Keep all files in this directory, without root and systemd.",
+)
+
+
+def _host_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options of `init` and `join`. The command gets `layout`, `chosen` and `dry_run`."""
+
+    @click.option("--node", help="Name of this host.  [default: the host name]")
+    @click.option(
+        "--bind",
+        metavar="ADDR",
+        help="Address at which other hosts reach this one.  [default: found at each start]",
+    )
+    @click.option(
+        "--set",
+        "pairs",
+        multiple=True,
+        metavar="NAME=VALUE",
+        help="A further setting, such as dns_port=53 or node_meta.zone=a. Repeatable.",
+    )
+    @_directory_option
+    @click.option("--dry-run", is_flag=True, help="Print the files, and change nothing.")
+    @with_output
+    @functools.wraps(command)
+    def run(
+        node: str | None, bind: str | None, pairs: tuple[str, ...], directory: Path | None, **rest: Any
+    ) -> None:
+        chosen = parsed_pairs(pairs) | ({"bind": bind} if bind else {})
+        name = node or chosen.get("node") or AgentSettings().node
+        chosen["node"] = converted(name, Label, "--node")
+        logs.configure("text", "error")
+        with explained_files():
+            command(layout=Layout.of(directory, writes=not rest["dry_run"]), chosen=chosen, **rest)
+
+    return run
+
+
+@click.command()
+@click.option("--datacenter", help="Name of the datacenter.  [default: dc1]")
+@click.option(
+    "--restore",
+    "backup",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Found the cluster from a backup, after the loss of its servers.",
+)
+@_host_options
+def init(
+    layout: Layout,
+    chosen: Values,
+    datacenter: str | None,
+    backup: Path | None,
+    dry_run: bool,
+    output: Output,
+) -> None:
+    """Make this host the first server of a cluster, with TLS, access control and backups.
+
+    It writes /etc/raftreg, starts the systemd unit, and prints an invitation for `raftreg join`. A
+    second run changes nothing.
+    """
+    from raftreg_cli.setup import found  # noqa: PLC0415  # heavy; not for --help
+
+    host = Host(layout, Role.SERVER, chosen | ({"datacenter": datacenter} if datacenter else {}))
+    if dry_run:
+        _show_files(output, found.preview(host, backup))
+        return
+    with layout.locked():
+        word = process.run(found.found(host, backup))
+        summary = process.run(host.start(changed=word is not None))
+    if word is None:
+        _show_host(output, summary, layout)
+        return
+    summary.invitation = word.text()
+    join_with = "sudo raftreg join" if layout.config == client_file.DIRECTORY else "raftreg join"
+    lines = [
+        f"{summary.node} is the first server of {summary.datacenter}"
+        f"{f', with the data of {backup}' if backup else ''}. TLS and access control are on.",
+        *_how_to_run(summary, layout),
+        f"The management token is in {layout.config / host.role.token_file}.",
+        "One server can't survive a failure. To add two: raftreg invite --server --uses 2",
+        "To add a host within 24 h, which may then register any service:",
+        f"  {join_with} {summary.invitation}",
+    ]
+    show(output, summary, "\n".join(lines))
+
+
+@click.command()
+@click.argument("invitation")
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=Duration(above_zero=True),
+    default=f"{joining.TIMEOUT_S:g}s",
+    show_default=True,
+    help="Time limit for reaching a server.",
+)
+@_host_options
+def join(
+    layout: Layout, chosen: Values, invitation: str, timeout_s: float, dry_run: bool, output: Output
+) -> None:
+    """Make this host an agent or a server of a cluster, as the INVITATION says.
+
+    `raftreg invite` prints one. With `-` it is read from stdin, and is not in the process list.
+    This writes /etc/raftreg, starts the systemd unit, and waits until the host works. A second run
+    changes nothing.
+    """
+    is_piped = invitation == "-"
+    word = joining.read_word(sys.stdin.buffer, "stdin") if is_piped else parse_word(invitation)
+    host = Host(layout, Role.SERVER if word.server else Role.AGENT, chosen)
+    if dry_run:
+        _show_files(output, process.run(joining.preview(host, word, timeout_s)))
+        return
+    with layout.locked():
+        changed = process.run(joining.join(host, word, timeout_s))
+        _show_host(output, process.run(host.start(changed=changed)), layout)
+
+
+@click.command()
+@click.option("--force", is_flag=True, help="Ask no server: only stop, and clean up this host.")
+@_directory_option
+@with_output
+def leave(force: bool, directory: Path | None, output: Output) -> None:
+    """Take this host out of its cluster, and revoke its tokens.
+
+    A server also leaves Raft, unless the others would lose their majority. The data are moved
+    aside, and definitions of services stay.
+    """
+    layout = Layout.of(directory)
+    if not layout.is_claimed:
+        text = f"Nothing to do: no host was set up in {layout.config} by `raftreg init` or `join`."
+        show(output, {"changed": False}, text)
+        return
+    with layout.locked():
+        left = process.run(leaving.leave(layout, force=force))
+    show(output, {"changed": True, "node": left.node, "data": str(left.data)}, left.text())
+
+
+def _show_files(output: Output, files: dict[str, str]) -> None:
+    text = "\n".join(f"==> {path} <==\n{content}" for path, content in files.items())
+    show(output, files, text.rstrip() or "This host is set up: no file would change.")
+
+
+def _show_host(output: Output, summary: Summary, layout: Layout) -> None:
+    verb = "has joined" if summary.changed else "already belongs to"
+    role = " as a server" if summary.role is Role.SERVER else ""
+    sizes = f": {counted(summary.servers, 'server')}, {counted(summary.hosts, 'host')}"
+    lines = [f"{summary.node} {verb} {summary.datacenter}{role}{'' if summary.run else sizes}."]
+    if summary.role is Role.SERVER and summary.servers == 2:
+        lines.append("Two servers can't survive a failure: add a third one.")
+    if summary.role is Role.AGENT and summary.changed:
+        lines.append(f"Definitions of its services go into {layout.config / SERVICES}.")
+    show(output, summary, "\n".join((*lines, *_how_to_run(summary, layout))))
+
+
+def _how_to_run(summary: Summary, layout: Layout) -> list[str]:
+    lines = [f"Start it: {summary.run}"] if summary.run else []
+    if layout.config != client_file.DIRECTORY:
+        variable = f"{client_file.DIRECTORY_VARIABLE}={shlex.quote(str(layout.config))}"
+        lines.append(f"Let commands find it: export {variable}")
+    return lines

@@ -1,0 +1,127 @@
+"""Makes this host the first server of a cluster: an empty one, or one from a backup."""
+
+from __future__ import annotations
+
+import secrets
+from pathlib import Path
+
+from raftreg.clock import SystemClock
+from raftreg.config import ServerSettings, join_host_port
+from raftreg.config.authority import HTTPS_CA, OWN_HTTPS, read_pem
+from raftreg.config.interfaces import own_address
+from raftreg.config.processes import RAFT_PORT_DEFAULT
+from raftreg.core import levels
+from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete, AclTokenSet
+from raftreg.core.access.host_tokens import accessors_of, host_admit
+from raftreg.core.access.invitations import Invitation, InvitationCreate
+from raftreg.core.access.records import Mode
+from raftreg.core.apply import apply
+from raftreg.core.commands import Command
+from raftreg.core.results import Refused
+from raftreg.core.state import State
+from raftreg.errors import Conflict, Rejected
+from raftreg.model import SERVER_SERVICE
+from raftreg.schema.joining import InviteBody, Welcome, Word
+from raftreg.server.acl.invitations import new_invitation
+from raftreg.tls.authority import issuer_sha256
+from raftreg.tls.own_certificates import OwnCertificates, new_authority
+from raftreg_cli.processes.founding import found_cluster, has_cluster, read_backup, restored_from
+from raftreg_cli.processes.recovery import check_cluster_is_lost
+from raftreg_cli.setup import systemd
+from raftreg_cli.setup.host import Host
+
+_DEFAULTS = ServerSettings()
+
+
+def preview(host: Host, backup: Path | None) -> dict[str, str]:
+    """Return the files that `found` would write, by path."""
+    host.layout.check_free(host.role)
+    if host.is_set_up:
+        return {}
+    welcome = _welcome(host, read_backup(backup).state if backup else State(), {})
+    return host.preview(welcome, host.checked(welcome))
+
+
+async def found(host: Host, backup: Path | None) -> Word | None:
+    """Write the files and the data of the first server.
+
+    Returns:
+        An invitation for agents; None if the host has a cluster already.
+
+    Raises:
+        RaftregError: The host has other data, or the backup can't be used.
+    """
+    layout = host.layout
+    layout.check_free(host.role)
+    source = str(Path.cwd() / backup) if backup else ""
+    is_founded = host.is_set_up or has_cluster(str(layout.data))
+    if is_founded and source not in ("", restored_from(str(layout.data))):
+        raise Conflict(
+            "this host is a server already, and nothing was changed. If its cluster has lost the "
+            "majority, `raftreg operator recover` keeps its data; `raftreg leave --force` moves "
+            "them aside"
+        )
+    if host.is_set_up:
+        return None
+    saved = read_backup(backup) if backup else None
+    state = saved.state if saved else State()
+    welcome = _welcome(host, state, new_authority() | (saved.authority if saved else {}))
+    settings, word = host.checked(welcome), None
+    assert isinstance(settings, ServerSettings)
+    if not is_founded:
+        secret = host.secret()
+        host.claim(settings, secret)
+        host.write_keys(welcome)
+        OwnCertificates(settings, SystemClock()).issue()
+        if saved:
+            await check_cluster_is_lost(settings, state)
+        word = _secure(state, settings, secret)
+        found_cluster(settings, state, source=source)
+    if layout.has_systemd:
+        systemd.give_to_user(layout.data / "raft")
+        systemd.give_to_user(layout.data)
+    host.finish(welcome)
+    return word
+
+
+def _welcome(host: Host, state: State, authority: dict[str, bytes]) -> Welcome:
+    """Describe the cluster to its first server. With `join` it never founds another one."""
+    chosen, catalog = host.chosen, state.catalog
+    saved = [catalog.nodes[row.node].datacenter for row in catalog.instances(SERVER_SERVICE)]
+    address = chosen.get("advertise") or chosen.get("bind") or own_address((4, 6)) or "127.0.0.1"
+    port = chosen.get("raft_port")
+    return Welcome(
+        server=True,
+        datacenter=next(filter(None, saved), _DEFAULTS.datacenter),
+        domain=_DEFAULTS.dns.domain,
+        https=(),
+        raft=(join_host_port(str(address), port if isinstance(port, int) else RAFT_PORT_DEFAULT),),
+        files=authority,
+    )
+
+
+def _secure(state: State, settings: ServerSettings, secret: str) -> Word:
+    """Enforce access control in a first state, and add the server's tokens and an invitation."""
+    now_ms, invitation_secret = int(SystemClock().wall() * 1000), secrets.token_bytes(16)
+    own = host_admit(Invitation(secret_hash=b"", server=True), settings.node, secret, now_ms)
+    access = state.acl.settings
+    commands: tuple[Command, ...] = (
+        AclConfigure(mode=Mode.ENFORCE, expected_mode=access.mode, allow_by_default=False),
+        AclTokenDelete(accessors=accessors_of(settings.node)),
+        AclBootstrap(token=own.token, reset_index=access.bootstrap_index),
+        AclTokenSet(token=own.lookup_token),
+        InvitationCreate(invitation=new_invitation(InviteBody(), invitation_secret, now_ms)),
+    )
+    state.level = levels.NEWEST
+    for command in commands:
+        result = apply(state, command, state.time_ms).result
+        if isinstance(result, Refused):
+            raise Rejected(result.message)
+    ca, certificate = Path(settings.authority_dir, HTTPS_CA), Path(settings.data_dir, OWN_HTTPS)
+    return Word(
+        False,
+        (settings.public_https.removeprefix("https://"),),
+        settings.server_name,
+        issuer_sha256(read_pem(ca) or b"", read_pem(certificate) or b""),
+        invitation_secret,
+    )

@@ -1,0 +1,234 @@
+"""Steps that `raftreg init` and `raftreg join` share: check the host, write its files, start it."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import shlex
+import socket
+import tempfile
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from raftreg import config
+from raftreg.client.api import RegistryClient
+from raftreg.client.tls import TlsOptions
+from raftreg.clock import new_id
+from raftreg.config import AgentSettings, ServerSettings, is_wildcard, join_host_port, token_in
+from raftreg.config.addresses import why_not_bound
+from raftreg.config.authority import AUTHORITY_FILES, HTTPS_CA
+from raftreg.config.processes import ProcessSettings
+from raftreg.core.access.host_tokens import lookup_secret
+from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.model import SERF_HEALTH, Status
+from raftreg.schema.joining import Welcome
+from raftreg_cli import client_file
+from raftreg_cli.setup import systemd, texts
+from raftreg_cli.setup.layout import KEY_FILE, LOOKUP_TOKEN, PRIVATE, PROCESS, PUBLIC, Layout, Role
+
+#: Time in which a started host must work. A new server first gets all data.
+START_S_MAX: Final = 300.0
+_POLL_S: Final = 0.2
+
+
+class Summary(msgspec.Struct, kw_only=True):
+    """Result of a command that sets up a host.
+
+    Attributes:
+        changed: The host was not set up before.
+        servers, hosts: Sizes of the cluster; 0 if the process was not started.
+        run: Command that starts the process; "" if systemd has started it.
+        invitation: An invitation for agents of a new cluster.
+    """
+
+    node: str
+    role: Role
+    datacenter: str
+    changed: bool
+    servers: int = 0
+    hosts: int = 0
+    run: str = ""
+    invitation: str = ""
+
+
+@dataclass(frozen=True)
+class Host:
+    """A host that is being set up.
+
+    Attributes:
+        layout: Its directories.
+        role: Its process.
+        chosen: Settings from the command line.
+        read: Loads the settings with this file; None: the file alone counts.
+    """
+
+    layout: Layout
+    role: Role
+    chosen: Mapping[str, object]
+    read: Callable[[Path], ProcessSettings] | None = None
+
+    @property
+    def settings_file(self) -> Path:
+        """Path of its settings."""
+        return self.layout.config / self.role.settings_file
+
+    @property
+    def is_set_up(self) -> bool:
+        """True if all its files were written."""
+        return self.layout.role() is self.role
+
+    def settings(self, file: Path | None = None) -> ProcessSettings:
+        """Load its settings, by default from `settings_file`. Raises `ConfigurationError`."""
+        file = file or self.settings_file
+        if self.read is not None:
+            return self.read(file)
+        kind = ServerSettings if self.role is Role.SERVER else AgentSettings
+        return config.load(kind, flags={}, env={}, file=file)
+
+    def settings_text(self, welcome: Welcome) -> str:
+        """Return the content of its settings file."""
+        values = texts.settings_values(self.layout, welcome, self.chosen)
+        return texts.settings_text(values, systemd.shipped(f"config/{self.role.settings_file}"))
+
+    def checked(self, welcome: Welcome) -> ProcessSettings:
+        """Return the settings that the host would have. Nothing is changed.
+
+        Raises:
+            ConfigurationError: The process could not start with them.
+        """
+        with tempfile.TemporaryDirectory() as directory:
+            draft = Path(directory, self.role.settings_file)
+            draft.write_text(self.settings_text(welcome), "utf-8", errors="surrogateescape")
+            try:
+                settings = self.settings(draft)
+            except ConfigurationError as error:
+                raise ConfigurationError(error.message.replace(str(draft), "the options")) from None
+        if config.is_loopback(settings.address) and "bind" not in self.chosen and not self.read:
+            raise ConfigurationError(
+                "it is not clear at which address other hosts reach this one: name it with --bind"
+            )
+        _check_ports(settings)
+        if self.layout.has_systemd:
+            systemd.unit_text(self.role)
+        return settings
+
+    def preview(self, welcome: Welcome, settings: ProcessSettings) -> dict[str, str]:
+        """Return the content of the files without secrets, by path."""
+        files = {
+            self.settings_file: self.settings_text(welcome),
+            self.layout.client_file: texts.client_text(self.layout, self.role, settings),
+        }
+        if self.layout.has_systemd:
+            files[systemd.unit_path(self.role)] = systemd.unit_text(self.role)
+        return {str(path): text for path, text in files.items()}
+
+    def secret(self) -> str:
+        """Return the secret of its token: that of an earlier run, or a new one."""
+        path = self.layout.config / self.role.token_file
+        return (token_in(path) if path.exists() else "") or new_id()
+
+    def claim(self, settings: ProcessSettings, secret: str) -> None:
+        """Write `client.toml` and the tokens. A later run continues with the same secret."""
+        layout = self.layout
+        if layout.has_systemd:
+            systemd.create_user(layout)
+        layout.write(client_file.NAME, texts.client_text(layout, self.role, settings), PUBLIC)
+        # A server itself needs no token.
+        layout.write(self.role.token_file, f"{secret}\n", PRIVATE if self.is_server else PROCESS)
+        layout.write(LOOKUP_TOKEN, f"{lookup_secret(secret)}\n", PROCESS)
+
+    @property
+    def is_server(self) -> bool:
+        """True for a server."""
+        return self.role is Role.SERVER
+
+    def write_keys(self, welcome: Welcome) -> None:
+        """Write the CAs, and the key of the Raft port if the cluster has one."""
+        for name in AUTHORITY_FILES:
+            if name in welcome.files and name in self.role.files:
+                self.layout.write(
+                    name, welcome.files[name], PUBLIC if name == HTTPS_CA else PROCESS
+                )
+        if welcome.encrypt_key:
+            self.layout.write(KEY_FILE, welcome.encrypt_key, PROCESS)
+
+    def finish(self, welcome: Welcome) -> None:
+        """Write the settings, after which the host counts as set up."""
+        self.layout.make_directory(self.layout.config / texts.SERVICES)
+        self.layout.write(self.role.settings_file, self.settings_text(welcome), PUBLIC)
+
+    async def start(self, *, changed: bool) -> Summary:
+        """Let systemd start the process, and wait until the host works; or say how to start it.
+
+        Raises:
+            RaftregError: The process did not start, or does not work in time.
+        """
+        settings = self.settings()
+        summary = Summary(
+            node=settings.node, role=self.role, datacenter=settings.datacenter, changed=changed
+        )
+        if not self.layout.has_systemd:
+            summary.run = shlex.join(
+                ("raftreg", self.role.value, "--config", str(self.settings_file))
+            )
+            return summary
+        systemd.start(self.layout, self.role)
+        reason = "it does not answer"
+        try:
+            async with self.client([settings.local_http]) as client, asyncio.timeout(START_S_MAX):
+                while reason := await _why_not_ready(client, summary):  # noqa: ASYNC110
+                    await asyncio.sleep(_POLL_S)
+        except TimeoutError:
+            raise RaftregError(
+                f"{settings.node} is set up and goes on trying, but does not work after "
+                f"{START_S_MAX:.0f} s: {reason}\n{systemd.log_advice(self.role)}"
+            ) from None
+        return summary
+
+    def client(self, addresses: list[str]) -> RegistryClient:
+        """Return a client with the token and the CA of this host."""
+        own = client_file.read_client_file(self.layout.config)
+        tls = TlsOptions(enabled=False, ca_file=own.ca_file, server_name=own.tls_server_name)
+        return RegistryClient(addresses, token=own.token(), tls=tls)
+
+
+async def _why_not_ready(client: RegistryClient, summary: Summary) -> str:
+    """Return why a host does not work yet; "" if it does, and `summary` has the sizes then."""
+    try:
+        checks = await client.health.node(summary.node)
+        if not any(c.check_id == SERF_HEALTH and c.status is Status.PASSING for c in checks):
+            return "it has no lease"
+        voters = [each.node for each in await client.operator.raft_configuration() if each.voter]
+        if summary.role is Role.SERVER and summary.node not in voters:
+            return "it has no vote; do the servers reach its Raft port?"
+        summary.servers, summary.hosts = len(voters), len(await client.catalog.nodes())
+    except RaftregError as error:
+        return error.message
+    return ""
+
+
+def _check_ports(settings: ProcessSettings) -> None:
+    """Check that the TCP ports of a process are free. Raises `ConfigurationError`."""
+    listeners = {
+        "http_port": (settings.http_hosts, settings.http_port),
+        "https_port": (settings.https_hosts, settings.https_port),
+        "dns_port": (settings.dns_hosts, settings.dns_port),
+    }
+    if isinstance(settings, ServerSettings):
+        listeners["raft_port"] = ((settings.bind,), settings.raft_port)
+    for name, (hosts, port) in listeners.items():
+        for host in ("0.0.0.0" if is_wildcard(each) else each for each in hosts):
+            try:
+                with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    probe.bind((host, port))
+            except OSError as error:
+                remedy = f"stop the program that has it, or add --set {name}=PORT"
+                raise ConfigurationError(
+                    f"can't listen on {join_host_port(host, port)}: {why_not_bound(error)}; "
+                    f"{remedy if error.errno == errno.EADDRINUSE else 'check --bind and --set'}"
+                ) from None

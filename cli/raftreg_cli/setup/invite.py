@@ -1,0 +1,159 @@
+"""`raftreg invite`: creates, lists and revokes invitations."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from raftreg.client.options import segment
+from raftreg.clock import SystemClock
+from raftreg.core.access import invitations
+from raftreg.core.access.records import hash_secret
+from raftreg.schema.joining import INVITATIONS_PATH, PREFIX, InvitationJson, InviteBody, parse_word
+from raftreg_cli.call import Call, with_client
+from raftreg_cli.durations import Duration, duration_text
+from raftreg_cli.lazy import LazyGroup
+from raftreg_cli.output import Output, columns, counted
+
+
+def _ttl_s(ctx: click.Context, param: click.Parameter, text: str | None) -> float | None:
+    if text is None:
+        return None
+    return 0.0 if text.lower() == "never" else Duration(above_zero=True).convert(text, param, ctx)
+
+
+def _uses(ctx: click.Context, param: click.Parameter, text: str | None) -> int | None:
+    if text is None:
+        return None
+    number: int = 0 if text.lower() == "any" else click.IntRange(1)(text, param, ctx)
+    return number
+
+
+@click.command()
+@click.option("--server", is_flag=True, help="Invite a server, which gets all secrets.")
+@click.option(
+    "--uses",
+    callback=_uses,
+    metavar="N|any",
+    help="Number of hosts that may use it.  [default: any; 1 with --server]",
+)
+@click.option(
+    "--ttl",
+    "ttl_s",
+    callback=_ttl_s,
+    metavar="DURATION|never",
+    help="Time after which it expires.  [default: 24h; 1h with --server]",
+)
+@click.option(
+    "--service",
+    "services",
+    multiple=True,
+    metavar="NAME",
+    help="Service that its hosts may register, or 'PREFIX*'. Repeatable.  [default: any]",
+)
+@click.option("--may-replace", is_flag=True, help="A host may take the name of one that is down.")
+@click.option(
+    "--address",
+    "addresses_in_word",
+    multiple=True,
+    metavar="HOST[:PORT]",
+    help="Name or address at which hosts reach a server. Repeatable.  [default: all servers]",
+)
+@with_client
+async def create(
+    call: Call,
+    server: bool,
+    uses: int | None,
+    ttl_s: float | None,
+    services: tuple[str, ...],
+    may_replace: bool,
+    addresses_in_word: tuple[str, ...],
+) -> None:
+    """Print an invitation, with which `raftreg join` adds a host to this cluster.
+
+    It is a secret, and is shown only once. `raftreg invite list` shows the invitations, and
+    `raftreg invite revoke ID` ends one.
+    """
+    body = InviteBody(
+        server=server,
+        uses=uses,
+        ttl_s=ttl_s,
+        services=services,
+        may_replace=may_replace,
+        addresses=addresses_in_word,
+    )
+    response = await call.client.request("PUT", INVITATIONS_PATH, json=body)
+    made: InvitationJson = response.json(InvitationJson)
+    if call.output is Output.TABLE:
+        kind = "server" if server else "host"
+        hosts = counted(made.uses_max, kind) if made.uses_max else f"any number of {kind}s"
+        text = f"Invitation {made.id} is for {hosts}, and expires {_end(made)}."
+        click.echo(f"{text} On each, run `sudo raftreg join` with this word:", err=True)
+    call.show(made, made.invitation)
+
+
+class _InviteGroup(LazyGroup):
+    """Group that runs `create` in its own place unless the first word names a command."""
+
+    def make_context(
+        self,
+        info_name: str | None,
+        args: list[str],
+        parent: click.Context | None = None,
+        **extra: Any,
+    ) -> click.Context:
+        """See `click.Command.make_context`."""
+        if args and not args[0].startswith("-"):
+            return super().make_context(info_name, args, parent, **extra)
+        return create.make_context(info_name, args, parent, **extra)
+
+
+@click.group(cls=_InviteGroup)
+def invite() -> None:
+    """Print an invitation, with which `raftreg join` adds a host; list or revoke invitations."""
+
+
+invite.add_command(create)
+
+
+@invite.command("list")
+@click.option("--all", "with_ended", is_flag=True, help="Also those that have ended.")
+@with_client
+async def list_invitations(call: Call, with_ended: bool) -> None:
+    """List the valid invitations."""
+    response = await call.client.request("GET", INVITATIONS_PATH)
+    listed: list[InvitationJson] = response.json(list[InvitationJson])
+    found = [each for each in listed if with_ended or each.status == "valid"]
+    rows = [
+        (
+            each.id,
+            "server" if each.server else "agent",
+            each.status,
+            f"{each.uses} of {each.uses_max or 'any'}",
+            _end(each) if each.status == "valid" else "-",
+            " ".join(each.services) or "any",
+            "yes" if each.may_replace else "no",
+        )
+        for each in found
+    ]
+    headers = ("ID", "FOR", "STATUS", "USES", "EXPIRES", "SERVICES", "MAY REPLACE")
+    call.show(found, columns(headers, rows, "There are no invitations."))
+
+
+@invite.command()
+@click.argument("invitation_id", metavar="ID")
+@with_client
+async def revoke(call: Call, invitation_id: str) -> None:
+    """End an invitation, given by its ID or as a whole. Hosts that have used it stay."""
+    if invitation_id.lower().startswith(PREFIX):  # its secret must not be in a URL
+        invitation_id = invitations.invitation_id(
+            hash_secret(parse_word(invitation_id).secret.hex())
+        )
+    await call.client.request("DELETE", f"{INVITATIONS_PATH}/{segment(invitation_id)}")
+    call.show({"id": invitation_id, "revoked": True}, f"Revoked invitation {invitation_id}.")
+
+
+def _end(invitation: InvitationJson) -> str:
+    left_s = round(invitation.expires - SystemClock().wall(), -1)
+    return f"in {duration_text(max(left_s, 1))}" if invitation.expires else "never"

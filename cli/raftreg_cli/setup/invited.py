@@ -1,0 +1,142 @@
+"""Requests of a host with an invitation. It verifies a server before it sends the secret."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import tempfile
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from raftreg.client.api import RegistryClient
+from raftreg.client.tls import ClientTls, TlsFailed, TlsOptions
+from raftreg.clock import SystemClock
+from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX
+from raftreg.config.certificates import client_context
+from raftreg.errors import Forbidden, RaftregError, Unreachable
+from raftreg.schema.joining import CA_PATH, JOIN_PATH, JoinBody, Welcome, Word
+from raftreg.tls.authority import with_sha256
+from raftreg_cli.output import printable
+
+_REASON_CHARS_MAX: Final = 200
+_IN_BETWEEN: Final = (
+    "It did not get the secret; check whether a proxy answers in the server's place"
+)
+
+
+class NotVerified(Forbidden):
+    """An address of an invitation answers, but has not proved that it is a server."""
+
+
+class NoServerReached(Unreachable):
+    """No address of an invitation answers."""
+
+    code = "no_server_reached"
+
+
+class Inviter:
+    """The cluster that has issued an invitation.
+
+    Args:
+        word: The invitation.
+        timeout_s: Time limit of each step, with its retries.
+    """
+
+    def __init__(self, word: Word, timeout_s: float) -> None:
+        self._word = word
+        self._timeout_s = timeout_s
+        self._tls: ClientTls | None = None
+
+    async def ask(self, node: str, secret: str, *, dry_run: bool) -> Welcome:
+        """Ask a server to admit this host. With the same secret this can be repeated.
+
+        Args:
+            node: Name of this host.
+            secret: Secret of its token.
+            dry_run: Only ask whether it would be admitted.
+
+        Raises:
+            NoServerReached, NotVerified: The secret was not sent.
+            RaftregError: The host is refused, or the cluster has no leader.
+        """
+        word = self._word
+        tls = self._tls = self._tls or await self._find_server()
+        body = JoinBody(secret=word.secret.hex(), node=node, token=secret, dry_run=dry_run)
+        async with self._client(word.addresses, tls) as client:
+            welcome: Welcome = (await client.request("PUT", JOIN_PATH, json=body)).json(Welcome)
+        # An operator may have named addresses that outlast the present servers.
+        https = tuple(dict.fromkeys((*word.addresses, *welcome.https)))
+        return msgspec.structs.replace(welcome, https=https)
+
+    async def _find_server(self) -> ClientTls:
+        """Return TLS that trusts only the CA of the invitation, as soon as one address passes."""
+        errors: dict[str, RaftregError] = {}
+        verified: list[ClientTls] = []
+
+        async def try_address(address: str) -> None:
+            try:
+                verified.append(await self._verified(address))
+            except RaftregError as error:
+                errors[address] = error
+            else:
+                for task in tasks:
+                    task.cancel()
+
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(try_address(each)) for each in self._word.addresses]
+        if verified:
+            return verified[0]
+        for error in errors.values():
+            if isinstance(error, NotVerified):
+                raise error
+        tried = "".join(
+            f"\n  {each}: {printable(errors[each].message[:_REASON_CHARS_MAX])}"
+            for each in self._word.addresses
+        )
+        raise NoServerReached(
+            f"no server was reached:{tried}\nCheck that the servers run, and that no firewall "
+            "closes these ports. `raftreg invite --address` names other addresses"
+        )
+
+    async def _verified(self, address: str) -> ClientTls:
+        """Get the CA from an address, and check that a server of it answers. No secret is sent.
+
+        Raises:
+            NotVerified: It has another CA, or its certificate is not valid.
+            RaftregError: It does not answer.
+        """
+        async with self._client([address], TlsOptions(verify=False)) as client:
+            offered = await client.request("GET", CA_PATH, body_bytes_max=AUTHORITY_FILE_BYTES_MAX)
+        ca = with_sha256(offered.body, self._word.ca_sha256)
+        if not ca:
+            raise NotVerified(
+                f"{address} has another CA than the invitation names. If the cluster was set up "
+                f"anew, get a new invitation. {_IN_BETWEEN}"
+            )
+        with tempfile.NamedTemporaryFile(suffix=".pem", buffering=0) as file:
+            file.write(ca)
+            context = client_context(ca_file=file.name, further_names=[self._word.server_name])
+        tls = ClientTls(enabled=True, context=lambda: context)
+        async with self._client([address], tls) as client:
+            try:
+                await client.request("GET", CA_PATH, repeat_s=0.0)
+            except TlsFailed as error:
+                raise NotVerified(_explained(error.message)) from error
+        return tls
+
+    def _client(self, addresses: Sequence[str], tls: ClientTls | TlsOptions) -> RegistryClient:
+        return RegistryClient(addresses, token="", timeout_s=self._timeout_s, tls=tls)
+
+
+def _explained(failure: str) -> str:
+    """Return the text for a server that has named the right CA, but can't be verified."""
+    fact = printable(failure.partition(";")[0])
+    if "expired" not in fact and "not valid yet" not in fact:
+        return f"{fact}. {_IN_BETWEEN}"
+    now = datetime.datetime.fromtimestamp(SystemClock().wall(), datetime.UTC)
+    return (
+        f"{fact}. The clock of this host shows {now:%Y-%m-%d %H:%M} UTC: correct it if that is "
+        "wrong, and otherwise the clock or the certificate of the server"
+    )

@@ -1,0 +1,178 @@
+"""Takes this host out of its cluster. Each step can be repeated."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftreg.client.api import RegistryClient
+from raftreg.client.options import Consistency, Read, segment
+from raftreg.clock import SystemClock
+from raftreg.config import ServerSettings, join_host_port, split_host_port
+from raftreg.config.processes import ProcessSettings
+from raftreg.durable import for_this_process, make_directory_durably, sync_directory
+from raftreg.errors import ConfigurationError, Conflict, Forbidden, RaftregError
+from raftreg.model import SERVER_SERVICE
+from raftreg.schema.joining import HOSTS_PATH
+from raftreg.schema.servers import HTTPS_META
+from raftreg_cli.output import counted
+from raftreg_cli.processes.process import STOP_S
+from raftreg_cli.setup import systemd
+from raftreg_cli.setup.host import Host
+from raftreg_cli.setup.layout import PRIVATE, Layout, Role
+
+_LEFT: Final = "left-"
+_POLL_S: Final = 0.1
+_LOCAL_S: Final = 2.0
+
+
+class Left(NamedTuple):
+    """A host that has left.
+
+    Attributes:
+        node: Its name; "" if it had not finished joining.
+        data: Directory that has its former data and settings.
+        server: It was a server.
+        was_told: The cluster has removed it.
+    """
+
+    node: str
+    data: Path
+    server: bool
+    was_told: bool
+
+    def text(self) -> str:
+        """Return the result for people."""
+        node, holds = self.node or "NAME", " They hold keys of the cluster." if self.server else ""
+        first = f"`raftreg operator raft remove {node}` and " if self.server else ""
+        told = (
+            f"{node} has left, and its tokens are revoked."
+            if self.was_told
+            else f"No server was told. If the cluster lists this host, run {first}"
+            f"`raftreg forget {node}` on a server."
+        )
+        return f"{told}\nIts data and settings are in {self.data}; delete them when you like.{holds}"
+
+
+async def leave(layout: Layout, *, force: bool) -> Left:
+    """Remove the host from the cluster, stop its process, and move its files aside.
+
+    Raises:
+        Conflict: The other servers would have no majority, or the process does not stop.
+        RaftregError: No server was reached.
+    """
+    role, node = layout.role(), ""
+    if role is not None:
+        host = Host(layout, role, {})
+        settings = host.settings()
+        node = settings.node
+        if not force:
+            try:
+                await _leave_cluster(host, settings)
+            except RaftregError as error:
+                error.message += "; run this command again later, or leave anyway with --force"
+                raise
+        await _stop(host, settings)
+    return Left(node, _move_aside(layout), role is Role.SERVER, bool(node) and not force)
+
+
+async def _leave_cluster(host: Host, settings: ProcessSettings) -> None:
+    """Remove the host from Raft and from the catalog, and revoke its tokens."""
+    async with host.client(await _other_servers(host, settings)) as client:
+        try:
+            if host.is_server:
+                await _leave_raft(client, settings.node)
+            else:
+                await client.operator.raft_configuration()  # an agent stays if no leader answers
+                await _stop(host, settings)
+            await client.catalog.deregister(settings.node)
+            await client.request("DELETE", f"{HOSTS_PATH}/{segment(settings.node)}")
+        except Forbidden as error:
+            if not error.message.startswith("ACL not found"):  # revoked already
+                raise
+
+
+async def _other_servers(host: Host, settings: ProcessSettings) -> list[str]:
+    """Return the URLs of the other servers, by the running process or else by the settings."""
+    stale, found = Read(consistency=Consistency.STALE), []
+    async with host.client([settings.local_http]) as client:
+        with suppress(RaftregError, TimeoutError):
+            async with asyncio.timeout(_LOCAL_S):
+                entries = await client.health.service(SERVER_SERVICE, read=stale)
+            found = [entry.service.meta.get(HTTPS_META, "") for entry in entries]
+    for address in () if found else settings.join:
+        name, port = split_host_port(address.rpartition("//")[2], settings.https_port)
+        port = settings.https_port if host.is_server else port
+        found.append(f"https://{join_host_port(name, port)}")
+    others = [url for url in found if url and url != settings.public_https]
+    if not others:
+        raise Conflict("this host knows no other server, and a cluster ends with its last one")
+    return others
+
+
+async def _leave_raft(client: RegistryClient, node: str) -> None:
+    """Remove a server from Raft. Raises `Conflict` if the others would have no majority."""
+    servers = (await client.operator.autopilot_health()).get("Servers", [])
+    voters = [each for each in servers if each["Voter"] and each["Name"] != node]
+    down = [each["Name"] for each in voters if each["SerfStatus"] != "alive"]
+    for own in (each for each in servers if each["Name"] == node):
+        if 2 * len(down) >= len(voters):
+            raise Conflict(
+                f"without {node} the cluster would have no majority: of "
+                f"{counted(len(voters), 'other server')} it lacks {', '.join(down)}. Start or "
+                "remove that server"
+            )
+        await client.operator.remove_peer(server_id=own["ID"])
+
+
+async def _stop(host: Host, settings: ProcessSettings) -> None:
+    """Stop the process for good. Raises `Conflict` if it goes on."""
+    if host.layout.has_systemd:
+        systemd.remove(host.role)
+    own = settings.agent() if isinstance(settings, ServerSettings) else settings
+    if not _is_used(own.data_dir):
+        return
+    async with host.client([settings.local_http]) as client:
+        with suppress(RaftregError):  # the lock tells whether it has ended
+            await client.agent.leave()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(STOP_S):
+            while _is_used(own.data_dir):  # noqa: ASYNC110 - a lock of another process
+                await asyncio.sleep(_POLL_S)
+            return
+    raise Conflict(f"the {host.role.value} still runs: stop it, and run this command again")
+
+
+def _is_used(data_dir: str) -> bool:
+    """Return whether a process runs on a data directory."""
+    try:
+        with for_this_process(data_dir):
+            return False
+    except ConfigurationError:
+        return True
+
+
+def _move_aside(layout: Layout) -> Path:
+    """Move data and settings into a new folder of the data directory, and delete the secrets."""
+    make_directory_durably(layout.data)
+    today = datetime.datetime.fromtimestamp(SystemClock().wall(), datetime.UTC)
+    aside = Path(tempfile.mkdtemp(prefix=f"{_LEFT}{today:%Y-%m-%d}-", dir=layout.data))
+    for path in layout.data.iterdir():
+        if not path.name.startswith((_LEFT, "lost+found")):
+            path.rename(aside / path.name)
+    sync_directory(aside)
+    sync_directory(layout.data)
+    # The settings go first: what is left then counts as a setup that has not finished.
+    for role in (role for role in Role if (layout.config / role.token_file).exists()):
+        for path in (layout.config / name for name in role.files if name != role.token_file):
+            if path.exists() and path.suffix in {".toml", ".pem"}:
+                layout.write(aside / path.name, path.read_bytes(), PRIVATE)
+            path.unlink(missing_ok=True)
+        (layout.config / role.token_file).unlink()
+    layout.client_file.unlink()
+    sync_directory(layout.config)
+    return aside

@@ -1,0 +1,109 @@
+"""`raftreg init`, `invite`, `join` and `leave` with `--dir`: without root and systemd."""
+
+import asyncio
+import json
+import re
+import shlex
+import signal
+import subprocess
+
+import pytest
+
+from tests.e2e.cluster import Member, clean_environment, raftreg
+from tests.support.waiting import until
+
+
+async def run(host, *arguments, stdin="", code=0):
+    """Run a command on a host, and return its output: on failure the error."""
+    done = await asyncio.to_thread(
+        subprocess.run,
+        raftreg(*arguments),
+        input=stdin,
+        capture_output=True,
+        text=True,
+        env=clean_environment() | {"RAFTREG_DIR": str(host.directory)},
+    )
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stderr if code else done.stdout
+
+
+def own(host):
+    return "--node", host.name, "--bind", host.address, "--set", f"client={host.address}"
+
+
+async def set_up(host: Member, *command):
+    """Run `init` or `join`, start the process as it says, and wait until it has its lease."""
+    summary = json.loads(await run(host, *command, *own(host), "--json"))
+    host.start(raftreg(*shlex.split(summary["run"])[1:]))
+    await until(f"{host.name} works", lambda: well(host))
+    return summary
+
+
+async def well(host):
+    return re.search(rf"{host.name} +\S+ +passing", await run(host, "nodes"))
+
+
+async def voters(host, count):
+    return (await run(host, "operator", "raft", "peers")).count(" yes") == count
+
+
+@pytest.fixture
+async def cluster(new_cluster):
+    cluster = new_cluster(servers=3, agents=2)
+    first, *others = cluster.servers
+    cluster.invitation = (await set_up(first, "init"))["invitation"]
+    word = await run(first, "invite", "--server", "--uses", "2")
+    await asyncio.gather(*(set_up(server, "join", word) for server in others))
+    await until("three voters", lambda: voters(first, 3))
+    return cluster
+
+
+async def test_hosts_join_while_the_leader_dies_and_leave_unless_the_majority_would_go(cluster):
+    (first, second, third), (agent, container) = cluster.servers, cluster.agents
+    assert "already belongs" in await run(first, "init")
+    word = await run(second, "invite", "--uses", "1", "--service", "web")
+    first.send(signal.SIGSTOP)  # accepts connections, and never answers
+    await set_up(agent, "join", word, "--timeout", "60s")
+    first.kill()
+    assert "is used up" in await run(container, "join", "-", *own(container), stdin=word, code=3)
+    assert f"lacks {first.name}" in await run(third, "leave", code=5)
+
+    cluster_files = third.directory / "ca-key.pem", third.directory / "data/raft"
+    assert all(path.exists() for path in cluster_files)
+    first.start(raftreg("server", "--config", str(first.directory / "server.toml")))
+    await until("the first server is back", lambda: run(second, "status"))
+    for host in (agent, third):
+        token = next(host.directory.glob("[hm]*-token")).read_text().strip()
+        assert "its tokens are revoked" in await run(host, "leave")
+        assert await host.stop() == 0
+        assert host.name not in await run(second, "nodes")
+        assert "ACL not found" in await run(second, "nodes", "--token", token, code=3)
+        assert "Nothing to do" in await run(host, "leave")
+    assert not any(path.exists() for path in cluster_files)
+    await set_up(third, "join", await run(first, "invite", "--server"))
+
+
+async def test_an_agent_joins_and_runs_by_a_file(new_cluster):
+    cluster = new_cluster(servers=1, agents=1)
+    (server,), (agent,) = cluster.servers, cluster.agents
+    word = (await set_up(server, "init", "--datacenter", "west"))["invitation"]
+    assert "knows no other server" in await run(server, "leave", code=5)
+    file = server.directory / "invitation"
+    file.write_text(f"{word}\r\n", "utf-16")
+    flags = ("--node", agent.name, "--bind", agent.address, "--client", agent.address)
+    for _ in range(2):
+        agent.start(
+            raftreg(
+                "agent", *flags, "--data-dir", str(agent.directory), "--invitation-file", str(file)
+            )
+        )
+        await until("the agent works", lambda: well(agent))
+        assert await agent.stop() == 0
+        file.unlink(missing_ok=True)
+    assert "revoked its tokens" in await run(server, "forget", agent.name)
+
+    (listed,) = json.loads(await run(server, "invite", "list", "--json"))
+    assert listed["ID"] in await run(server, "invite", "revoke", word)
+    assert "revoked" in await run(server, "invite", "list", "--all")
+    secrets = (word, (agent.directory / "host-token").read_text().strip())
+    assert not any(secret in host.log.read_text() for host in cluster.members for secret in secrets)
