@@ -105,15 +105,15 @@ def init(
         _show_host(output, summary, layout)
         return
     summary.invitation = word.text()
-    join_with = "sudo raftreg join" if layout.config == client_file.DIRECTORY else "raftreg join"
+    program = "sudo raftreg" if layout.config == client_file.DIRECTORY else "raftreg"
     lines = [
         f"{summary.node} is the first server of {summary.datacenter}"
         f"{f', with the data of {backup}' if backup else ''}. TLS and access control are on.",
         *_how_to_run(summary, layout),
         f"The management token is in {layout.config / host.role.token_file}.",
-        "One server can't survive a failure. To add two: raftreg invite --server --uses 2",
+        f"One server can't survive a failure. To add two: {program} invite --server --uses 2",
         "To add a host within 24 h, which may then register any service:",
-        f"  {join_with} {summary.invitation}",
+        f"  {program} join {summary.invitation}",
     ]
     show(output, summary, "\n".join(lines))
 
