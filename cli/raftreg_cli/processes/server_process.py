@@ -50,6 +50,8 @@ from raftreg_cli.processes.process import stop_on_signals
 
 #: Stands for the server in the errors of its own agent, which calls it without a port.
 _OWN_ADDRESS = "unix://this-process"
+#: After the start, DNS waits this long for a leader before it answers from an older state.
+_CATCH_UP_S = 1.5
 
 _log = structlog.get_logger(__name__)
 
@@ -214,6 +216,8 @@ async def _start(
         refreshing = keep_running("DNS token", partial(identity.keep_fresh, view))
         stack.callback(tasks.create_task(refreshing).cancel)
         server.queries.dns_token = lambda: tokens.dns
+        caught_up = asyncio.Event()
+        stack.callback(tasks.create_task(_catch_up(replica, caught_up)).cancel)
         dns = DnsServer(
             view.catalog,
             settings.dns,
@@ -226,11 +230,19 @@ async def _start(
                 queries=server.queries.answer,
                 ingress=ingress_lookup(machine, view.catalog),
                 freshness=StateFreshness(replica, settings.http.read_timeout_s),
+                ready=caught_up,
             ),
         )
         await _start_part(stack, dns.start, dns.stop)
         reloader.on(DNS, lambda new: dns.configure(reloaded_dns(settings.dns, new.dns)))
     replica.begin()
+
+
+async def _catch_up(replica: ReplicaAPI, done: asyncio.Event) -> None:
+    """Set an event when the state has all committed writes, or after `_CATCH_UP_S`."""
+    with suppress(RaftregError):
+        await replica.read_index(_CATCH_UP_S)
+    done.set()
 
 
 async def _end_host(ending: Ending, agent: LocalAgent, replica: ReplicaAPI) -> None:

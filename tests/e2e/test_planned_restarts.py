@@ -1,0 +1,240 @@
+"""Restarts and upgrades under writers, readers and lock holders, with access control.
+
+Each process stays down for longer than a lease lasts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from raftreg.client import RegistryClient
+from raftreg.client.lock import LockOptions
+from raftreg_agent.ending import RESTART_SIGNAL
+from tests.e2e.api import Api
+from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
+from tests.e2e.conftest import NewCluster
+from tests.e2e.released import WITHOUT_LIMITS, unpack_released
+from tests.support.waiting import eventually, until
+
+TOKEN = "6f1b6a0e-0a1e-4d5a-8c1a-444444444444"
+SETTINGS = f"""
+[acl]
+enabled = true
+enforce = true
+default_policy = "deny"
+[acl.tokens]
+agent = "{TOKEN}"
+dns = "{TOKEN}"
+"""
+OF_SERVERS = f'initial_management = "{TOKEN}"\n'
+#: Programs that print a line, and end when their input does.
+WAITS = ("--", "sh", "-c", "echo started; exec cat")
+PATIENCE_S = 90.0
+
+
+@pytest.fixture
+async def api() -> AsyncIterator[Api]:
+    """Requests with the token."""
+    async with aiohttp.ClientSession(headers={"X-Consul-Token": TOKEN}) as session:
+        yield Api(session)
+
+
+def configure(cluster: Cluster, directory: Path) -> None:
+    for member in cluster.members:
+        settings = directory / f"{member.name}.toml"
+        settings.write_text(SETTINGS + (OF_SERVERS if member.kind == "server" else ""))
+        member.flags = ["--config", str(settings)]
+
+
+@asynccontextmanager
+async def command(*arguments: str) -> AsyncIterator[None]:
+    """Run a command with a waiting program during a block. It must then end with code 0."""
+    process = await asyncio.create_subprocess_exec(
+        *raftreg(*arguments, *WAITS),
+        stdin=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.PIPE,
+        env=clean_environment() | {"RAFTREG_HTTP_TOKEN": TOKEN},
+    )
+    try:
+        assert process.stdout is not None
+        assert await process.stdout.readline() == b"started\n"
+        yield
+        assert process.returncode is None, arguments
+        await process.communicate(b"\n")
+        assert process.returncode == 0, arguments
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+
+
+@asynccontextmanager
+async def load(api: Api, cluster: Cluster) -> AsyncIterator[None]:
+    """Run an instance, a lock holder, a writer and a reader at each host during a block.
+
+    They know only their own host. A lock ends if the host or the instance is critical for a moment.
+    """
+    instances = {await api.register(member, "web") for member in cluster.members}
+    addresses = {member.address for member in cluster.members}
+    written: dict[str, bytes] = {}
+
+    async def sees_all() -> bool:
+        return all([await api.addresses(each, "web") == addresses for each in cluster.members])
+
+    async def work(member: Member, client: RegistryClient) -> None:
+        for number in itertools.count():
+            await client.kv.put(key := f"load/{member.name}/{number}", b"x")
+            written[key] = b"x"
+            found = await client.health.service("web", passing=True)
+            assert {entry.service.id for entry in found} == instances, member.name
+            with contextlib.suppress(OSError):  # while the process is down
+                assert await api.addresses(member, "web") == addresses, member.name
+            await asyncio.sleep(0.1)
+
+    await until("all instances in DNS", sees_all)
+    async with AsyncExitStack() as stack:
+        clients, sessions = {}, set()
+        for member in cluster.members:
+            client = RegistryClient([member.url], token=TOKEN, timeout_s=PATIENCE_S)
+            clients[member] = await stack.enter_async_context(client)
+            checks = ("serfHealth", f"service:web-at-{member.name}")
+            lock = client.lock(member.name, LockOptions(ttl_s=PATIENCE_S, checks=checks))
+            sessions.add((await stack.enter_async_context(lock)).session)
+        async with asyncio.TaskGroup() as tasks:
+            workers = [tasks.create_task(work(*each)) for each in clients.items()]
+            yield
+            for worker in workers:
+                worker.cancel()
+        assert {session.id for session in await client.session.list()} == sessions
+    assert written.items() <= (await api.kv_tree(cluster.servers[0], "load/")).items()
+
+
+async def end(member: Member) -> None:
+    """End a process as `systemctl restart` does."""
+    member.send(RESTART_SIGNAL)
+    await eventually(lambda: not member.running)
+
+
+async def outlast_a_lease(cluster: Cluster) -> None:
+    """Register a host that never renews its lease, and wait until that has ended."""
+    running = [server.url for server in cluster.servers if server.running]
+    async with RegistryClient(running, token=TOKEN, timeout_s=PATIENCE_S) as client:
+        body = {"node": {"name": "witness", "address": "127.0.0.1"}}
+        await client.request("PUT", "/v1/internal/node-sync", json=body)
+
+        async def has_ended() -> bool:
+            return (await client.health.node("witness"))[0].status.value == "critical"
+
+        await until("the end of an ordinary lease", has_ended)
+        await client.catalog.deregister("witness")
+
+
+async def start_late(api: Api, cluster: Cluster) -> None:
+    """Start the stopped members after more than a lease, and wait until they have renewed it."""
+    stopped = [member for member in cluster.members if not member.running]
+    await outlast_a_lease(cluster)
+    cluster.start()
+
+    async def are_back() -> bool:
+        return all(
+            [await api.metric(each, "raftreg_agent_lease_renewals_total") > 0 for each in stopped]
+        )
+
+    await until("renewals of the new processes", are_back)
+    await api.settled(cluster)
+
+
+async def roll(api: Api, cluster: Cluster, restart: Callable[..., Awaitable[None]]) -> None:
+    """Restart each follower beside an agent, and then the leader."""
+    leader = await api.leader(cluster)
+    for pair in zip(cluster.others(leader), cluster.agents, strict=True):
+        await restart(*pair)
+    await restart(leader)
+
+
+async def test_restarts_cost_no_lock_and_no_instance(
+    api: Api, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    """The leader changes while an agent is down. A later crash is noticed as soon as ever."""
+    cluster = new_cluster(servers=3, agents=2)
+    configure(cluster, tmp_path)
+    first, second = cluster.agents
+    settings = Path(second.flags[1])
+    settings.write_text("leave_on_terminate = false\n" + settings.read_text())
+    await api.settled(cluster)
+    at_first = ("--http-addr", first.url)
+
+    async with (
+        load(api, cluster),
+        command("lock", "job", "--ttl", f"{PATIENCE_S}", *at_first),
+        command("run", "--name", "program", *at_first),
+    ):
+        await until("the program's instance", lambda: _some(api.passing(first, "program")))
+        await end(first)
+        await end(await api.leader(cluster))
+        await start_late(api, cluster)
+
+        assert await second.stop() == 0
+        await end(cluster.others(await api.leader(cluster))[0])
+        await start_late(api, cluster)
+        assert await api.passing(first, "program")
+
+    first.kill()
+    await outlast_a_lease(cluster)
+    assert first.name not in await api.alive(cluster.servers[0], "consistent")
+
+
+async def _some(found: Awaitable[set[str]]) -> bool:
+    return bool(await found)
+
+
+async def test_an_upgrade_from_the_last_release_and_back_costs_no_lock_and_no_instance(
+    api: Api, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    """These are the steps of docs/upgrades.md."""
+    cluster = new_cluster(servers=3, agents=2)
+    configure(cluster, tmp_path)
+    released = unpack_released(tmp_path / "released", WITHOUT_LIMITS)
+    for member in cluster.members:
+        member.sources = released
+    await api.settled(cluster)
+    servers = ("--http-addr", ",".join(server.url for server in cluster.servers))
+
+    async def change_version(*members: Member) -> None:
+        async with AsyncExitStack() as stack:
+            for member in members:
+                keeping = command("operator", "keep-lease", *servers, member.name)
+                await stack.enter_async_context(keeping)
+                await end(member)
+                (_upgrade if member.sources else _downgrade)(member)
+                member.sources = None if member.sources else released
+            await start_late(api, cluster)
+
+    async with load(api, cluster):
+        await roll(api, cluster, change_version)
+        await roll(api, cluster, change_version)
+
+
+def _upgrade(member: Member) -> None:
+    """Prepare the new version, for an agent that has not written its files for a long time."""
+    directory = member.data_dir / "agent" if member.kind == "server" else member.data_dir
+    for path in directory.iterdir():
+        os.utime(path, (1, 1))
+    (directory / "restarting").touch()
+    if member.kind == "server":
+        settings = Path(member.flags[1])
+        settings.write_text(f"feature_level_max = 1\n{settings.read_text()}")
+
+
+def _downgrade(member: Member) -> None:
+    settings = Path(member.flags[1])
+    settings.write_text(settings.read_text().removeprefix("feature_level_max = 1\n"))
