@@ -49,6 +49,7 @@ class Systemd:
         asyncio.get_running_loop().add_reader(self._socket, self._receive)
 
     def close(self) -> None:
+        """Close the socket for notifications, and all stored ones."""
         asyncio.get_running_loop().remove_reader(self._socket)
         self._socket.close()
         for descriptor in self.store.values():
@@ -117,7 +118,7 @@ async def test_callers_wait_for_the_next_process(
 
     query = dns.message.make_query("web.service.consul", "A")
     by_http, to_http = await asyncio.open_connection(host.address, HTTP_PORT)
-    to_http.write(b"GET /v1/agent/services HTTP/1.0\r\n\r\n")
+    to_http.write(b"GET /v1/health/service/web?stale HTTP/1.0\r\n\r\n")
     by_dns = asyncio.gather(
         dns.asyncquery.udp(query, host.address, port=DNS_PORT),
         dns.asyncquery.tcp(query, host.address, port=DNS_PORT),

@@ -36,7 +36,8 @@ agent = "{TOKEN}"
 dns = "{TOKEN}"
 """
 OF_SERVERS = f'initial_management = "{TOKEN}"\n'
-#: Programs that print a line, and end when their input does.
+HOLD = "feature_level_max = 1\n"
+#: A program that prints a line, and ends when its input does.
 WAITS = ("--", "sh", "-c", "echo started; exec cat")
 PATIENCE_S = 90.0
 
@@ -53,6 +54,11 @@ def configure(cluster: Cluster, directory: Path) -> None:
         settings = directory / f"{member.name}.toml"
         settings.write_text(SETTINGS + (OF_SERVERS if member.kind == "server" else ""))
         member.flags = ["--config", str(settings)]
+
+
+def add_setting(member: Member, line: str) -> None:
+    settings = Path(member.flags[1])
+    settings.write_text(line + settings.read_text())
 
 
 @asynccontextmanager
@@ -164,12 +170,11 @@ async def roll(api: Api, cluster: Cluster, restart: Callable[..., Awaitable[None
 async def test_restarts_cost_no_lock_and_no_instance(
     api: Api, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
-    """The leader changes while an agent is down. A later crash is noticed as soon as ever."""
+    """The leader changes while the agents are down. A later crash gets no extension."""
     cluster = new_cluster(servers=3, agents=2)
     configure(cluster, tmp_path)
     first, second = cluster.agents
-    settings = Path(second.flags[1])
-    settings.write_text("leave_on_terminate = false\n" + settings.read_text())
+    add_setting(second, "leave_on_terminate = false\n")
     await api.settled(cluster)
     at_first = ("--http-addr", first.url)
 
@@ -178,23 +183,16 @@ async def test_restarts_cost_no_lock_and_no_instance(
         command("lock", "job", "--ttl", f"{PATIENCE_S}", *at_first),
         command("run", "--name", "program", *at_first),
     ):
-        await until("the program's instance", lambda: _some(api.passing(first, "program")))
+        await eventually(lambda: api.passing(first, "program"))
         await end(first)
-        await end(await api.leader(cluster))
-        await start_late(api, cluster)
-
         assert await second.stop() == 0
-        await end(cluster.others(await api.leader(cluster))[0])
+        await end(await api.leader(cluster))
         await start_late(api, cluster)
         assert await api.passing(first, "program")
 
     first.kill()
     await outlast_a_lease(cluster)
     assert first.name not in await api.alive(cluster.servers[0], "consistent")
-
-
-async def _some(found: Awaitable[set[str]]) -> bool:
-    return bool(await found)
 
 
 async def test_an_upgrade_from_the_last_release_and_back_costs_no_lock_and_no_instance(
@@ -231,10 +229,9 @@ def _upgrade(member: Member) -> None:
         os.utime(path, (1, 1))
     (directory / "restarting").touch()
     if member.kind == "server":
-        settings = Path(member.flags[1])
-        settings.write_text(f"feature_level_max = 1\n{settings.read_text()}")
+        add_setting(member, HOLD)
 
 
 def _downgrade(member: Member) -> None:
     settings = Path(member.flags[1])
-    settings.write_text(settings.read_text().removeprefix("feature_level_max = 1\n"))
+    settings.write_text(settings.read_text().removeprefix(HOLD))
