@@ -118,7 +118,7 @@ async def test_callers_wait_for_the_next_process(
 
     query = dns.message.make_query("web.service.consul", "A")
     by_http, to_http = await asyncio.open_connection(host.address, HTTP_PORT)
-    to_http.write(b"GET /v1/health/service/web?stale HTTP/1.0\r\n\r\n")
+    to_http.write(b"GET /v1/health/service/web HTTP/1.0\r\n\r\n")
     by_dns = asyncio.gather(
         dns.asyncquery.udp(query, host.address, port=DNS_PORT),
         dns.asyncquery.tcp(query, host.address, port=DNS_PORT),
