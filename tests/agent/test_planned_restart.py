@@ -1,0 +1,96 @@
+"""The agent's part of a planned restart."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from signal import SIGINT, SIGTERM, SIGUSR2, Signals
+
+import pytest
+from structlog.testing import capture_logs
+
+from raftreg import config
+from raftreg.clock import ManualClock
+from raftreg.config import AgentSettings
+from raftreg.core.commands import SetLiveness
+from raftreg.core.lease import restart_lease_s
+from raftreg.model import SERF_HEALTH, Status
+from raftreg_agent import lease
+from raftreg_agent.ending import Ending, ending_of
+from raftreg_agent.registration.store import RESTART_NAME
+from tests.agent.mesh import running
+from tests.agent.registry import agent_of, registry
+from tests.agent.test_saved_statuses import TTL, started
+from tests.support.waiting import eventually
+
+
+@pytest.mark.parametrize(
+    ("number", "setting", "of_agent", "of_server"),
+    [
+        (SIGUSR2, True, Ending.RESTART, Ending.RESTART),
+        (SIGTERM, None, Ending.LEAVE, Ending.STAY),
+        (SIGTERM, False, Ending.RESTART, Ending.RESTART),
+        (SIGTERM, True, Ending.LEAVE, Ending.LEAVE),
+        (SIGINT, False, Ending.LEAVE, Ending.STAY),
+    ],
+)
+def test_what_a_signal_does(
+    number: Signals, setting: bool | None, of_agent: Ending, of_server: Ending
+) -> None:
+    for server, expected in ((False, of_agent), (True, of_server)):
+        settings = AgentSettings(data_dir="data", leave_on_terminate=setting, server=server)
+        assert ending_of(number, settings) is expected
+
+
+def test_a_host_without_a_lasting_id_leaves() -> None:
+    assert ending_of(SIGUSR2, AgentSettings()) is Ending.LEAVE
+
+
+@pytest.mark.parametrize("value", [False, True])
+def test_consuls_setting_is_read_without_a_warning(tmp_path: Path, value: bool) -> None:
+    (file := tmp_path / "consul.hcl").write_text(
+        f'node_name = "n"\nleave_on_terminate = {str(value).lower()}'
+    )
+    warnings: list[str] = []
+    settings = config.load(AgentSettings, flags={}, env={}, file=file, warn=warnings.append)
+    assert (settings.leave_on_terminate, warnings) == (value, [])
+
+
+@pytest.mark.parametrize(("down_s", "status"), [(25, Status.PASSING), (31, Status.CRITICAL)])
+async def test_a_ttl_check_outlasts_a_restart_within_its_lease(
+    tmp_path: Path, down_s: float, status: Status
+) -> None:
+    clock = ManualClock()
+    async with started(tmp_path, clock) as host:
+        host.register(TTL)
+        await host.beat()
+        host.store.note_restart()
+    os.utime(tmp_path / "data" / RESTART_NAME, (clock.wall(), clock.wall()))
+    clock.advance(down_s)
+    async with started(tmp_path, clock) as host:
+        assert host.check.status is status
+
+
+async def test_another_host_waits_for_the_name_until_the_extended_lease_has_ended() -> None:
+    async with registry() as found:
+        catalog = found.machine.state.catalog
+        async with running(agent_of(found, restart_lease_s=3600)) as first:
+            await eventually(lambda: first.local.lease.renewals_total)
+            await first.local.prepare_restart()
+        assert restart_lease_s(catalog.check("n1", SERF_HEALTH)) == 3600
+        async with running(agent_of(found, bind="127.0.0.2")) as second:
+            admission = second.local.lease.admission
+            admission._patience_s = 0.0
+            for _ in range(3):
+                assert not await admission.ask(second.local.node)
+            assert admission.refusal is None
+            await found.replica.propose(SetLiveness(node="n1", alive=False))
+            await eventually(lambda: catalog.nodes["n1"].id == second.local.node.id)
+
+
+async def test_a_restart_without_a_server_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lease, "EXTEND_DEADLINE_S", 0.05)
+    async with running(AgentSettings(node="n1", http_port=0, dns_port=-1)) as app:
+        with capture_logs() as logs:
+            await app.local.prepare_restart()
+    assert "lease_not_extended" in [row["event"] for row in logs]
