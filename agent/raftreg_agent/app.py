@@ -376,6 +376,7 @@ class AgentApp:
             await self._saved.save()  # while the lease runs: a large view takes seconds
         await self.local.stop()
         self.view.hub.close(NotProposed("the agent is stopping"))
+        self.proxy.end_watches()
         if self._http is not None:
             await self._http.stop()
         for loop in self._loops:

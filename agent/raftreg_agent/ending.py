@@ -22,12 +22,8 @@ class Ending(enum.Enum):
 
 
 def ending_of(number: signal.Signals, settings: AgentSettings) -> Ending:
-    """Return how a signal ends a process.
-
-    A host without a lasting id leaves instead of a restart. It returns as another host, which would
-    have to wait for its name until the extended lease has ended.
-    """
+    """Return how a signal ends a process."""
     leaves = settings.leave_on_terminate if number == signal.SIGTERM else None
     if number == RESTART_SIGNAL or leaves is False:
-        return Ending.RESTART if settings.data_dir or settings.node_id else Ending.LEAVE
+        return Ending.RESTART
     return Ending.LEAVE if leaves or not settings.server else Ending.STAY

@@ -7,8 +7,9 @@ the headers of the connection.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import contextmanager
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
 from http import HTTPStatus
 from urllib.parse import quote
 
@@ -24,6 +25,7 @@ from raftreg.errors import (
     ConnectionLost,
     InvalidRequest,
     NoLeader,
+    NotProposed,
     RaftregError,
     TooLarge,
     UnknownOutcome,
@@ -128,6 +130,14 @@ class ServerProxy:
         # all descriptors stay free.
         self._watches_max = min(WATCHES_MAX, descriptor_limit() // 4)
         self.watches = 0
+        self._waits: set[asyncio.Timeout] = set()
+        self._is_stopping = False
+
+    def end_watches(self) -> None:
+        """End all blocking queries and streams, also later ones: they would delay the stop."""
+        self._is_stopping = True
+        while self._waits:
+            self._waits.pop().reschedule(0)
 
     @undocumented(needs=PUBLIC)  # a server checks it
     async def handle(self, request: web.Request) -> web.StreamResponse:
@@ -145,26 +155,37 @@ class ServerProxy:
         follows = wants_events(request) and _is_tree(request)
         if not options.index and not follows:
             return await self._ask(request, self._client, 0.0)
-        with self._watch():
+        async with self._watch():
             request[UNTIMED] = True
             if follows:
                 return await self._follow(request)
             return await self._ask(request, self._watch_client, options.wait_s)
 
-    @contextmanager
-    def _watch(self) -> Iterator[None]:
+    @asynccontextmanager
+    async def _watch(self) -> AsyncIterator[None]:
         """Count a request that may wait long.
 
         Raises:
             TooManyWatches: There are too many already.
+            NotProposed: The agent is stopping.
         """
         if self.watches >= self._watches_max:
             raise TooManyWatches(f"{self.watches} blocking queries wait at this agent already")
         self.watches += 1
+        wait = asyncio.timeout(None)
         try:
-            yield
+            if not self._is_stopping:
+                async with wait:
+                    self._waits.add(wait)
+                    yield
+                    return
+        except TimeoutError:
+            if not wait.expired():
+                raise
         finally:
+            self._waits.discard(wait)
             self.watches -= 1
+        raise NotProposed("the agent is stopping")
 
     async def read(
         self, path: str, params: Mapping[str, ParamValue], secret: str, wait_s: float = 0.0
@@ -180,7 +201,7 @@ class ServerProxy:
         """
         if not wait_s:
             return await self._read(self._client, path, params, secret, 0.0)
-        with self._watch():
+        async with self._watch():
             return await self._read(self._watch_client, path, params, secret, wait_s)
 
     async def _read(

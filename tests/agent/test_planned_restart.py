@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from pathlib import Path
 from signal import SIGINT, SIGTERM, SIGUSR2, Signals
 
+import aiohttp
 import pytest
 from structlog.testing import capture_logs
 
@@ -38,12 +40,8 @@ def test_what_a_signal_does(
     number: Signals, setting: bool | None, of_agent: Ending, of_server: Ending
 ) -> None:
     for server, expected in ((False, of_agent), (True, of_server)):
-        settings = AgentSettings(data_dir="data", leave_on_terminate=setting, server=server)
+        settings = AgentSettings(leave_on_terminate=setting, server=server)
         assert ending_of(number, settings) is expected
-
-
-def test_a_host_without_a_lasting_id_leaves() -> None:
-    assert ending_of(SIGUSR2, AgentSettings()) is Ending.LEAVE
 
 
 @pytest.mark.parametrize("value", [False, True])
@@ -52,7 +50,13 @@ def test_consuls_setting_is_read_without_a_warning(tmp_path: Path, value: bool) 
         f'node_name = "n"\nleave_on_terminate = {str(value).lower()}'
     )
     warnings: list[str] = []
-    settings = config.load(AgentSettings, flags={}, env={}, file=file, warn=warnings.append)
+    settings = config.load(
+        AgentSettings,
+        flags={},
+        env={"RAFTREG_DATA_DIR": str(tmp_path / "data")},
+        file=file,
+        warn=warnings.append,
+    )
     assert (settings.leave_on_terminate, warnings) == (value, [])
 
 
@@ -84,7 +88,7 @@ async def test_another_host_waits_for_the_name_until_the_extended_lease_has_ende
             for _ in range(3):
                 assert not await admission.ask(second.local.node)
             assert admission.refusal is None
-            await found.replica.propose(SetLiveness(node="n1", alive=False))
+            await found.server._context.replica.propose(SetLiveness(node="n1", alive=False))
             await eventually(lambda: catalog.nodes["n1"].id == second.local.node.id)
 
 
@@ -94,3 +98,21 @@ async def test_a_restart_without_a_server_goes_on(monkeypatch: pytest.MonkeyPatc
         with capture_logs() as logs:
             await app.local.prepare_restart()
     assert "lease_not_extended" in [row["event"] for row in logs]
+
+
+async def test_a_forwarded_blocking_query_does_not_delay_the_stop() -> None:
+    """It gets an error at once, and is not cut off after the time for requests in progress."""
+    async with (
+        registry() as found,
+        aiohttp.ClientSession() as http,
+        asyncio.TaskGroup() as tasks,
+        running(agent_of(found)) as app,
+    ):
+
+        async def ask() -> str:
+            async with http.get(f"http://{app.http_address}/v1/kv/k?index=1000") as answer:
+                return await answer.text()
+
+        asking = tasks.create_task(ask())
+        await eventually(lambda: app.proxy.watches)
+    assert asking.result() == "the agent is stopping"
