@@ -16,6 +16,7 @@ from raftreg.client.tls import ClientTls, TlsOptions, client_tls
 from raftreg.config import AgentSettings, ServerSettings, env_name
 from raftreg.config.certificates import client_context
 from raftreg_cli.call import Call, with_patient_client
+from raftreg_cli.client_file import DIRECTORY, DIRECTORY_VARIABLE, read_client_file
 from raftreg_cli.doctor import report, services
 from raftreg_cli.doctor.checks import ALL
 from raftreg_cli.doctor.collect import collect
@@ -23,6 +24,7 @@ from raftreg_cli.doctor.diagnosis import Result, diagnose
 from raftreg_cli.doctor.facts import Process, Unknown
 from raftreg_cli.doctor.host import settings_of
 from raftreg_cli.output import coloured, printable
+from raftreg_cli.setup.layout import Layout
 
 
 @click.command()
@@ -33,7 +35,8 @@ from raftreg_cli.output import coloured, printable
     envvar="RAFTREG_CONFIG",
     show_envvar=True,
     metavar="FILE",
-    help="Settings file of the server or agent of this host, to check it and the files it names.",
+    help="Settings file of the server or agent of this host, to check it and the files it names.  "
+    "[default: for root, the file that `init` or `join` wrote]",
 )
 @click.option(
     "--services",
@@ -58,7 +61,11 @@ async def doctor(call: Call, config_file: Path | None, service: str | None) -> i
     """  # noqa: D301  # click reads the \b
     if service is not None:
         return await _check_services(call, service)
-    has_settings = config_file is not None or env_name("data_dir") in os.environ
+    has_data_dir = env_name("data_dir") in os.environ
+    if config_file is None and not has_data_dir and (own := _own_settings(call)):
+        facts = await collect(call, settings_of(own, os.environ), client_tls(call.tls))
+        return _show(call, facts.process, diagnose(facts, ALL))
+    has_settings = config_file is not None or has_data_dir
     settings = settings_of(config_file, os.environ) if has_settings else None
     if settings is None or settings.settings is None:
         facts = await collect(call, settings, client_tls(call.tls))
@@ -68,6 +75,19 @@ async def doctor(call: Call, config_file: Path | None, service: str | None) -> i
         async with call.client:
             facts = await collect(call, settings, tls)
     return _show(call, facts.process, diagnose(facts, ALL))
+
+
+def _own_settings(call: Call) -> Path | None:
+    """Return the settings file that `init` or `join` wrote.
+
+    None if there is none, another process is asked, or this user may not read the host's secrets.
+    """
+    host = read_client_file()
+    if call.addresses != (host.http_addr,) or not os.access(host.token_file, os.R_OK):
+        return None
+    layout = Layout.of(Path(os.environ.get(DIRECTORY_VARIABLE) or DIRECTORY), writes=False)
+    role = layout.role()
+    return None if role is None else layout.config / role.settings_file
 
 
 def _as_in(settings: ServerSettings | AgentSettings, call: Call, tls: ClientTls) -> Call:

@@ -1,0 +1,23 @@
+"""`raftreg doctor` finds the settings of a host that `raftreg init` has set up."""
+
+from __future__ import annotations
+
+import json
+
+from click.testing import CliRunner
+
+from raftreg_cli.main import cli
+from tests.support.ports import free_port
+
+
+def test_the_settings_are_checked_unless_another_process_is_asked(tmp_path):
+    """The process does not run, so only its files can be checked."""
+    runner = CliRunner(env={"RAFTREG_DIR": str(tmp_path)})
+    options = ["--dir", str(tmp_path), "--bind", "127.0.0.1", "--set", f"http_port={free_port()}"]
+    done = runner.invoke(cli, ["init", *options])
+    assert done.exit_code == 0, done.output
+    found = json.loads(runner.invoke(cli, ["doctor", "--json"]).stdout)
+    assert {"raft-access", "settings", "secret-files"} <= set(found["passed"]), found
+    other = runner.invoke(cli, ["doctor", "--http-addr", f"127.0.0.1:{free_port()}"])
+    assert "raft-access" not in other.output
+    assert other.exit_code != 0
