@@ -15,6 +15,7 @@ from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.conftest import NewCluster
 from tests.e2e.released import WITHOUT_LIMITS, unpack_released
 from tests.e2e.test_access_at_agents import BY_ADMIN, ENFORCE, give_tokens
+from tests.e2e.test_joining import own, run, set_up, voters, well
 from tests.support.waiting import eventually, until
 
 
@@ -82,9 +83,9 @@ async def _start_enforced(cluster: Cluster, clients: _Clients, api: Api) -> Memb
 
     await until("access control is enforced", enforced)
     leader, (agent,) = await api.leader(cluster), cluster.agents
-    own = ("--node", agent.name, "--bind", agent.address, "--client", agent.address)
+    flags = ("--node", agent.name, "--bind", agent.address, "--client", agent.address)
     join = cluster.others(leader)[0].address
-    agent.start(raftreg("agent", *own, "--data-dir", str(agent.data_dir), "--join", join))
+    agent.start(raftreg("agent", *flags, "--data-dir", str(agent.data_dir), "--join", join))
     await clients.see_hosts(agent, *cluster.members)
     saved = agent.data_dir / "servers.json"
     await eventually(lambda: saved.exists() and leader.url in saved.read_text())
@@ -170,3 +171,41 @@ async def test_servers_of_the_released_version_learn_that_they_are_out(
     await until("a write", lambda: api.kv_put(survivor, "new", b"2"))
     assert await api.kv_tree(survivor, "") == {"old": b"1", "new": b"2"}
     await eventually(lambda: "that this one has replaced" in survivor.log.read_text())
+
+
+async def test_both_ways_in_a_cluster_from_init(new_cluster: NewCluster, tmp_path: Path) -> None:
+    """With TLS. The backup has the CAs, so the agent accepts the restored server untouched."""
+    cluster, backup = new_cluster(servers=2, agents=1), str(tmp_path / "backup")
+    (first, second), (agent,) = cluster.servers, cluster.agents
+    word = (await set_up(first, "init"))["invitation"]
+    for_server = await run(first, "invite", "--server")
+    await asyncio.gather(set_up(second, "join", for_server), set_up(agent, "join", word))
+    await until("two voters", lambda: voters(first, 2))
+    await run(first, "snapshot", "save", backup)
+
+    def start(server: Member) -> None:
+        server.start(raftreg("server", "--config", str(server.directory / "server.toml")))
+
+    first.kill()
+    assert "still has a majority" in await run(first, "operator", "recover", "--yes", code=5)
+    second.kill()
+    await run(first, "operator", "recover", "--yes")
+    start(first)
+    start(second)
+    await eventually(lambda: not second.running)
+    assert "was replaced by a recovered one" in second.log_tail()
+
+    await run(second, "leave", "--force")
+    restore = ("init", "--restore", backup)
+    assert "still has a majority" in await run(second, *restore, *own(second), code=5)
+    first.kill()
+    await run(first, "leave", "--force")
+    await set_up(first, *restore)
+
+    async def agent_is_back() -> bool:
+        # Once the second server's host has left, the lease of the agent would have ended, too.
+        return second.name not in await run(first, "nodes") and bool(await well(agent))
+
+    await until("the agent has its lease", agent_is_back)
+    await run(first, "forget", second.name)  # its tokens are so new that the name is reserved
+    await set_up(second, "join", await run(first, "invite", "--server"))

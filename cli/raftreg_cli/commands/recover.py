@@ -11,11 +11,14 @@ from pathlib import Path
 import click
 
 from raftreg import config
+from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft import offline
 from raftreg.raft.errors import DirectoryInUse
+from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_cli.call import with_output
+from raftreg_cli.client_file import DIRECTORY, DIRECTORY_VARIABLE
 from raftreg_cli.output import Output, confirm, counted, show, yes_option
 from raftreg_cli.processes import process
 from raftreg_cli.processes.founding import has_cluster, raft_directory
@@ -47,6 +50,7 @@ def recover(config_file: Path | None, data_dir: str | None, yes: bool, output: O
     with contextlib.ExitStack() as stack:
         with _as_owner(directory):
             survivor = _open(stack, settings)
+            OwnCertificates(settings, SystemClock()).at_start()  # or root would issue them below
         facts = {
             "node": survivor.server.name,
             "last_index": survivor.last_index,
@@ -71,7 +75,7 @@ def recover(config_file: Path | None, data_dir: str | None, yes: bool, output: O
 def _settings(file: Path | None, data_dir: str | None) -> ServerSettings:
     """Load the server's settings: from the default file, unless file or directory are given."""
     if file is None and not data_dir and config.env_name("data_dir") not in os.environ:
-        file = Path(os.environ.get("RAFTREG_DIR") or "/etc/raftreg", "server.toml")
+        file = Path(os.environ.get(DIRECTORY_VARIABLE) or DIRECTORY, "server.toml")
         if not os.path.lexists(file):
             raise ConfigurationError(
                 f"found no {file}: run this as root on the server, or give --config or --data-dir"
