@@ -25,7 +25,7 @@ from raftreg.client.tls import ClientTls, TlsOptions, client_tls
 from raftreg.client.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from raftreg.clock import SystemClock
 from raftreg.config import token_in
-from raftreg_cli.client_file import read_client_file
+from raftreg_cli.client_file import ClientFile, read_client_file
 from raftreg_cli.durations import Duration
 from raftreg_cli.hidden_rows import EMPTY, explained
 from raftreg_cli.listener import check_listener
@@ -202,7 +202,9 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
             addresses = ""
         elif not addresses.strip(", "):
             raise click.UsageError("--http-addr is empty: write HOST:PORT")
-        servers, tls_options, token = _with_host_defaults(addresses, _tls(options), token)
+        host = read_client_file()
+        context.meta["raftreg.token_of_host"] = bool(host.token_file) and not token
+        servers, tls_options, token = _with_host_defaults(host, addresses, _tls(options), token)
         tls = client_tls(tls_options)
         context.meta["raftreg.takes_stale"] = any(
             param.name == "stale" for param in context.command.params
@@ -234,7 +236,7 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
 
 
 def _with_host_defaults(
-    addresses: str, tls: TlsOptions, token: str
+    host: ClientFile, addresses: str, tls: TlsOptions, token: str
 ) -> tuple[tuple[str, ...], TlsOptions, str]:
     """Fill in what options and variables leave open, from the `client.toml` of this host.
 
@@ -243,7 +245,6 @@ def _with_host_defaults(
     Returns:
         The addresses, the options for HTTPS, and the token.
     """
-    host = read_client_file()
     default = HTTPS_ADDR_DEFAULT if tls.enabled else host.http_addr or HTTP_ADDR_DEFAULT
     servers = tuple(part.strip() for part in addresses.split(",") if part.strip()) or (default,)
     is_verified = False

@@ -16,6 +16,7 @@ import msgspec
 
 from raftreg.errors import (
     ConnectionLost,
+    Forbidden,
     NoLeader,
     NotHttp,
     RaftregError,
@@ -112,7 +113,9 @@ class Failure(click.ClickException):
 
     def __init__(self, error: RaftregError, ctx: click.Context) -> None:
         super().__init__(error.message)
-        self._takes_stale = bool(ctx.meta.get("raftreg.takes_stale"))
+        self._hint = _hint(error, takes_stale=bool(ctx.meta.get("raftreg.takes_stale")))
+        if isinstance(error, Forbidden) and ctx.meta.get("raftreg.token_of_host"):
+            self._hint = "Run it with sudo on a server, or name a token with --token-file."
         self.exit_code = exit_code(error)  # type: ignore[misc]  # differs by instance here
         self._error = error
         self._as_json = ctx.meta.get("raftreg.output") == "json"
@@ -128,8 +131,8 @@ class Failure(click.ClickException):
             click.echo(msgspec.json.encode(shape), err=True)
             return
         click.echo(f"Error: {self.message}", err=True)
-        if hint := _hint(self._error, takes_stale=self._takes_stale):
-            click.echo(hint, err=True)
+        if self._hint:
+            click.echo(self._hint, err=True)
 
 
 class Commands(LazyGroup):

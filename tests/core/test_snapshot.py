@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from raftreg.core import reads
 from raftreg.core.access.commands import AclBootstrap, AclPolicySet, AclRoleSet
+from raftreg.core.access.invitations import Invitation, InvitationCreate
 from raftreg.core.access.records import AclPolicy, AclRole, AclToken, Grants
 from raftreg.core.commands import (
     ConfigDelete,
@@ -73,6 +74,7 @@ def filled() -> Registry:
     registry.run(AclBootstrap(token=token))
     registry.run(AclPolicySet(policy=AclPolicy(id="p", name="keys")))
     registry.run(AclRoleSet(role=AclRole(id="r", name="ops")))
+    registry.run(InvitationCreate(invitation=Invitation(secret_hash=b"i")))
     registry.run(RestoreChunk(restore_id="r", sequence=0, data=b"part"))
     return registry
 
@@ -111,6 +113,7 @@ def test_every_table_is_kept_and_counted() -> None:
         "acl_policies": 1,
         "acl_roles": 1,
         "acl_tokens": 1,
+        "invitations": 1,
     }
     assert sizes["kv"].bytes > 0
     assert header([IMAGE]).index == filled().state.index

@@ -67,6 +67,8 @@ ROWS = [
     "core.access.writes.TOKENS_MAX POLICIES_MAX ROLES_MAX",
     "core.access.rules.RULES_BYTES_MAX server.acl.json.LINKS_MAX",
     "core.access.rule_limits.TOKEN_RULES_CHARS_MAX",
+    "core.access.invitation_writes.INVITATIONS_MAX schema.joining.ADDRESSES_MAX SERVICES_MAX",
+    "server.acl.joining.REFUSALS_MAX",
     "http.denials.GROUPS_MAX",
     "raft.dedup.PROPOSERS_MAX OWNER_RESULTS_MAX",
     "LARGE_BYTES_MAX",

@@ -65,6 +65,7 @@ async def test_hosts_join_while_the_leader_dies_and_leave_unless_the_majority_wo
     first.send(signal.SIGSTOP)  # accepts connections, and never answers
     await set_up(agent, "join", word, "--timeout", "60s")
     first.kill()
+    assert "with sudo on a server" in await run(agent, "kv", "put", "a", "b", code=3)
     assert "is used up" in await run(container, "join", "-", *own(container), stdin=word, code=3)
     assert f"lacks {first.name}" in await run(third, "leave", code=5)
 

@@ -15,7 +15,7 @@ from raftreg_cli.setup.layout import MARK, PUBLIC, USER, Layout, Role, is_ours
 
 _UNITS: Final = Path("/etc/systemd/system")
 _USERS: Final = Path("/etc/sysusers.d/raftreg.conf")
-_PROGRAM_IN_UNITS: Final = "/opt/raftreg/bin/raftreg"
+_PROGRAM_IN_UNITS: Final = re.compile(r"(?<=^ExecStart=)\S+", re.MULTILINE)
 #: The sandbox of the units hides these directories.
 _HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 _PLAIN_PATH: Final = re.compile(r"[\w./+-]+", re.ASCII)
@@ -53,7 +53,7 @@ def unit_text(role: Role) -> str:
             "Python of the system, or use --dir and start the process yourself"
         )
     text = shipped(f"systemd/{unit_name(role)}").read_text("utf-8")
-    return f"{MARK}\n{text.replace(_PROGRAM_IN_UNITS, str(program))}"
+    return f"{MARK}\n{_PROGRAM_IN_UNITS.sub(str(program), text)}"
 
 
 def create_user(layout: Layout) -> None:
@@ -112,7 +112,9 @@ def log_advice(role: Role) -> str:
 def _run(*command: str, check: bool = True) -> str:
     """Run a program, and return its output. With `check`, a failure raises `RaftregError`."""
     try:
-        done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+        done = subprocess.run(
+            command, capture_output=True, text=True, errors="replace", check=False
+        )
     except OSError as error:
         done = subprocess.CompletedProcess(command, 1, "", str(error.strerror))
     if check and done.returncode:

@@ -5,8 +5,13 @@ import pytest
 from raftreg.client.tls import TlsOptions
 from raftreg.errors import ConfigurationError
 from raftreg_cli.call import _with_host_defaults
+from raftreg_cli.client_file import read_client_file
 
 PLAIN = TlsOptions(enabled=False)
+
+
+def filled(*given):
+    return _with_host_defaults(read_client_file(), *given)
 
 
 @pytest.fixture(autouse=True)
@@ -21,13 +26,13 @@ def client_file(tmp_path, monkeypatch):
 
 
 def test_options_go_first():
-    assert _with_host_defaults("", PLAIN, "") == (
+    assert filled("", PLAIN, "") == (
         ("127.0.0.1:1",),
         TlsOptions(enabled=False, ca_file="ca.pem"),
         "own",
     )
     given = TlsOptions(ca_file="other.pem")
-    assert _with_host_defaults("a, b", given, "mine") == (("a", "b"), given, "mine")
+    assert filled("a, b", given, "mine") == (("a", "b"), given, "mine")
 
 
 @pytest.mark.parametrize(
@@ -44,12 +49,12 @@ def test_options_go_first():
     ],
 )
 def test_the_token_goes_only_to_this_host_and_to_verified_servers(addresses, tls, token):
-    assert _with_host_defaults(addresses, tls, "")[2] == token
+    assert filled(addresses, tls, "")[2] == token
 
 
 def test_a_token_that_cant_be_read_is_none_and_a_mistake_is_named(client_file):
     client_file.with_name("token").unlink()
-    assert _with_host_defaults("", PLAIN, "")[2] == ""
+    assert filled("", PLAIN, "")[2] == ""
     client_file.write_text("http_adr = 'x'")
     with pytest.raises(ConfigurationError, match=r"client\.toml.*http_adr"):
-        _with_host_defaults("", PLAIN, "")
+        filled("", PLAIN, "")

@@ -242,6 +242,7 @@ BODIES: dict[str, Callable[[Draw], Any]] = {
         (
             "PUT /v1/kv/{key}",
             "DELETE /v1/kv/{key}",
+            "DELETE /v1/acl/hosts/{node}",
             "PUT /v1/health/external/{verb}/{node}/{check}",
             "PUT /v1/session/destroy/{id}",
             "PUT /v1/session/renew/{id}",
@@ -276,6 +277,7 @@ OF_ADMINISTRATORS = (
 )
 #: Parameters in paths, by a pattern for the path up to the parameter. The first match counts.
 _PARAMETERS: dict[str, Callable[[Draw], str]] = {
+    r"/acl/hosts/{node}": Draw.node,
     r"/acl/.*": lambda _: uuid_of("none"),
     r"{key}": Draw.key,
     r"{verb}": lambda d: d.one("pass", "fail"),

@@ -160,7 +160,8 @@ _VARYING_FIELDS = re.compile(
 )
 #: The same in texts: random ids, ports, and indexes in errors.
 _VARYING_TEXT = re.compile(
-    r"\w{8}-\w{4}-4\w{3}-\w{4}-\w{12}|(?<=127\.0\.0\.1:)\d{5}|(?<=known is )\d+|(?<=index )\d+"
+    r"\w{8}-\w{4}-4\w{3}-\w{4}-\w{12}|(?<=127\.0\.0\.1:)\d{5}|(?<=known is )\d+"
+    r"|(?<=index )\d+|(?<=index: )\d+"
 )
 
 
@@ -187,7 +188,10 @@ def normalised(request: Request, response: Response) -> tuple[int, Any]:
 
 async def test_responses_are_those_of_a_registry_without_the_hidden_rows():
     done, refused = set(), set()
-    for seed in range(max(examples(10), 5)):
+    covered = {"PUT /v1/txn", "PUT /v1/config", "PUT /v1/agent/service/register"}
+    for seed in range(examples(10) + MORE_ROUNDS_MAX):
+        if seed >= max(examples(10), 5) and done & refused >= covered:
+            return
         rules = Rules.random(Random(seed))
         async with world(rules) as made, world(rules, with_hidden=False) as bare:
             for request in requests(draw_for(seed, rules, made), made.routes()):
@@ -198,4 +202,4 @@ async def test_responses_are_those_of_a_registry_without_the_hidden_rows():
                 assert normalised(request, response) == normalised(request, expected), where
                 done |= {request.route} if response.status == 200 else set()
                 refused |= {request.route} if is_refusal(response) else set()
-    assert done & refused >= {"PUT /v1/txn", "PUT /v1/config", "PUT /v1/agent/service/register"}
+    assert done & refused >= covered
