@@ -15,10 +15,12 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from click.testing import CliRunner
 
 from raftreg.client import RegistryClient
 from raftreg.client.lock import LockOptions
 from raftreg_agent.ending import RESTART_SIGNAL
+from raftreg_cli.main import cli
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.conftest import NewCluster
@@ -216,6 +218,12 @@ async def test_an_upgrade_from_the_last_release_and_back_costs_no_lock_and_no_in
                 (_upgrade if member.sources else _downgrade)(member)
                 member.sources = None if member.sources else released
             await start_late(api, cluster)
+
+    at_agent = ("--http-addr", cluster.agents[0].url, "--token", TOKEN, "agent-1", "--", "true")
+    refused = await asyncio.to_thread(
+        CliRunner().invoke, cli, ("operator", "keep-lease", *at_agent)
+    )
+    assert "name the servers" in refused.stderr
 
     async with load(api, cluster):
         await roll(api, cluster, change_version)

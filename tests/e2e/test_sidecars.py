@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from raftreg_agent.ending import RESTART_SIGNAL
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.sidecars import (
@@ -20,7 +21,7 @@ from tests.e2e.sidecars import (
     Hosts,
     sidecars,
 )
-from tests.support.waiting import until
+from tests.support.waiting import eventually, until
 
 
 @pytest.fixture
@@ -119,7 +120,7 @@ async def rudely(address: str, port: int) -> asyncio.StreamWriter:
 
 
 async def test_calls_go_on_without_an_agent(cluster: Cluster, api: Api, hosts: Hosts) -> None:
-    """Changes during the absence of the agent arrive after its return."""
+    """After a planned restart or a crash. Changes meanwhile arrive after the agent's return."""
     here, there = cluster.agents
     await speaks_http(api, here, "paper", "nowhere")
     await hosts.service(there, "paper")
@@ -132,6 +133,12 @@ async def test_calls_go_on_without_an_agent(cluster: Cluster, api: Api, hosts: H
     # What its agent has not told by now it can't know; past the sidecar nobody is denied.
     await until("press calls paper through its sidecar", through_its_sidecar)
     async with hosts.calling(press) as calls:
+        await calls.more()
+        for agent in cluster.agents:
+            agent.send(RESTART_SIGNAL)
+        await eventually(lambda: not (here.running or there.running))
+        await calls.more()
+        await api.settled(cluster)
         await calls.more()
         cluster.kill([here])
         await calls.more(300)

@@ -136,8 +136,8 @@ async def run_server_process(parts: ServerParts) -> None:
         hangup = asyncio.Event()
         with stop_on_signals(hangup.set, also=(RESTART_SIGNAL,)) as stop:
             await _start(stack, parts, agent, own, own_token, tasks)
-            loops = {"reload": partial(_reload_on, hangup, agent), **parts.loops}
-            for name, run in loops.items():
+            reloading: Callable[[], Awaitable[None]] = partial(_reload_on, hangup, agent)
+            for name, run in {"reload": reloading, **parts.loops}.items():
                 stack.callback(tasks.create_task(keep_running(name, run)).cancel)
             sd_notify(READY)
             _log.info(
