@@ -8,10 +8,12 @@ import shlex
 import socket
 import tempfile
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+import click
 import msgspec
 
 from raftreg import config
@@ -27,11 +29,14 @@ from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.joining import Welcome
 from raftreg_cli import client_file
+from raftreg_cli.output import printable
 from raftreg_cli.setup import systemd, texts
 from raftreg_cli.setup.layout import KEY_FILE, LOOKUP_TOKEN, PRIVATE, PROCESS, PUBLIC, Layout, Role
 
 #: Time in which a started host must work. A new server first gets all data.
 START_S_MAX: Final = 300.0
+#: Time after which a user learns what the command waits for.
+_QUIET_S: Final = 30.0
 _POLL_S: Final = 0.2
 
 
@@ -177,16 +182,16 @@ class Host:
             )
             return summary
         systemd.start(self.layout, self.role)
-        reason = "it does not answer"
-        try:
-            async with self.client([settings.local_http]) as client, asyncio.timeout(START_S_MAX):
-                while reason := await _why_not_ready(client, summary):  # noqa: ASYNC110
-                    await asyncio.sleep(_POLL_S)
-        except TimeoutError:
+        async with self.client([settings.local_http]) as client:
+            reason = await _wait(client, summary, _QUIET_S)
+            if reason:
+                click.echo(f"Waiting for {settings.node}: {printable(reason)}", err=True)
+                reason = await _wait(client, summary, START_S_MAX - _QUIET_S)
+        if reason:
             raise RaftregError(
                 f"{settings.node} is set up and goes on trying, but does not work after "
                 f"{START_S_MAX:.0f} s: {reason}\n{systemd.log_advice(self.role)}"
-            ) from None
+            )
         return summary
 
     def client(self, addresses: list[str]) -> RegistryClient:
@@ -194,6 +199,16 @@ class Host:
         own = client_file.read_client_file(self.layout.config)
         tls = TlsOptions(enabled=False, ca_file=own.ca_file, server_name=own.tls_server_name)
         return RegistryClient(addresses, token=own.token(), tls=tls)
+
+
+async def _wait(client: RegistryClient, summary: Summary, limit_s: float) -> str:
+    """Repeat `_why_not_ready` until the host works or the time is over; return its last result."""
+    reason = "it does not answer"
+    with suppress(TimeoutError):
+        async with asyncio.timeout(limit_s):
+            while reason := await _why_not_ready(client, summary):  # noqa: ASYNC110
+                await asyncio.sleep(_POLL_S)
+    return reason
 
 
 async def _why_not_ready(client: RegistryClient, summary: Summary) -> str:

@@ -104,7 +104,8 @@ class _InviteGroup(LazyGroup):
         **extra: Any,
     ) -> click.Context:
         """See `click.Command.make_context`."""
-        if args and not args[0].startswith("-"):
+        # Completion of the first word lists the commands.
+        if not args[0].startswith("-") if args else extra.get("resilient_parsing"):
             return super().make_context(info_name, args, parent, **extra)
         return create.make_context(info_name, args, parent, **extra)
 

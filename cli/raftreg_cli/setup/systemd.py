@@ -84,7 +84,6 @@ def start(layout: Layout, role: Role) -> None:
     if not os.path.lexists(path):
         layout.write(path, unit_text(role), PUBLIC)
     _run("systemctl", "daemon-reload")
-    _run("systemctl", "reset-failed", path.name, check=False)  # fails for a unit that is not loaded
     try:
         _run("systemctl", "enable", "--now", path.name)
     except RaftregError as error:
