@@ -84,7 +84,7 @@ async def test_hosts_join_while_the_leader_dies_and_leave_unless_the_majority_wo
     await set_up(third, "join", await run(first, "invite", "--server"))
 
 
-async def test_an_agent_joins_and_runs_by_a_file(new_cluster):
+async def test_an_agent_joins_by_a_file_and_invitations_outlast_a_restore(new_cluster):
     cluster = new_cluster(servers=1, agents=1)
     (server,), (agent,) = cluster.servers, cluster.agents
     word = (await set_up(server, "init", "--datacenter", "west"))["invitation"]
@@ -102,6 +102,17 @@ async def test_an_agent_joins_and_runs_by_a_file(new_cluster):
         assert await agent.stop() == 0
         file.unlink(missing_ok=True)
     assert "revoked its tokens" in await run(server, "forget", agent.name)
+
+    backup = str(server.directory / "backup.snap")
+    await run(server, "snapshot", "save", backup)
+    server.kill()
+    cluster.wipe(server)
+    for path in server.directory.glob("*.pem"):
+        path.unlink()
+    server.start(
+        raftreg("server", "--config", str(server.directory / "server.toml"), "--restore", backup)
+    )
+    await until("the server has its CAs and tokens back", lambda: well(server))
 
     (listed,) = json.loads(await run(server, "invite", "list", "--json"))
     assert listed["ID"] in await run(server, "invite", "revoke", word)

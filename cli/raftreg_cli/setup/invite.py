@@ -104,8 +104,8 @@ class _InviteGroup(LazyGroup):
         **extra: Any,
     ) -> click.Context:
         """See `click.Command.make_context`."""
-        # Completion of the first word lists the commands.
-        if not args[0].startswith("-") if args else extra.get("resilient_parsing"):
+        is_completing = not args and extra.get("resilient_parsing")
+        if is_completing or (args and not args[0].startswith("-")):
             return super().make_context(info_name, args, parent, **extra)
         return create.make_context(info_name, args, parent, **extra)
 

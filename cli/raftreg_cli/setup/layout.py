@@ -76,8 +76,7 @@ class Layout:
         Raises:
             ConfigurationError: The command `writes`, and this user may not.
         """
-        if directory not in (None, client_file.DIRECTORY):
-            assert directory is not None
+        if directory is not None and directory != client_file.DIRECTORY:
             return cls(directory.absolute(), directory.absolute() / "data")
         if writes and os.geteuid():
             raise ConfigurationError(
