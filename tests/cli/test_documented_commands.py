@@ -80,7 +80,8 @@ def parse(words: list[str]) -> None:
         name, found, words = command.resolve_command(context, words)
         assert found is not None
         command = found
-        if isinstance(command, click.Group):
+        if isinstance(command, click.Group) and not "".join(words).startswith("-"):
             context = click.Context(command, info_name=name, parent=context)
         elif words:  # inline code often names a command without its arguments
             command.make_context(name, words, parent=context)
+            return
