@@ -64,7 +64,7 @@ class Call(msgspec.Struct, frozen=True):
         client: Client for the address that was given.
         output: Format of the output.
         addresses: The addresses that were given.
-        connect: Creates a client for other addresses, with the same token and time limit.
+        connect: Creates a client for other addresses, with the same time limit and given token.
         tls: Options for HTTPS, from the command line and the environment.
     """
 
@@ -196,28 +196,30 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
         output: Output = options.pop("output")
         addresses: str = options.pop("addresses")
         timeout_s: float = options.pop("timeout_s")
-        token = _token(options.pop("token"), options.pop("token_file"))
+        given = _token(options.pop("token"), options.pop("token_file"))
         context = click.get_current_context()
         if context.get_parameter_source("addresses") is ParameterSource.DEFAULT:
             addresses = ""
         elif not addresses.strip(", "):
             raise click.UsageError("--http-addr is empty: write HOST:PORT")
         host = read_client_file()
-        context.meta["raftreg.token_of_host"] = bool(host.token_file) and not token
-        servers, tls_options, token = _with_host_defaults(host, addresses, _tls(options), token)
+        context.meta["raftreg.token_of_host"] = bool(host.token_file) and not given
+        defaults = functools.partial(_with_host_defaults, host, tls=_tls(options), token=given)
+        servers, tls_options, token = defaults(addresses)
         tls = client_tls(tls_options)
         context.meta["raftreg.takes_stale"] = any(
             param.name == "stale" for param in context.command.params
         )
 
-        connect = functools.partial(
-            RegistryClient,
-            token=token,
-            timeout_s=timeout_s,
-            tls=tls,
-            clock=SystemClock(),
-            rng=SystemRandom(),
-        )
+        def connect(addresses: Sequence[str], /, *, tls: ClientTls = tls) -> RegistryClient:
+            return RegistryClient(
+                addresses,
+                token=defaults(",".join(addresses))[2],
+                timeout_s=timeout_s,
+                tls=tls,
+                clock=SystemClock(),
+                rng=SystemRandom(),
+            )
 
         async def connected() -> int | None:
             if not patient:
@@ -252,7 +254,7 @@ def _with_host_defaults(
         tls = msgspec.structs.replace(tls, ca_file=host.ca_file, server_name=host.tls_server_name)
         schemes = {each.rpartition("://")[0].lower() for each in servers}
         is_verified = schemes <= ({"https", ""} if tls.enabled else {"https"})
-    is_own = is_verified or servers == (host.http_addr,)
+    is_own = is_verified or servers in ((host.http_addr,), (f"http://{host.http_addr}",))
     return servers, tls, token or (host.token() if is_own else "")
 
 

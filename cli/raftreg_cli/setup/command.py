@@ -57,7 +57,11 @@ def _host_options(command: Callable[..., None]) -> Callable[..., None]:
     @with_output
     @functools.wraps(command)
     def run(
-        node: str | None, bind: str | None, pairs: tuple[str, ...], directory: Path | None, **rest: Any
+        node: str | None,
+        bind: str | None,
+        pairs: tuple[str, ...],
+        directory: Path | None,
+        **rest: Any,
     ) -> None:
         chosen = parsed_pairs(pairs) | ({"bind": bind} if bind else {})
         name = node or chosen.get("node") or AgentSettings().node
@@ -160,7 +164,7 @@ def leave(force: bool, directory: Path | None, output: Output) -> None:
     aside, and definitions of services stay.
     """
     layout = Layout.of(directory)
-    if not layout.is_claimed:
+    if not layout.claimed:
         text = f"Nothing to do: no host was set up in {layout.config} by `raftreg init` or `join`."
         show(output, {"changed": False}, text)
         return

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import secrets
+import tempfile
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings, join_host_port
-from raftreg.config.authority import HTTPS_CA, OWN_HTTPS, read_pem
 from raftreg.config.interfaces import own_address
 from raftreg.config.processes import RAFT_PORT_DEFAULT
 from raftreg.core import levels
@@ -22,13 +24,13 @@ from raftreg.core.state import State
 from raftreg.errors import Conflict, Rejected
 from raftreg.model import SERVER_SERVICE
 from raftreg.schema.joining import InviteBody, Welcome, Word
-from raftreg.server.acl.invitations import new_invitation
-from raftreg.tls.authority import issuer_sha256
+from raftreg.server.acl.invitations import check_can_admit, new_invitation, new_word
 from raftreg.tls.own_certificates import OwnCertificates, new_authority
 from raftreg_cli.processes.founding import found_cluster, has_cluster, read_backup, restored_from
 from raftreg_cli.processes.recovery import check_cluster_is_lost
 from raftreg_cli.setup import systemd
 from raftreg_cli.setup.host import Host
+from raftreg_cli.setup.layout import Layout
 
 _DEFAULTS = ServerSettings()
 
@@ -38,8 +40,7 @@ def preview(host: Host, backup: Path | None) -> dict[str, str]:
     host.layout.check_free(host.role)
     if host.is_set_up:
         return {}
-    welcome = _welcome(host, read_backup(backup).state if backup else State(), {})
-    return host.preview(welcome, host.checked(welcome))
+    return host.preview(*_planned(host, read_backup(backup).state if backup else State(), {}))
 
 
 async def found(host: Host, backup: Path | None) -> Word | None:
@@ -65,16 +66,15 @@ async def found(host: Host, backup: Path | None) -> Word | None:
         return None
     saved = read_backup(backup) if backup else None
     state = saved.state if saved else State()
-    welcome = _welcome(host, state, new_authority() | (saved.authority if saved else {}))
-    settings, word = host.checked(welcome), None
-    assert isinstance(settings, ServerSettings)
+    welcome, settings = _planned(host, state, new_authority() | (saved.authority if saved else {}))
+    word = None
     if not is_founded:
+        if saved:
+            await _check_cluster_is_lost(host, welcome, state)
         secret = host.secret()
         host.claim(settings, secret)
         host.write_keys(welcome)
         OwnCertificates(settings, SystemClock()).issue()
-        if saved:
-            await check_cluster_is_lost(settings, state)
         word = _secure(state, settings, secret)
         found_cluster(settings, state, source=source)
     if layout.has_systemd:
@@ -84,20 +84,40 @@ async def found(host: Host, backup: Path | None) -> Word | None:
     return word
 
 
-def _welcome(host: Host, state: State, authority: dict[str, bytes]) -> Welcome:
-    """Describe the cluster to its first server. With `join` it never founds another one."""
-    chosen, catalog = host.chosen, state.catalog
+def _planned(
+    host: Host, state: State, authority: dict[str, bytes]
+) -> tuple[Welcome, ServerSettings]:
+    """Return the description of the cluster for its first server, and that server's settings.
+
+    These have `join`, so that the server never founds another cluster.
+
+    Raises:
+        RaftregError: The server could not start with them, or no host could join it.
+    """
+    catalog = state.catalog
     saved = [catalog.nodes[row.node].datacenter for row in catalog.instances(SERVER_SERVICE)]
-    address = chosen.get("advertise") or chosen.get("bind") or own_address((4, 6)) or "127.0.0.1"
-    port = chosen.get("raft_port")
-    return Welcome(
+    draft = Welcome(
         server=True,
         datacenter=next(filter(None, saved), _DEFAULTS.datacenter),
         domain=_DEFAULTS.dns.domain,
         https=(),
-        raft=(join_host_port(str(address), port if isinstance(port, int) else RAFT_PORT_DEFAULT),),
+        raft=(join_host_port(own_address((4, 6)) or "127.0.0.1", RAFT_PORT_DEFAULT),),
         files=authority,
     )
+    settings = host.checked(draft)
+    assert isinstance(settings, ServerSettings)
+    check_can_admit(settings, server=False)
+    return replace(draft, raft=(join_host_port(settings.address, settings.raft_port),)), settings
+
+
+async def _check_cluster_is_lost(host: Host, welcome: Welcome, state: State) -> None:
+    """Ask the servers of a backup. The keys for that are temporary: a refusal leaves no file."""
+    with tempfile.TemporaryDirectory() as directory:
+        trial = Host(Layout(Path(directory), Path(directory)), host.role, host.chosen)
+        trial.write_keys(welcome)
+        settings = trial.checked(welcome)
+        assert isinstance(settings, ServerSettings)
+        await check_cluster_is_lost(settings, state)
 
 
 def _secure(state: State, settings: ServerSettings, secret: str) -> Word:
@@ -117,11 +137,5 @@ def _secure(state: State, settings: ServerSettings, secret: str) -> Word:
         result = apply(state, command, state.time_ms).result
         if isinstance(result, Refused):
             raise Rejected(result.message)
-    ca, certificate = Path(settings.authority_dir, HTTPS_CA), Path(settings.data_dir, OWN_HTTPS)
-    return Word(
-        False,
-        (settings.public_https.removeprefix("https://"),),
-        settings.server_name,
-        issuer_sha256(read_pem(ca) or b"", read_pem(certificate) or b""),
-        invitation_secret,
-    )
+    address = settings.public_https.removeprefix("https://")
+    return new_word(settings, (address,), invitation_secret, server=False)

@@ -21,6 +21,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.tls import TlsOptions
 from raftreg.clock import new_id
 from raftreg.config import AgentSettings, ServerSettings, is_wildcard, join_host_port, token_in
+from raftreg.config.acl import AclTokens
 from raftreg.config.addresses import why_not_bound
 from raftreg.config.authority import AUTHORITY_FILES, HTTPS_CA
 from raftreg.config.processes import ProcessSettings
@@ -112,6 +113,11 @@ class Host:
                 settings = self.settings(draft)
             except ConfigurationError as error:
                 raise ConfigurationError(error.message.replace(str(draft), "the options")) from None
+        if settings.acl.tokens != AclTokens() and not self.read:
+            raise ConfigurationError(
+                f"--set acl.tokens: everybody may read {self.settings_file}. Put the token into a "
+                "file of its own, and name that, as in acl.dns_token_file=FILE"
+            )
         if config.is_loopback(settings.address) and "bind" not in self.chosen and not self.read:
             raise ConfigurationError(
                 "it is not clear at which address other hosts reach this one: name it with --bind"

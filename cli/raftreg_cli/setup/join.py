@@ -17,7 +17,7 @@ from raftreg.schema.joining import WORD_CHARS_MAX, Welcome, Word, parse_word
 from raftreg.tls.authority import with_sha256
 from raftreg_cli.processes import process
 from raftreg_cli.setup.host import Host
-from raftreg_cli.setup.invited import Inviter
+from raftreg_cli.setup.invited import Inviter, NotVerified
 from raftreg_cli.setup.layout import Layout, Role, explained_files
 
 TIMEOUT_S: Final = 20.0
@@ -35,7 +35,7 @@ def read_word(file: BinaryIO, place: str) -> Word:
 
 async def preview(host: Host, word: Word, timeout_s: float) -> dict[str, str]:
     """Return the files that `join` would write, by path. The invitation is not used up."""
-    host.layout.check_free(host.role)
+    _check_host(host, word)
     if host.is_set_up:
         return {}
     welcome = await _ask(Inviter(word, timeout_s), host, host.secret(), dry_run=True)
@@ -50,7 +50,7 @@ async def join(host: Host, word: Word, timeout_s: float) -> bool:
     Raises:
         RaftregError: The host was not admitted, or a file can't be written.
     """
-    host.layout.check_free(host.role)
+    _check_host(host, word)
     secret = host.secret()
     if host.is_set_up:
         await _join_again(host, word, secret)
@@ -63,11 +63,18 @@ async def join(host: Host, word: Word, timeout_s: float) -> bool:
     return True
 
 
+def _check_host(host: Host, word: Word) -> None:
+    """Check that the host has no files of others, and no settings or data of another cluster."""
+    layout = host.layout
+    layout.check_free(host.role)
+    is_member = host.is_set_up or (layout.data / "raft").exists()
+    if is_member and not with_sha256(read_pem(layout.config / HTTPS_CA) or b"", word.ca_sha256):
+        raise Conflict("this host belongs to another cluster: run `raftreg leave` first")
+
+
 async def _join_again(host: Host, word: Word, secret: str) -> None:
     """Get the tokens of a host back if the cluster has lost them, as by the restore of a backup."""
-    if not with_sha256(read_pem(host.layout.config / HTTPS_CA) or b"", word.ca_sha256):
-        raise Conflict("this host belongs to another cluster: run `raftreg leave` first")
-    with suppress(Unreachable, NoLeader):
+    with suppress(Unreachable, NoLeader, NotVerified):
         await Inviter(word, _AGAIN_S).ask(host.settings().node, secret, dry_run=False)
 
 

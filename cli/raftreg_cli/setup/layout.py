@@ -25,6 +25,8 @@ KEY_FILE: Final = "encrypt.key"
 LOOKUP_TOKEN: Final = "lookup-token"
 #: Modes of files: for everybody, for the process, and for the owner alone.
 PUBLIC, PROCESS, PRIVATE = 0o644, 0o640, 0o600
+#: Start of the name of a folder in the data directory with the files of a host that has left.
+LEFT: Final = "left-"
 _DATA: Final = Path("/var/lib/raftreg")
 _SYSTEMD_RUNS: Final = Path("/run/systemd/system")
 
@@ -39,6 +41,11 @@ class Role(enum.Enum):
     def settings_file(self) -> str:
         """Name of its settings file."""
         return f"{self.value}.toml"
+
+    @property
+    def claim(self) -> str:
+        """Start of its `client.toml`."""
+        return f"{MARK} Commands on this {self.value} read it"
 
     @property
     def token_file(self) -> str:
@@ -56,7 +63,7 @@ class Role(enum.Enum):
 class Layout:
     """The directories of a host.
 
-    `client.toml` is written first, and claims the names in `Role.files`. The settings are written
+    `client.toml` is written first, and claims the `files` of one role. The settings are written
     last: a host that has them is set up.
 
     Attributes:
@@ -91,14 +98,19 @@ class Layout:
         return self.config / client_file.NAME
 
     @property
-    def is_claimed(self) -> bool:
-        """True if `raftreg init` or `raftreg join` has begun to set up this host."""
-        return is_ours(self.client_file)
+    def claimed(self) -> Role | None:
+        """The role for which `raftreg init` or `raftreg join` has begun to set up this host."""
+        return next((role for role in Role if is_ours(self.client_file, role.claim)), None)
 
     def role(self) -> Role | None:
         """Return the role for which the host is set up; None if it is not, or only in part."""
-        found = (role for role in Role if (self.config / role.settings_file).exists())
-        return next(found, None) if self.is_claimed else None
+        role = self.claimed
+        return role if role and (self.config / role.settings_file).exists() else None
+
+    def present_data(self) -> list[Path]:
+        """Return the files and folders in the data directory that `raftreg leave` moves aside."""
+        paths = sorted(self.data.iterdir()) if self.data.exists() else []
+        return [path for path in paths if not path.name.startswith((LEFT, "lost+found"))]
 
     def check_free(self, role: Role) -> None:
         """Check that the host can be set up, or is already, without the loss of any file.
@@ -106,16 +118,23 @@ class Layout:
         Raises:
             Conflict: It has the other role, or files that somebody else has written.
         """
-        if self.role() not in (None, role):
+        if self.claimed not in (None, role):
             other = "an agent" if role is Role.SERVER else "a server"
             raise Conflict(f"this host is {other} already: run `raftreg leave` first")
+        if self.claimed:
+            return
         names = (client_file.NAME, *(each.settings_file for each in Role), *role.files)
         paths = [self.config / name for name in names] + [self.data / "raft", self.data / "node-id"]
-        foreign = [] if self.is_claimed else [str(path) for path in paths if os.path.lexists(path)]
-        if foreign:
+        if foreign := [str(path) for path in paths if os.path.lexists(path)]:
             raise Conflict(
                 f"this host was set up by hand, and nothing was changed. To set it up anew, stop "
                 f"its raftreg and move away: {', '.join(foreign)}"
+            )
+        # Any program may have a folder of this name.
+        if self.data.parent == self.config and (present := self.present_data()):
+            raise Conflict(
+                f"{self.data} has other files, such as {present[0].name}, and nothing was changed: "
+                "move them away, or name another --dir"
             )
 
     @contextmanager
@@ -156,10 +175,10 @@ class Layout:
             os.fchmod(file.fileno(), PRIVATE if mode == PROCESS and not self.has_systemd else mode)
 
 
-def is_ours(path: Path) -> bool:
-    """Return whether a file begins with `MARK`, also after an editor has saved it."""
+def is_ours(path: Path, mark: str = MARK) -> bool:
+    """Return whether a file begins with a mark, also after an editor has saved it."""
     try:
-        return file_text(path.read_bytes()).lstrip().startswith(MARK)
+        return file_text(path.read_bytes()).lstrip().startswith(mark)
     except (OSError, ValueError):
         return False
 

@@ -23,9 +23,8 @@ from raftreg_cli.output import counted
 from raftreg_cli.processes.process import STOP_S
 from raftreg_cli.setup import systemd
 from raftreg_cli.setup.host import Host
-from raftreg_cli.setup.layout import PRIVATE, Layout, Role
+from raftreg_cli.setup.layout import LEFT, PRIVATE, Layout, Role
 
-_LEFT: Final = "left-"
 _POLL_S: Final = 0.1
 _LOCAL_S: Final = 2.0
 
@@ -55,7 +54,9 @@ class Left(NamedTuple):
             else f"No server was told. If the cluster lists this host, run {first}"
             f"`raftreg forget {node}` on a server."
         )
-        return f"{told}\nIts data and settings are in {self.data}; delete them when you like.{holds}"
+        return (
+            f"{told}\nIts data and settings are in {self.data}; delete them when you like.{holds}"
+        )
 
 
 async def leave(layout: Layout, *, force: bool) -> Left:
@@ -77,7 +78,8 @@ async def leave(layout: Layout, *, force: bool) -> Left:
                 error.message += "; run this command again later, or leave anyway with --force"
                 raise
         await _stop(host, settings)
-    return Left(node, _move_aside(layout), role is Role.SERVER, bool(node) and not force)
+    is_server = layout.claimed is Role.SERVER
+    return Left(node, _move_aside(layout), is_server, bool(node) and not force)
 
 
 async def _leave_cluster(host: Host, settings: ProcessSettings) -> None:
@@ -94,6 +96,17 @@ async def _leave_cluster(host: Host, settings: ProcessSettings) -> None:
         except Forbidden as error:
             if not error.message.startswith("ACL not found"):  # revoked already
                 raise
+            if isinstance(settings, ServerSettings):
+                await _check_is_no_peer(settings, client)
+
+
+async def _check_is_no_peer(settings: ServerSettings, client: RegistryClient) -> None:
+    """Check that a server whose token is gone has left Raft. Raises `Conflict`."""
+    if join_host_port(settings.address, settings.raft_port) in await client.status.peers():
+        raise Conflict(
+            "the token of this server was revoked, but Raft still counts it: run `raftreg operator "
+            f"raft remove {settings.node}` on another server"
+        )
 
 
 async def _other_servers(host: Host, settings: ProcessSettings) -> list[str]:
@@ -104,13 +117,18 @@ async def _other_servers(host: Host, settings: ProcessSettings) -> list[str]:
             async with asyncio.timeout(_LOCAL_S):
                 entries = await client.health.service(SERVER_SERVICE, read=stale)
             found = [entry.service.meta.get(HTTPS_META, "") for entry in entries]
-    for address in () if found else settings.join:
+    answered = bool(found)
+    for address in () if answered else settings.join:
         name, port = split_host_port(address.rpartition("//")[2], settings.https_port)
         port = settings.https_port if host.is_server else port
         found.append(f"https://{join_host_port(name, port)}")
     others = [url for url in found if url and url != settings.public_https]
     if not others:
-        raise Conflict("this host knows no other server, and a cluster ends with its last one")
+        raise Conflict(
+            "this host knows no other server, and a cluster ends with its last one"
+            if answered
+            else "the process of this host does not answer, and only it knows the servers: start it"
+        )
     return others
 
 
@@ -160,19 +178,16 @@ def _move_aside(layout: Layout) -> Path:
     """Move data and settings into a new folder of the data directory, and delete the secrets."""
     make_directory_durably(layout.data)
     today = datetime.datetime.fromtimestamp(SystemClock().wall(), datetime.UTC)
-    aside = Path(tempfile.mkdtemp(prefix=f"{_LEFT}{today:%Y-%m-%d}-", dir=layout.data))
-    for path in layout.data.iterdir():
-        if not path.name.startswith((_LEFT, "lost+found")):
-            path.rename(aside / path.name)
+    aside = Path(tempfile.mkdtemp(prefix=f"{LEFT}{today:%Y-%m-%d}-", dir=layout.data))
+    for path in layout.present_data():
+        path.rename(aside / path.name)
     sync_directory(aside)
     sync_directory(layout.data)
     # The settings go first: what is left then counts as a setup that has not finished.
-    for role in (role for role in Role if (layout.config / role.token_file).exists()):
-        for path in (layout.config / name for name in role.files if name != role.token_file):
-            if path.exists() and path.suffix in {".toml", ".pem"}:
-                layout.write(aside / path.name, path.read_bytes(), PRIVATE)
-            path.unlink(missing_ok=True)
-        (layout.config / role.token_file).unlink()
+    for path in (layout.config / name for name in (layout.claimed.files if layout.claimed else ())):
+        if path.exists() and path.suffix in {".toml", ".pem"}:
+            layout.write(aside / path.name, path.read_bytes(), PRIVATE)
+        path.unlink(missing_ok=True)
     layout.client_file.unlink()
     sync_directory(layout.config)
     return aside

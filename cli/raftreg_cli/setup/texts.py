@@ -18,6 +18,8 @@ from raftreg_cli.setup.layout import KEY_FILE, LOOKUP_TOKEN, MARK, Layout, Role
 #: Values by the names of their settings, those in tables with a dot.
 Values = dict[str, object]
 SERVICES: Final = "services"
+#: Tables whose keys the user chooses.
+_MAPS: Final = ("node_meta.", "dns.service_ttl.")
 _DOMAIN_DEFAULT: Final = ProcessSettings().dns.domain
 
 
@@ -71,7 +73,7 @@ def settings_text(values: Values, sample: Path) -> str:
 
 def client_text(layout: Layout, role: Role, settings: ProcessSettings) -> str:
     """Return `client.toml`."""
-    header = f"{MARK} Commands read it; their options and variables go first.\n"
+    header = f"{role.claim}; their options and variables go first.\n"
     return header + _lines(
         {
             "http_addr": settings.local_http,
@@ -91,7 +93,7 @@ def parsed_pairs(pairs: Sequence[str]) -> Values:
     values: Values = {}
     for pair in pairs:
         name, equals, text = pair.partition("=")
-        name = name.strip().replace("-", "_").lower()
+        name = _normalized(name.strip())
         if not (name and equals):
             raise ConfigurationError(f"--set {name}: write NAME=VALUE, as in http_port=18500")
         if name == "data_dir":
@@ -105,12 +107,23 @@ def parsed_pairs(pairs: Sequence[str]) -> Values:
     return values
 
 
+def _normalized(name: str) -> str:
+    """Write the name of a setting as files do. The key in one of `_MAPS` stays as it is."""
+    plain = name.replace("-", "_").lower()
+    table = _map_of(plain)
+    return table + name[len(table) :] if table else plain
+
+
+def _map_of(name: str) -> str:
+    return next(filter(name.startswith, _MAPS), "")
+
+
 def _lines(values: Values) -> str:
     return "".join(f"{_key(name)} = {_value(value)}\n" for name, value in values.items())
 
 
 def _key(name: str) -> str:
-    parts = name.split(".", 1)
+    parts = name.split(".", _map_of(name).count(".") or -1)
     return ".".join(
         part if part.isascii() and part.isidentifier() else _value(part) for part in parts
     )

@@ -65,13 +65,8 @@ class Invitations(AclEndpoints):
         settings = self._context.settings
         check_can_admit(settings, server=body.server)
         secret = bytes.fromhex(self._context.new_id().replace("-", ""))
-        word = Word(
-            body.server,
-            body.addresses or https_addresses(self._context),
-            settings.server_name,
-            issuer_sha256(ca_of(settings), read_pem(Path(settings.tls.cert_file)) or b""),
-            secret,
-        )
+        addresses = body.addresses or https_addresses(self._context)
+        word = new_word(settings, addresses, secret, server=body.server)
         row = new_invitation(body, secret, self._now_ms())
         await self._context.writes.propose(InvitationCreate(invitation=row))
         return Reply(msgspec.json.encode(invitation_json(row, row.created_ms, word.text())))
@@ -122,6 +117,14 @@ def new_invitation(body: InviteBody, secret: bytes, now_ms: int) -> Invitation:
         created_ms=now_ms,
         expires_ms=now_ms + math.ceil(ttl_s * 1000) if ttl_s else 0,
     )
+
+
+def new_word(
+    settings: ServerSettings, addresses: tuple[str, ...], secret: bytes, *, server: bool
+) -> Word:
+    """Return an invitation as a host gets it. See `issuer_sha256` for the error."""
+    ca_sha256 = issuer_sha256(ca_of(settings), read_pem(Path(settings.tls.cert_file)) or b"")
+    return Word(server, addresses, settings.server_name, ca_sha256, secret)
 
 
 def invitation_json(row: Invitation, now_ms: int, word: str = "") -> InvitationJson:

@@ -22,7 +22,7 @@ from raftreg.core.changes import fold
 from raftreg.core.results import quoted
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict, RaftregError
-from raftreg.http.access import PUBLIC, Need
+from raftreg.http.access import PUBLIC, Need, authorization_of
 from raftreg.http.operation import DATACENTER, PLAIN, operation
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
@@ -124,8 +124,8 @@ class Joining(AclEndpoints):
         ):
             raise TooManyRefusals(f"too many refused invitations from {client}: wait a minute")
         await self._context.reads.ready(DEFAULT_READ)
-        if (token := self._token(body)) is not None:
-            is_server = MANAGEMENT_ID in token.grants.policies
+        if self._token(body):
+            is_server = self._is_server(body.node)
         else:
             try:
                 is_server = await self._admit(body, client)
@@ -139,6 +139,11 @@ class Joining(AclEndpoints):
         token = self.table.token_with(hash_secret(body.token))
         is_own = token is not None and token.accessor == accessors_of(body.node)[0]
         return token if is_own else None
+
+    def _is_server(self, node: str) -> bool:
+        """Return whether a host has the token of a server."""
+        token = self.table.tokens.get(accessors_of(node)[0])
+        return token is not None and MANAGEMENT_ID in token.grants.policies
 
     def _invitation(self, body: JoinBody) -> Invitation | None:
         return invitation_with(self._context.machine.state, hash_secret(body.secret))
@@ -156,9 +161,7 @@ class Joining(AclEndpoints):
         if refused := admit_refusal(context.machine.state, command):
             raise RefusedByRules(refused)
         servers = {fold(server.name) for server in context.replica.status().servers}
-        former = self.table.tokens.get(command.token.accessor)
-        was_server = former is not None and MANAGEMENT_ID in former.grants.policies
-        if not invitation.server and (was_server or fold(body.node) in servers):
+        if not invitation.server and (self._is_server(body.node) or fold(body.node) in servers):
             raise Conflict(f"{quoted(body.node)} is a server's name: choose another with --node")
         check_can_admit(context.settings, server=invitation.server)
         if not body.dry_run:
@@ -188,6 +191,7 @@ class Joining(AclEndpoints):
         "Deletes the tokens that a host got when it joined; false if it has none",
         tag="acl",
         needs=Need(Resource.NODE, Level.WRITE, "node"),
+        about="Those of a server also need `acl:write`.",
         query=(DATACENTER,),
         answer=bool,
         also=OFF,
@@ -196,6 +200,9 @@ class Joining(AclEndpoints):
     async def revoke(self, request: web.Request) -> Reply:
         """Delete the tokens of a host, which frees its name."""
         await self._read(request)
-        command = AclTokenDelete(accessors=accessors_of(request.match_info["node"]))
+        node = request.match_info["node"]
+        if self._is_server(node):
+            authorization_of(request).require(Resource.ACL, "", Level.WRITE)
+        command = AclTokenDelete(accessors=accessors_of(node))
         outcome = await self._context.writes.run(request, command)
         return Reply(TRUE if outcome.result else FALSE)

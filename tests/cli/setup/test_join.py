@@ -313,3 +313,23 @@ async def test_a_local_default_token_does_not_count_over_https(tmp_path, fast_pa
             for url, status in [(cluster.api.url, 404), (server.settings.public_https, 403)] * 2:
                 async with http.get(f"{url}/v1/kv/a", ssl=tls) as response:
                     assert response.status == status
+
+
+async def test_the_right_to_write_all_hosts_does_not_revoke_the_token_of_a_server(cluster):
+    api, server = cluster.api, cluster.host("s2", Role.SERVER)
+    await join.join(server, await cluster.invite(Server=True), LIMIT_S)
+    await join.join(cluster.host(), await cluster.invite(), LIMIT_S)
+    policy = {"Name": "hosts", "Rules": 'node_prefix "" { policy = "write" }'}
+    await api.json("PUT", "/v1/acl/policy", json=policy, **by(MANAGEMENT))
+    body = {"Policies": [{"Name": "hosts"}]}
+    token = (await api.json("PUT", "/v1/acl/token", json=body, **by(MANAGEMENT)))["SecretID"]
+    for node, secret, status in (("h1", token, 200), ("s2", token, 403), ("s2", MANAGEMENT, 200)):
+        assert (await api.ask("DELETE", f"/v1/acl/hosts/{node}", **by(secret)))[0] == status
+
+
+async def test_a_second_run_passes_when_another_cluster_has_the_old_address(cluster, tmp_path):
+    word, host = await cluster.invite(), cluster.host()
+    await join.join(host, word, LIMIT_S)
+    async with started(tmp_path, **issued(tmp_path / "other")) as other:
+        moved = msgspec.structs.replace(word, addresses=(await other.invite()).addresses)
+        assert not await join.join(host, moved, LIMIT_S)
