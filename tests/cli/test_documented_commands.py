@@ -15,7 +15,7 @@ from raftreg_cli.main import cli
 ROOT = Path(__file__).parents[2]
 #: Start of a command: in an indented block, after `|` or `&&`, in a unit file, or as inline code.
 _START = re.compile(
-    r"(?:^(?: {4,}(?:\$ )?|\$ )(?:\w+=\S+ )*|[|&] |^ExecStart=/opt/raftreg/bin/)"
+    r"(?:^(?: {4,}(?:\$ )?|\$ )(?:\w+=\S+ )*|[|&] |^ExecStart=/usr/local/bin/)"
     r"raftreg (?P<line>[a-z][^`\n]*)"
     r"|`raftreg (?P<inline>[a-z][^`…]*)`",
     re.MULTILINE,

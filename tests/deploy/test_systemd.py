@@ -51,7 +51,7 @@ def systemd_root(root: Path) -> Path:
     """A directory that looks like the root of a host with raftreg installed."""
     find("systemd-analyze")  # its package also has the units that ours refer to
     shutil.copytree(HOST_UNITS, root / "usr/lib/systemd/system", symlinks=True)
-    for program in ("opt/raftreg/bin/raftreg", "bin/kill"):
+    for program in ("usr/local/bin/raftreg", "bin/kill"):
         (root / program).parent.mkdir(parents=True, exist_ok=True)
         (root / program).write_text("#!/bin/sh\n")
         (root / program).chmod(0o755)
@@ -89,7 +89,7 @@ def test_the_unit_keeps_its_contract(unit: Path) -> None:
     command = f"{kind} --service %i" if template else kind
     assert service["Type"] == ["notify"]
     assert service["ExecStart"] == [
-        f"/opt/raftreg/bin/raftreg {command} --config /etc/raftreg/{kind}.toml"
+        f"/usr/local/bin/raftreg {command} --config /etc/raftreg/{kind}.toml"
     ]
     assert service["ExecReload"] == ["/bin/kill -HUP $MAINPID"]
     assert service["User"] == ["raftreg"]

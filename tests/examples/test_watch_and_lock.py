@@ -109,7 +109,7 @@ def test_the_units_start_commands_that_exist(unit: Path) -> None:
     text = unit.read_text()
     (start,) = [line for line in text.splitlines() if line.startswith("ExecStart=")]
     program, command, *arguments = shlex.split(start.removeprefix("ExecStart="))
-    assert program == "/opt/raftreg/bin/raftreg"
+    assert program == "/usr/local/bin/raftreg"
     if "--" in arguments:
         arguments = arguments[: arguments.index("--")]
     done = subprocess.run(
@@ -125,7 +125,7 @@ def test_systemd_accepts_the_units(tmp_path: Path) -> None:
     analyze = find("systemd-analyze")
     root = tmp_path / "root"
     shutil.copytree("/usr/lib/systemd/system", root / "usr/lib/systemd/system", symlinks=True)
-    for name in ("opt/raftreg/bin/raftreg", "bin/kill"):
+    for name in ("usr/local/bin/raftreg", "bin/kill"):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text("#!/bin/sh\n")
         (root / name).chmod(0o755)
