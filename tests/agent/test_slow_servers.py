@@ -49,7 +49,7 @@ async def searches(hosts, *, is_linked, seconds):
     listed = (ListedServer("s1", "10.0.0.1:8500"),)
     catalog = SimpleNamespace(nodes=range(hosts))
     view = SimpleNamespace(
-        address=url, servers=listed, servers_from=url, catalog=catalog, in_contact=True
+        epoch="", address=url, servers=listed, servers_from=url, catalog=catalog, in_contact=True
     )
 
     class Finder(ServerFinder):
