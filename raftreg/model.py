@@ -11,6 +11,7 @@ collection would read all of them, and hold the event loop meanwhile.
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -291,3 +292,30 @@ class NodeCoordinate(msgspec.Struct, frozen=True, kw_only=True):
     node: str
     coordinate: Coordinate
     segment: str = ""
+
+
+class Lineage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Origin of a cluster (ADR 0031). The state stores it, and consensus compares it with peers.
+
+    Attributes:
+        id: Random id of the recovery that has founded it; without one, its registry's identity.
+        recovered_ms: Wall time of that recovery; 0 if there was none.
+        replaces: Ids of the former clusters and of their members, the newest first.
+        addresses: Raft addresses of these members, the newest first.
+    """
+
+    id: str = ""
+    recovered_ms: int = 0
+    replaces: tuple[str, ...] = ()
+    addresses: tuple[str, ...] = ()
+
+    def marks(self, members: Iterable[str]) -> tuple[str, ...]:
+        """Return the ids of which any one in a `replaces` means this cluster.
+
+        A cluster that was never recovered has no id that lasts: a restore through the log changes
+        the identity of its registry, and all of its members can be replaced.
+
+        Args:
+            members: Ids of its servers.
+        """
+        return (self.id,) if self.recovered_ms else tuple(filter(None, (self.id, *members)))

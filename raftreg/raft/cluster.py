@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 import structlog
 
-from raftreg.core.lineage import Lineage
 from raftreg.errors import ConfigurationError, Excluded, NoLeader
+from raftreg.model import Lineage
 from raftreg.raft.bootstrap import Begin, Candidate, Pin, Wait, next_step
 from raftreg.raft.copies import REMEDY, Copies
 from raftreg.raft.membership import (

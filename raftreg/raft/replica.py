@@ -14,8 +14,8 @@ import msgspec
 import structlog
 
 from raftreg.clock import Clock, new_id, pause
-from raftreg.core.lineage import Lineage
 from raftreg.errors import InvalidRequest, NoLeader, NotProposed, RaftregError, UnknownOutcome
+from raftreg.model import Lineage
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
 from raftreg.raft.cluster import Cluster, PinFile
 from raftreg.raft.compaction import STATE_SHARE

@@ -17,35 +17,42 @@ import msgspec
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.core.commands import KVOp, KVVerb, encode
-from raftreg.core.lineage import Lineage, lineage_of
+from raftreg.core.lineage import lineage_of
+from raftreg.model import Lineage
 from raftreg.raft.replica import Replica, open_replica
 from raftreg.raft.storage import disk
 from raftreg.server.archive import Meta, write_archive
 from raftreg.server.machine import RegistryMachine
 from raftreg_cli.processes.replica_settings import replica_settings
+from tests.e2e.addresses import AddressBlock
 from tests.raft.replica_rig import STEP_S
 from tests.raft.transport_rig import FAST
-from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
 
 class Servers:
-    """Replicas by name, each with its own directory and port."""
+    """Replicas by name, each with its own directory and address.
 
-    def __init__(self, folder: Path) -> None:
+    No other test may get the address of a stopped server, since a recovery dials it.
+    """
+
+    def __init__(self, folder: Path, network: str) -> None:
+        self._hosts = (f"{network}.{number}" for number in range(1, 255))
         self.folder = folder
         self.settings: dict[str, ServerSettings] = {}
         self.replicas: dict[str, Replica] = {}
         self.machines: dict[str, RegistryMachine] = {}
 
-    def place(self, *names: str) -> None:
+    def place(self, *names: str, encrypt_key_file: str = "") -> None:
         """Give servers their settings. Their `join` names only these servers."""
-        ports = {name: free_port() for name in names}
-        join = tuple(f"127.0.0.1:{port}" for port in ports.values())
-        for name, port in ports.items():
-            data_dir = str(self.folder / name)
+        hosts = {name: next(self._hosts) for name in names}
+        for name, host in hosts.items():
             self.settings[name] = ServerSettings(
-                node=name, data_dir=data_dir, raft_port=port, join=join
+                node=name,
+                data_dir=str(self.folder / name),
+                bind=host,
+                join=tuple(hosts.values()),
+                encrypt_key_file=encrypt_key_file,
             )
 
     async def start(self, *names: str, expect: int | None = None) -> None:
@@ -108,12 +115,13 @@ def _lineage(machine: RegistryMachine) -> Lineage:
 @contextlib.asynccontextmanager
 async def servers_in(folder: Path, *names: str) -> AsyncIterator[Servers]:
     """Provide servers that have not started, and stop them at the end."""
-    servers = Servers(folder)
-    servers.place(*names)
-    try:
-        yield servers
-    finally:
-        await servers.kill(*servers.replicas)
+    with contextlib.closing(AddressBlock()) as block:
+        servers = Servers(folder, block.network())
+        servers.place(*names)
+        try:
+            yield servers
+        finally:
+            await servers.kill(*servers.replicas)
 
 
 def files_of(folder: Path) -> dict[Path, bytes]:

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.core.lineage import Lineage
 from raftreg.errors import ConfigurationError
+from raftreg.model import Lineage
 from raftreg.raft.network.connection import Connection
 from raftreg.raft.network.handshake import MAC_BYTES, PROTOCOL_VERSION, AuthenticationFailed, Side
 from raftreg.raft.network.peer_errors import Refused
