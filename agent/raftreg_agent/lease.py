@@ -24,7 +24,7 @@ import structlog
 from raftreg.client import REQUEST_ID_HEADER
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer, transient
-from raftreg.clock import Clock
+from raftreg.clock import Clock, new_id
 from raftreg.core.lease import RESTART_DIGEST
 from raftreg.core.twins import Twins
 from raftreg.errors import RaftregError
@@ -134,6 +134,7 @@ class LeaseKeeper:
         self._pace = RenewalPace(renew_s, ATTEMPT_SHARE * ttl_s, rng)
         self._resumes = False
         self._sending = asyncio.Lock()
+        self._process = new_id()[:8]
         self._renew_s = renew_s
         self._ttl_s = ttl_s
         self.chaos: HostChaos | None = None
@@ -272,8 +273,8 @@ class LeaseKeeper:
     async def extend(self, ttl_s: float) -> None:
         """Renew for the last time before a planned restart. A failure is only logged.
 
-        An ordinary renewal would end the extension. So this waits for one in flight, and no further
-        one is sent.
+        This waits for an ordinary renewal in flight, and no further one is sent: if a server of
+        version 0.2 takes part, the leader can't tell it from a renewal of the next process.
         """
         ttl_s = max(ttl_s, self._ttl_s)
         claim = {"digest": RESTART_DIGEST, "ttl_s": ttl_s, "revives": False}
@@ -282,12 +283,14 @@ class LeaseKeeper:
             async with asyncio.timeout(EXTEND_DEADLINE_S):
                 await self._sending.acquire()
                 try:
-                    await self._request(claim, EXTEND_DEADLINE_S)
+                    answer = await self._request(claim, EXTEND_DEADLINE_S)
                 except RaftregError as error:
                     reason = error.message
                 else:
-                    log.info("lease_extended", lease_s=ttl_s)
-                    return
+                    if answer.nodes[self._host.node.name] != "unknown":
+                        log.info("lease_extended", lease_s=ttl_s)
+                        return
+                    reason = "this host is not registered"
         log.warning(
             "lease_not_extended",
             reason=reason,
@@ -315,7 +318,7 @@ class LeaseKeeper:
         response = await self._client.request(
             "PUT",
             RENEW_PATH,
-            json={"nodes": [{**own, **claim}], "sessions": []},
+            json={"nodes": [{**own, "process": self._process, **claim}], "sessions": []},
             headers=_NO_REQUEST_ID,
             deadline_s=deadline_s,
             # A fleet that left slow servers after `attempt_timeout_s` would keep all of them slow.

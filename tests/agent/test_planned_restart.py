@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftreg import config
-from raftreg.clock import ManualClock
+from raftreg.clock import ManualClock, new_id
 from raftreg.config import AgentSettings
 from raftreg.core.lease import restart_lease_s
 from raftreg.model import SERF_HEALTH, Status
@@ -22,7 +22,7 @@ from raftreg_agent.registration.store import RESTART_NAME
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
 from tests.agent.test_saved_statuses import TTL, started
-from tests.support.waiting import eventually
+from tests.support.waiting import LIMIT_S, eventually
 
 
 @pytest.mark.parametrize(
@@ -89,6 +89,27 @@ async def test_another_host_waits_for_the_name_while_the_extended_lease_lasts() 
             assert admission.refusal is None
             await found.local.client.catalog.deregister("n1")
             await eventually(lambda: second.local.lease.renewals_total)
+
+
+async def test_only_the_next_process_ends_the_extension() -> None:
+    async with registry() as found:
+        catalog = found.machine.state.catalog
+        async with running(agent_of(found, node_id=(node_id := new_id()))) as first:
+            await eventually(lambda: first.local.lease.renewals_total)
+            await first.local.prepare_restart()
+            await first.local.lease._request({}, LIMIT_S)  # as if a server had delayed it
+            assert restart_lease_s(catalog.check("n1", SERF_HEALTH))
+        async with running(agent_of(found, node_id=node_id)):
+            await eventually(lambda: not restart_lease_s(catalog.check("n1", SERF_HEALTH)))
+
+
+async def test_a_host_that_is_not_registered_reports_no_extension() -> None:
+    async with registry() as found, running(agent_of(found)) as holder:
+        await eventually(lambda: holder.local.lease.renewals_total)
+        async with running(agent_of(found, bind="127.0.0.2")) as other:
+            with capture_logs() as logs:
+                await other.local.prepare_restart()
+    assert [row["event"] for row in logs if "extended" in row["event"]] == ["lease_not_extended"]
 
 
 async def test_a_restart_without_a_server_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:

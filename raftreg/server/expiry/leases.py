@@ -12,7 +12,7 @@ Guarantees, and why they hold:
 * While many hosts are silent, their leases end late (`raftreg.core.hold`). The TTL of a session is
   not prolonged: its holder gives up the lock after that time anyway.
 * The longer lease of a planned restart holds under every leader. It is confirmed only once the
-  output of the node's `serfHealth` records it. The next ordinary renewal removes that record.
+  output of the node's `serfHealth` records it. The next process's renewal removes that record.
   Meanwhile the node's sessions last as much longer, since their holders may be unable to renew.
 """
 
@@ -112,6 +112,8 @@ class Leases:
         self._dead = LeaseTable()
         #: Nodes in a planned restart, with the term that the state records.
         self._restarts_s: dict[str, int] = {}
+        #: The last process of each node that has asked for a planned restart.
+        self._ended: dict[str, str] = {}
         #: Nodes whose renewal changes their `serfHealth`, since it is critical or since a restart
         #: begins or ends: in the order of their turn with the new output, and those in flight.
         self._returning: dict[str, str] = {}
@@ -165,6 +167,7 @@ class Leases:
         sessions: dict[str, float] = {}
         dead: dict[str, float] = {}
         self._restarts_s.clear()
+        self._ended.clear()
         if self._term is not None:
             state = self._machine.state
             for name, node in state.catalog.nodes.items():
@@ -218,6 +221,7 @@ class Leases:
         status = _liveness(state, name)
         if status is None or status is Status.CRITICAL:
             self._nodes.forget(name)
+            self._ended.pop(name, None)
         elif name not in self._nodes:
             self._nodes.renew(name, self._node_ttls_s.get(name, self._node_ttl_s), now)
             self.timer.wake()
@@ -297,13 +301,26 @@ class Leases:
             if name in leases and _is_owner(rows.get(name), node):
                 if not NODE_TTL_MIN_S <= ttl_s <= NODE_TTL_MAX_S:
                     ttl_s = NODE_TTL_MAX_S if ttl_s > NODE_TTL_MAX_S else NODE_TTL_MIN_S
-                if node.digest != RESTART_DIGEST:
+                if node.digest == RESTART_DIGEST:
+                    self._ended[name] = node.process
+                elif name in self._ended and self._is_late(node):
+                    continue
+                else:
                     ttls_s[name] = ttl_s
                 leases.renew(name, ttl_s, now)
-        for session_id in renewal.sessions:
+        self._extend_sessions(renewal.sessions, now)
+
+    def _extend_sessions(self, session_ids: tuple[str, ...], now: float) -> None:
+        state = self._machine.state
+        for session_id in session_ids:
             session = state.sessions.get(session_id)
             if session is not None and session.ttl_s > 0:
                 self._sessions.renew(session_id, self._session_term_s(session), now)
+
+    def _is_late(self, node: NodeRenewal) -> bool:
+        """Return whether a renewal was overtaken by the extension that its process sent later."""
+        has_ended = bool(node.process) and self._ended.get(node.name) == node.process
+        return has_ended and node.digest != RESTART_DIGEST
 
     def _undecided(self, renewal: Renewal) -> Renewal:
         """Return the renewals that must wait: for a pending expiry, or for a new `serfHealth`."""
@@ -323,7 +340,7 @@ class Leases:
     def _changes_liveness(self, node: NodeRenewal) -> bool:
         """Return whether a renewal revives its node, or begins or ends a planned restart."""
         name = node.name
-        if not _is_owner(self._machine.state.catalog.nodes.get(name), node):
+        if not _is_owner(self._machine.state.catalog.nodes.get(name), node) or self._is_late(node):
             return False
         if name not in self._nodes:
             return name in self._dead and node.revives

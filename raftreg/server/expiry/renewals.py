@@ -47,6 +47,7 @@ class NodeRenewal(msgspec.Struct, frozen=True):
         chaos: What the host agrees to; None: to no chaos experiments.
         address: Address of the host; "" from an earlier version.
         revives: False leaves a critical node as it is: the agent has changes to send first.
+        process: Random id of the agent's process; "" from, or through, an earlier version.
     """
 
     name: str
@@ -56,6 +57,7 @@ class NodeRenewal(msgspec.Struct, frozen=True):
     chaos: HostReport | None = None
     address: Annotated[str, msgspec.Meta(max_length=ADDRESS_CHARS_MAX)] = ""
     revives: bool = True
+    process: Annotated[str, msgspec.Meta(max_length=64)] = ""
 
 
 class Renewal(msgspec.Struct, frozen=True):

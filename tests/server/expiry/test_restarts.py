@@ -71,6 +71,19 @@ async def test_the_extension_ends_when_the_host_is_back(timed: Running, new_lead
     assert not is_alive(timed, "web")
 
 
+async def test_a_late_renewal_of_the_former_process_changes_nothing(timed: Running) -> None:
+    """A slow server may pass it on after another server has passed on the extension."""
+    await host(timed, "web")
+    await renew(timed, "web", **RESTART, process="former")
+    await renew(timed, "web", process="former")
+    await let_pass(timed, 20)
+    assert is_alive(timed, "web")
+    assert recorded_s(timed, "web") == 30
+    await renew(timed, "web", process="new")
+    await let_pass(timed, 4)
+    assert not is_alive(timed, "web")
+
+
 async def test_a_session_outlasts_its_ttl_until_a_term_after_the_restart(timed: Running) -> None:
     await host(timed, "web")
     body = {"Node": "web", "TTL": "10s", "NodeChecks": []}
