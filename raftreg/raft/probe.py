@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
@@ -18,37 +18,50 @@ from raftreg.raft.network.wire import Kind, decode_map
 _LIMITS: Final = TransportLimits()
 
 
-async def working_cluster(
+class Found(NamedTuple):
+    """Result of `find_servers`.
+
+    Attributes:
+        majority: Names of the running members of a cluster of which a majority runs; else none.
+        refusing: Addresses whose server closes the connection without a hello, as with another key.
+    """
+
+    majority: list[str]
+    refusing: list[Address]
+
+
+async def find_servers(
     security: Security, addresses: Iterable[Address], *, counting: str = ""
-) -> list[str]:
-    """Return the names of the running members of a cluster of which a majority runs; else none.
+) -> Found:
+    """Look for a working cluster.
 
     Args:
-        security: Authentication of the servers. Those with another key are not found.
+        security: Authentication of the servers.
         addresses: Where to ask. The members that these servers name are asked, too.
         counting: Id of a server that counts as running.
     """
     asked = set(addresses)
     hellos = await _hellos(security, asked)
-    named = {address for hello in hellos for address in members_of(hello).values()}
-    hellos += await _hellos(security, named - asked)
-    names = {str(hello.get("id")): str(hello.get("name")) for hello in hellos}
-    for members in map(members_of, hellos):
+    named = {address for hello in hellos.values() for address in members_of(hello).values()}
+    hellos |= await _hellos(security, named - asked)
+    refusing = sorted(address for address, hello in hellos.items() if not hello)
+    names = {str(hello.get("id")): str(hello.get("name")) for hello in hellos.values() if hello}
+    for members in map(members_of, hellos.values()):
         if 2 * len(members.keys() & {*names, counting}) > len(members):
-            return sorted(names[member] for member in members if member in names)
-    return []
+            return Found(sorted(names[member] for member in members if member in names), refusing)
+    return Found([], refusing)
 
 
-async def _hellos(security: Security, addresses: set[Address]) -> list[dict[str, Any]]:
+async def _hellos(security: Security, addresses: set[Address]) -> dict[Address, dict[str, Any]]:
     found = await asyncio.gather(*(_Question().ask(security, address) for address in addresses))
-    return [hello for hello in found if hello is not None]
+    return {at: hello for at, hello in zip(addresses, found, strict=True) if hello is not None}
 
 
 class _Question:
     """Owns one connection until the listener has sent its hello; implements `ConnectionOwner`."""
 
     async def ask(self, security: Security, address: Address) -> dict[str, Any] | None:
-        """Return the hello of the server at an address; None if none comes in time."""
+        """Return the hello of the server at an address; {} if it refuses, None if it is silent."""
         loop = asyncio.get_running_loop()
         connection = Connection(
             side=Side.DIALLER,
@@ -65,6 +78,7 @@ class _Question:
                         lambda: connection, address.host, address.port, ssl=context
                     )
                     await asyncio.wait((connection.closed,))
+                    return connection.hello or {}
         finally:
             connection.abort(Disconnected("no hello in time"))
         return connection.hello

@@ -18,7 +18,9 @@ from click.testing import CliRunner, Result
 
 from raftreg.config import ServerSettings
 from raftreg.core import levels
+from raftreg.core.access.invitations import Invitation
 from raftreg.core.commands import KVOp, KVVerb, encode
+from raftreg.core.kv import ALL_KEYS
 from raftreg.core.lineage import lineage_of
 from raftreg.errors import ConfigurationError, Conflict, InvalidRequest
 from raftreg.raft.api import RequestId
@@ -28,7 +30,7 @@ from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.superseded import Superseded
 from raftreg.server.machine import RegistryMachine
 from raftreg_cli.main import cli
-from raftreg_cli.processes.founding import has_cluster, raft_directory
+from raftreg_cli.processes.founding import has_cluster, raft_directory, read_backup
 from raftreg_cli.processes.recovery import restore_once
 from tests.cli.founding_rig import Servers, copies_at_syncs, files_of, servers_in
 from tests.e2e.cluster import raftreg
@@ -72,15 +74,20 @@ async def _are_stopped(servers: Servers, *names: str) -> None:
             await servers.start(name)
 
 
+def _append(servers: Servers, name: str, *batches: Batch) -> None:
+    """Add entries to the log of a stopped server."""
+    with locked(raft_directory(servers.settings[name].data_dir)) as disk:
+        journal = DurableJournal.open(disk)
+        for batch in batches:
+            journal.add(encode_batch(batch), journal.last_index + 1, journal.last_term)
+        journal.close()
+
+
 async def test_a_survivor_keeps_its_whole_log(servers: Servers) -> None:
     """Also an entry that was never committed, whose request then takes effect only once."""
     await servers.kill("a", "b", "c")
     write = encode(KVOp(verb=KVVerb.CAS, key="tail"))
-    with locked(raft_directory(servers.settings["a"].data_dir)) as disk:
-        journal = DurableJournal.open(disk)
-        entry = encode_batch(Batch(0, [Proposal("client", 1, 1, write)]))
-        journal.add(entry, journal.last_index + 1, journal.last_term)
-        journal.close()
+    _append(servers, "a", Batch(0, [Proposal("client", 1, 1, write)]))
     await _recovered(servers, "a")
     assert "already" in (await _recover(servers, "a")).output
     servers.wipe("b", "c")
@@ -89,6 +96,31 @@ async def test_a_survivor_keeps_its_whole_log(servers: Servers) -> None:
     assert servers.keys("c") == {"old", "tail"}
     again = await servers.replicas["c"].propose(write, request_id=RequestId("client", 1, 1))
     assert again.result is True
+
+
+async def test_a_repeated_request_does_not_shorten_the_lock_delay(servers: Servers) -> None:
+    """Its entry moves the time of the log, but not that of the state."""
+    await servers.kill("a", "b", "c")
+    repeated = [Proposal("client", 1, 1, encode(KVOp(verb=KVVerb.SET, key="once")))]
+    _append(servers, "a", Batch(0, repeated), Batch(3_600_000, repeated))
+    await _recovered(servers, "a")
+    machine = RegistryMachine()
+    with locked(raft_directory(servers.settings["a"].data_dir)) as disk:
+        time_ms, _, _ = replay(disk, machine).capture()
+    assert machine.state.lock_delays[ALL_KEYS] - time_ms == 60_000
+
+
+async def test_recover_without_the_key_refuses_while_a_member_runs(tmp_path: Path) -> None:
+    """It can't tell whether the cluster works, which the recovered one would then stop."""
+    (key := tmp_path / "key").write_text("k" * 32)
+    async with servers_in(tmp_path) as servers:
+        servers.place("a", "b", "c", encrypt_key_file=str(key))
+        await servers.start("a", "b", "c", expect=3)
+        await servers.put("a", "old")
+        await servers.kill("a")
+        assert "give --config" in (await _recover(servers, "a", "--yes")).output
+        await servers.kill("b", "c")
+        assert "is now a cluster of one" in (await _recover(servers, "a", "--yes")).output
 
 
 async def test_what_recover_refuses(servers: Servers) -> None:
@@ -232,6 +264,13 @@ async def test_restore_refuses_while_a_cluster_works(servers: Servers) -> None:
     assert not has_cluster(servers.settings["y"].data_dir)
 
 
+async def test_no_invitation_of_a_backup_is_valid_again(servers: Servers) -> None:
+    """It may have been used or revoked since."""
+    invitation = Invitation(secret_hash=bytes(32), server=True, uses_max=1)
+    servers.machines["a"].state.invitations[invitation.id] = invitation
+    assert read_backup(servers.back_up("a")).state.invitations == {}
+
+
 async def test_restore_happens_once(servers: Servers) -> None:
     """The flag may stay, also without its file. Other data and other files are refused."""
     backup = servers.back_up("a")
@@ -258,7 +297,7 @@ async def test_data_and_backups_of_released_versions(tmp_path: Path, data_format
     with tarfile.open(Path(__file__).parents[1] / f"released/format-{data_format}.tar.gz") as tar:
         tar.extractall(tmp_path, filter="data")
     # Their members had addresses that other processes may have now.
-    with mock.patch("raftreg.raft.probe._hellos", mock.AsyncMock(return_value=[])):
+    with mock.patch("raftreg.raft.probe._hellos", mock.AsyncMock(return_value={})):
         async with servers_in(tmp_path, "s1", "x") as servers:
             await _recovered(servers, "s1")
             await _restore(servers, "x", tmp_path / "backup.snap")

@@ -59,6 +59,8 @@ def has_cluster(data_dir: str) -> bool:
 def read_backup(path: Path) -> Backup:
     """Read a backup, and make its state that of a cluster which replaces the saved one.
 
+    Its invitations are dropped, since they may have been used or revoked after the backup.
+
     Raises:
         InvalidRequest: The file can't be read, is damaged, or is no backup that this version knows.
     """
@@ -69,6 +71,7 @@ def read_backup(path: Path) -> Backup:
         raise InvalidRequest(f"can't read the backup {path}: {error.strerror}") from None
     except (KeyError, TypeError, msgspec.ValidationError):
         raise InvalidRequest(f"{path} does not list its servers: use another backup") from None
+    backup.state.invitations.clear()
     make_successor(
         backup.state,
         {member.ID: member.Address for member in members},

@@ -15,7 +15,7 @@ from raftreg.core.lineage import lineage_of
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, Conflict
 from raftreg.raft.network.peers import Address
-from raftreg.raft.probe import working_cluster
+from raftreg.raft.probe import find_servers
 from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_cli.processes.founding import (
     directory_taken,
@@ -64,7 +64,7 @@ async def check_cluster_is_lost(
         survivor: Id of this server, if it could simply be started.
 
     Raises:
-        Conflict: A majority of a cluster's servers answers.
+        Conflict: A majority of a cluster answers, or a survivor lacks the key to ask its members.
         ConfigurationError: The key or the certificates of this server can't be read.
     """
     addresses: list[Address] = []
@@ -73,7 +73,14 @@ async def check_cluster_is_lost(
             addresses.append(Address.parse(text, RAFT_PORT_DEFAULT))
     OwnCertificates(settings, SystemClock()).at_start()
     security = replica_settings(settings).security()
-    if names := await working_cluster(security, addresses, counting=survivor):
+    found = await find_servers(security, addresses, counting=survivor)
+    if survivor and found.refusing and not settings.raft_is_protected:
+        raise Conflict(
+            f"a server runs at {', '.join(map(str, found.refusing))}, but does not answer without "
+            "the cluster's key or certificate; nothing was recovered. Its cluster may still work: "
+            "give --config with the settings of this server, or stop that server"
+        )
+    if names := found.majority:
         step = "start this server as it is" if survivor else "let this server join it"
         raise Conflict(
             f"a cluster with {', '.join(names)} still has a majority, and a recovered one would "

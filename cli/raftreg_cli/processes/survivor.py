@@ -71,13 +71,13 @@ class Survivor:
     def write(self) -> None:
         """Write the recovered cluster. After a crash the directory has that or the former one."""
         state = self._machine.state
-        time_ms, requests, chunks = self._node.capture()
+        _, requests, chunks = self._node.capture()
         offline.found(
             self._disk,
             self.server,
             level=state.level,
             index=state.index,
-            time_ms=time_ms,
+            time_ms=state.time_ms,  # the lock delay counts from it; the log's time may be later
             chunks=chunks,
             requests=requests,
         )
