@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import errno
 import threading
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from raftreg.clock import ManualClock, SystemClock
@@ -16,15 +18,16 @@ from raftreg.config.authority import write_authority
 from raftreg.config.backup import BackupSettings
 from raftreg.core import commands, snapshot
 from raftreg.core.commands import KVOp, KVVerb
-from raftreg.errors import NoLeader
+from raftreg.errors import NoLeader, RaftregError
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.server import backup_files, backups
 from raftreg.server.archive import read_backup
 from raftreg.server.backups import OVERDUE_S, RETRY_S, BackupReport, Backups
 from raftreg.server.machine import RegistryMachine
+from tests.cli.founding_rig import files_of, servers_in
 from tests.server.conftest import running
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, until
 
 INTERVAL_S = 3600.0
 YEAR_S = 365 * 86_400.0
@@ -154,6 +157,36 @@ async def test_a_server_without_a_leader_writes_nothing_and_is_overdue(host, mon
     assert "overdue by 20 minutes. Check that this server has a leader" in report.problem
     assert host.saved() == [1, 2, 3]
     assert await host.after(0) == BackupReport(age_s=0.0)
+
+
+async def test_a_removed_server_writes_nothing_and_removes_nothing(tmp_path):
+    directory, clock = tmp_path / "backups", ManualClock()
+    async with servers_in(tmp_path, "a", "b", "c") as servers:
+        await servers.start("a", "b", "c", expect=3)
+        await servers.have_voters("a", "b", "c")
+        await servers.put("a", "key")
+        replica, schedule = servers.replicas["c"], BackupSettings(dir=str(directory), keep=1)
+        settings = msgspec.structs.replace(servers.settings["c"], backup=schedule)
+        saving = Backups(settings, replica, servers.machines["c"], clock)
+
+        async def has_saved() -> bool:
+            await saving.write_if_due()
+            return saving.report().age_s is not None
+
+        await until("a backup", has_saved)
+        before = files_of(directory)
+        await until("the removal", lambda: _is_removed(servers, "c"))
+        clock.advance(2 * schedule.interval_s)
+        await saving.write_if_due()
+    assert files_of(directory) == before
+    assert "overdue" in saving.report().problem
+
+
+async def _is_removed(servers, name):
+    status = servers.replicas[name].status()
+    with suppress(RaftregError):
+        await servers.replicas["a"].remove_server(status.id)
+    return status.removed
 
 
 async def test_a_backup_leaves_room_for_the_log(host, monkeypatch):

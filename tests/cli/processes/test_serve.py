@@ -12,12 +12,14 @@ from pathlib import Path
 import click
 import msgspec
 import pytest
+from click.testing import CliRunner
 from structlog.testing import capture_logs
 
 from raftreg import config
 from raftreg.client.api import RegistryClient
 from raftreg.config import ServerSettings
 from raftreg.errors import ConfigurationError
+from raftreg_cli.main import cli
 from raftreg_cli.processes import run_server, serve
 from raftreg_cli.supervise import die_with_parent
 from tests.cli.conftest import Dev, command_line, free_address
@@ -101,13 +103,13 @@ class Supervised:
         self._data = directory / "data"
         self.process: asyncio.subprocess.Process | None = None
 
-    async def start(self) -> asyncio.subprocess.Process:
+    async def start(self, *flags: str) -> asyncio.subprocess.Process:
         """Starts the server."""
         environment = Dev(self.address, self.http).environment()
         command = command_line(
             *("server", "--node", "s1", "--bind", self.address, "--client", self.address),
             *("--data-dir", str(self._data), "--config-dir", str(self.definitions)),
-            *("--log-format", "json"),
+            *("--log-format", "json", *flags),
         )
         self.process = await asyncio.create_subprocess_exec(
             *die_with_parent.command(command),
@@ -178,6 +180,27 @@ async def test_a_bad_reload_changes_nothing(supervised: Supervised) -> None:
     assert process.returncode == 0
     assert b"reload_refused" in err
     assert b"good.json" in err
+
+
+async def test_status_shows_a_refused_key_until_a_reload_succeeds(
+    supervised: Supervised, tmp_path: Path
+) -> None:
+    """It names the file, and not its content."""
+    (key := tmp_path / "key").write_text("k" * 32)
+    process = await supervised.start("--encrypt-key-file", str(key))
+    assert await supervised.told() == "READY=1"
+
+    async def status_with(next_key: str) -> str:
+        (tmp_path / "key.next").write_text(next_key)
+        process.send_signal(signal.SIGHUP)
+        assert [await supervised.told() for _ in range(2)] == ["RELOADING=1", "READY=1"]
+        arguments = ["status", "--json", "--http-addr", supervised.http]
+        return (await asyncio.to_thread(CliRunner().invoke, cli, arguments)).output
+
+    shown = await status_with("tiny-secret")
+    assert "key.next has 11 bytes" in shown
+    assert "tiny-secret" not in shown
+    assert "key.next" not in await status_with("n" * 32)
 
 
 async def test_a_taken_port_is_one_sentence(dev: Dev) -> None:
