@@ -179,6 +179,7 @@ class Cluster:
             "member": member,
             "joins": fresh and (settings.expect == 0 or self._sees_member()),
             "members": {server.id: server.address for server in node.configuration.servers},
+            "non_voters": [server.id for server in node.configuration.servers if not server.voter],
             "members_at": node.configuration_tracker.position,
             "met": {} if member else self._met(),
             "level": node.configuration.level,

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
 from raftreg.raft.network.handshake import Side
-from raftreg.raft.network.hello import members_of
+from raftreg.raft.network.hello import members_of, voters_of
 from raftreg.raft.network.peers import Address, TransportLimits
 from raftreg.raft.network.security import Security
 from raftreg.raft.network.wire import Kind, decode_map
@@ -22,7 +22,7 @@ class Found(NamedTuple):
     """Result of `find_servers`.
 
     Attributes:
-        majority: Names of the running members of a cluster of which a majority runs; else none.
+        majority: Names of the running voters of a cluster of which a majority runs; else none.
         refusing: Addresses whose server closes the connection without a hello, as with another key.
     """
 
@@ -46,9 +46,9 @@ async def find_servers(
     hellos |= await _hellos(security, named - asked)
     refusing = sorted(address for address, hello in hellos.items() if not hello)
     names = {str(hello.get("id")): str(hello.get("name")) for hello in hellos.values() if hello}
-    for members in map(members_of, hellos.values()):
-        if 2 * len(members.keys() & {*names, counting}) > len(members):
-            return Found(sorted(names[member] for member in members if member in names), refusing)
+    for voters in map(voters_of, hellos.values()):
+        if 2 * len(voters & {*names, counting}) > len(voters):
+            return Found(sorted(names[voter] for voter in voters if voter in names), refusing)
     return Found([], refusing)
 
 

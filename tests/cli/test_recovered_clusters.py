@@ -9,6 +9,7 @@ import subprocess
 import tarfile
 import tempfile
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 from unittest import mock
 
@@ -22,8 +23,8 @@ from raftreg.core.access.invitations import Invitation
 from raftreg.core.commands import KVOp, KVVerb, encode
 from raftreg.core.kv import ALL_KEYS
 from raftreg.core.lineage import lineage_of
-from raftreg.errors import ConfigurationError, Conflict, InvalidRequest
-from raftreg.raft.api import RequestId
+from raftreg.errors import ConfigurationError, Conflict, InvalidRequest, RaftregError
+from raftreg.raft.api import RequestId, Server
 from raftreg.raft.entries import Batch, Proposal, encode_batch
 from raftreg.raft.offline import locked, replay
 from raftreg.raft.storage.journal import DurableJournal
@@ -35,7 +36,7 @@ from raftreg_cli.processes.recovery import restore_once
 from tests.cli.founding_rig import Servers, copies_at_syncs, files_of, servers_in
 from tests.e2e.cluster import raftreg
 from tests.raft.replica_rig import STEP_S
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, until
 
 
 @pytest.fixture
@@ -262,6 +263,26 @@ async def test_restore_refuses_while_a_cluster_works(servers: Servers) -> None:
     with pytest.raises(Conflict, match="let this server join it"):
         await _restore(servers, "y", backup)
     assert not has_cluster(servers.settings["y"].data_dir)
+
+
+async def test_only_voters_count_for_the_majority(servers: Servers) -> None:
+    """Two of three voters run, beside a fourth member that never caught up."""
+    late = Server(id="late", name="late", address=f"{servers.settings['c'].bind}:1", voter=False)
+
+    async def is_added() -> bool:
+        for replica in servers.replicas.values():
+            if replica.node.leads:
+                with suppress(RaftregError):
+                    await replica._changes._commit(lambda now: now.with_server(late))
+                    return True
+        return False
+
+    await until("the fourth member", is_added)
+    await servers.kill("c")
+    await servers.put("a", "new")
+    servers.place("x")
+    with pytest.raises(Conflict, match="a, b still has a majority"):
+        await _restore(servers, "x", servers.back_up("a"))
 
 
 async def test_no_invitation_of_a_backup_is_valid_again(servers: Servers) -> None:

@@ -1,12 +1,12 @@
 """Hello messages: the description of itself that each server sends on a connection.
 
 Required fields are `id`, `name`, `datacenter`, `host`, `port` and `version`. A server also sends
-`members`, the addresses of its cluster's servers by id, once that configuration is committed, and
-`members_at`, a log index that is higher for a later configuration. A server without a cluster sends
-`met`, the addresses of the servers it is connected to, so that new servers find each other through
-any one of them. `lineage` tells which clusters its own has replaced; a recovered cluster adds `led`
-(it has a leader) and `alone` (it has one member). `copies.py` adds fields of its own. Version 0.1
-sends only the required fields.
+`members`, the addresses of its cluster's servers by id, once that configuration is committed,
+the ids of its `non_voters`, and `members_at`, a log index that is higher for a later
+configuration. A server without a cluster sends `met`, the addresses of the servers it is connected
+to, so that new servers find each other through any one of them. `lineage` tells which clusters its
+own has replaced; a recovered cluster adds `led` (it has a leader) and `alone` (it has one member).
+`copies.py` adds fields of its own. Version 0.1 sends only the required fields.
 """
 
 from __future__ import annotations
@@ -133,6 +133,12 @@ def number(hello: Mapping[str, Any], field: str) -> int:
 def members_of(hello: Mapping[str, Any]) -> dict[str, Address]:
     """Return the addresses of the servers in a peer's cluster, by id; empty if it sends none."""
     return _addresses(hello.get("members"))
+
+
+def voters_of(hello: Mapping[str, Any]) -> set[str]:
+    """Return the ids of the voters in a peer's cluster; for version 0.2, those of all members."""
+    others = hello.get("non_voters")
+    return {each for each in members_of(hello) if not (isinstance(others, list) and each in others)}
 
 
 def known_to(hello: Mapping[str, Any]) -> dict[str, Address]:
