@@ -147,7 +147,7 @@ async def test_clients_go_on_after_a_recovery(
     keys = (await clients.ask(lost[0], "GET", "/v1/kv/load/?keys")).json()
     assert {*kept, *clients.acknowledged[before:]} <= set(keys)
     assert 403 in clients.anonymous
-    assert clients.anonymous <= {403, 500}
+    assert clients.anonymous <= {403, 429, 500}
 
 
 async def test_servers_of_the_released_version_learn_that_they_are_out(

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import itertools
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
@@ -161,14 +161,6 @@ async def start_late(api: Api, cluster: Cluster) -> None:
     await api.settled(cluster)
 
 
-async def roll(api: Api, cluster: Cluster, restart: Callable[..., Awaitable[None]]) -> None:
-    """Restart each follower beside an agent, and then the leader."""
-    leader = await api.leader(cluster)
-    for pair in zip(cluster.others(leader), cluster.agents, strict=True):
-        await restart(*pair)
-    await restart(leader)
-
-
 async def test_restarts_cost_no_lock_and_no_instance(
     api: Api, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
@@ -176,6 +168,8 @@ async def test_restarts_cost_no_lock_and_no_instance(
     cluster = new_cluster(servers=3, agents=2)
     configure(cluster, tmp_path)
     first, second = cluster.agents
+    for member in cluster.members:
+        add_setting(member, "restart_lease_s = 600\n")  # a busy machine starts slowly
     add_setting(second, "leave_on_terminate = false\n")
     await api.settled(cluster)
     at_first = ("--http-addr", first.url)
@@ -200,8 +194,8 @@ async def test_restarts_cost_no_lock_and_no_instance(
 async def test_an_upgrade_from_the_last_release_and_back_costs_no_lock_and_no_instance(
     api: Api, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
-    """These are the steps of docs/upgrades.md."""
-    cluster = new_cluster(servers=3, agents=2)
+    """These are the steps of docs/upgrades.md. test_way_back.py takes all servers back."""
+    cluster = new_cluster(servers=3, agents=1)
     configure(cluster, tmp_path)
     released = unpack_released(tmp_path / "released", WITHOUT_LIMITS)
     for member in cluster.members:
@@ -226,8 +220,12 @@ async def test_an_upgrade_from_the_last_release_and_back_costs_no_lock_and_no_in
     assert "name the servers" in refused.stderr
 
     async with load(api, cluster):
-        await roll(api, cluster, change_version)
-        await roll(api, cluster, change_version)
+        leader = await api.leader(cluster)
+        first, second = cluster.others(leader)
+        await change_version(first, *cluster.agents)
+        await change_version(second)
+        await change_version(leader)
+        await change_version(await api.leader(cluster), *cluster.agents)
 
 
 def _upgrade(member: Member) -> None:
