@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Boot a host, as process 1 of new namespaces within those of network.sh.
-# Usage: boot.sh NAME ADDRESS DIRECTORY CONTROL_GROUP ENVIRONMENT_OF_TESTS
+# Usage: boot.sh NAME ADDRESS LOGS CONTROL_GROUP ENVIRONMENT_OF_TESTS
 #
 # The host sees this machine's /usr and /etc through overlays, and can write only to its own disk
 # and its logs. Its systemd knows none of the distribution's units, and can't change the kernel.
 set -euo pipefail
-name=$1 address=$2 directory=$3 group=$4/$1 packages=$5
-disk=$directory/disks/$name
+name=$1 address=$2 logs=$3 packages=$5
+directory=${logs%/*}
+disk=$directory/disks/${logs##*/} group=$4/${logs##*/}
 
 # The hardware address follows the IP address, so no neighbour's cache is ever out of date.
 ip link add eth0 address "$(printf '02:00:00:00:00:%02x' "${address##*.}")" \
@@ -19,14 +20,14 @@ ip route add default via "${address%.*}.254"
 echo "$name" >/proc/sys/kernel/hostname
 
 [[ -d $disk ]] && is_new=false || is_new=true
-mkdir -p "$disk"/{root,{changes,work}/{etc,usr}} "$directory/$name"
+mkdir -p "$disk"/{root,{changes,work}/{etc,usr}}
 mount --bind "$disk/root" "$disk/root"
 cd "$disk/root"
 mkdir -p dev etc home opt proc root run srv/{packages,shared} sys tmp usr var/{lib,log,tmp}
 for each in etc usr; do
   mount -t overlay overlay -o "lowerdir=/$each,upperdir=$disk/changes/$each,workdir=$disk/work/$each" $each
 done
-mount --bind "$directory/$name" var/log
+mount --bind "$logs" var/log
 mount --bind -o ro "$directory/shared" srv/shared
 mount --bind -o ro "$packages" srv/packages
 mount -t proc proc proc

@@ -33,7 +33,7 @@ _FILES = """
     install -m 0640 -g raftreg config/{role}.toml /etc/raftreg/
     cd /srv/shared/secrets
     install -m 0640 -g raftreg consul-agent-ca.pem {files} /etc/raftreg/
-    install -o reader -m 0600 consul-agent-ca.pem dc1-cli-* ~reader
+    install -o reader -m 0600 consul-agent-ca* dc1-cli-* ~reader
 """
 _TLS = """[tls]
 cert_file = "/etc/raftreg/{name}.pem"
@@ -41,7 +41,7 @@ key_file = "/etc/raftreg/{name}-key.pem"
 ca_file = "/etc/raftreg/consul-agent-ca.pem"
 """
 _VARIABLES = """
-export RAFTREG_HTTP_ADDR=https://{address}:8501 RAFTREG_CACERT=~/consul-agent-ca.pem
+export RAFTREG_CACERT=~/consul-agent-ca.pem
 export RAFTREG_CLIENT_CERT=~/dc1-cli-consul-0.pem RAFTREG_CLIENT_KEY=~/dc1-cli-consul-0-key.pem
 """
 _ANONYMOUS = "00000000-0000-0000-0000-000000000002"
@@ -54,9 +54,9 @@ async def set_up(cluster: Cluster) -> None:
     await first.run(f"set -e{_SECRETS}")
     shutil.copytree(first.home / "secrets", cluster.rig.shared / "secrets")
     await asyncio.gather(*(_server(host, number) for number, host in enumerate(cluster.servers)))
-    cluster.token = secret_in(await first.until("raftreg acl bootstrap --json"))
+    token = secret_in(await first.until("raftreg acl bootstrap --json"))
     for host in cluster.hosts.values():
-        _export(host, f"export RAFTREG_HTTP_TOKEN={cluster.token}\n")
+        _export(host, f"export RAFTREG_HTTP_TOKEN={token}\n")
     await first.run(f"raftreg acl policy create discovery --rules '{_DISCOVERY}'")
     await first.run(f"raftreg acl token update {_ANONYMOUS} --policy discovery")
     await asyncio.gather(*(_agent(host, first) for host in cluster.agents))
@@ -70,7 +70,7 @@ async def _server(host: Host, number: int) -> None:
     text = settings.read_text().replace("\n[acl]\n", "\n[acl]\nenabled = true\n")
     text = text.replace("\n[tls]\n", f"\n{_TLS.format(name=name)}verify_client = true\n")
     settings.write_text(f"http_port = -1\nhttps_port = 8501\n{text}")
-    _export(host, _VARIABLES.format(address=host.address))
+    _export(host, f"export RAFTREG_HTTP_ADDR=https://{host.address}:8501\n")
     await host.run("sudo systemctl enable --now raftreg-server")
 
 
@@ -89,6 +89,7 @@ async def _agent(host: Host, server: Host) -> None:
 
 async def _install(host: Host, role: str, files: str) -> None:
     await host.run(f"sudo bash -ec '{_FILES.format(role=role, files=files)}'")
+    _export(host, _VARIABLES)
 
 
 def _export(host: Host, lines: str) -> None:

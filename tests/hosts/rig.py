@@ -2,7 +2,7 @@
 
 `network.sh` and `boot.sh` make the namespaces. A host has the system's programs, but neither the
 checkout nor raftreg. Commands run as the user `reader`, who may use sudo. The logs of a host are in
-the folder with its name.
+a folder that begins with its name.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sysconfig
+import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -42,17 +43,17 @@ class Host:
         self._rig = rig
         self.name = name
         self.address = ""
-        self.logs = rig.directory / name
+        self.logs = Path(tempfile.mkdtemp(prefix=f"{name}.", dir=rig.directory))
 
     async def boot(self, address: str = "") -> None:
         """Start systemd, which starts the enabled units; without an address, at the last one."""
         rig = self._rig
         self.address = address or self.address
-        self.logs.mkdir(exist_ok=True)
+        self.logs.chmod(0o755)
         with (self.logs / "boot").open("w") as log:
             self._process = await _start(
                 *rig.enter, "unshare", *_NAMESPACES, "--fork", "--kill-child",
-                *("bash", _HERE / "boot.sh", self.name, self.address, rig.directory, rig.group),
+                *("bash", _HERE / "boot.sh", self.name, self.address, self.logs, rig.group),
                 sysconfig.get_path("purelib"),
                 stdout=log,
             )  # fmt: skip

@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+from collections.abc import Sequence
 from pathlib import Path
 
 from tests.e2e.released import WITHOUT_LIMITS
@@ -42,7 +43,7 @@ def _link_dependencies(host: Host) -> None:
     host.path("/etc/pip.conf").write_text("[global]\nno-index = true\n")
 
 
-async def install(hosts: list[Host], command: str, image: Path) -> None:
+async def install(hosts: Sequence[Host], command: str, image: Path) -> None:
     """Install on some hosts. To save time the command runs once; `image` keeps what it wrote."""
     if not await asyncio.to_thread(image.exists):
         await hosts[0].run(command)

@@ -23,7 +23,7 @@ SYSTEM_FOLDERS = {
 SYSTEM_FIXTURES = {"raftreg", "etcd_url"}
 #: Fixtures that take seconds to start. Their tests run one after the other, so that
 #: `--dist worksteal` gives them to few processes.
-SHARED_FIXTURES = ("shared_cluster", "shared_registry", "browser", "started", "shared")
+SHARED_FIXTURES = ("shared_cluster", "shared_registry", "browser", "started", "shared", "built")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -1,0 +1,85 @@
+"""A cluster of version 0.2 is upgraded by docs/upgrades.md while programs use it."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tests.hosts import by_hand, software
+from tests.hosts.cluster import AGENTS, DEPLOY, INVITATION, SERVERS, is_server, moved, section
+from tests.hosts.load import LOOKUPS, now_s, unit
+
+PAGE = "docs/upgrades.md"
+#: The page says to write these addresses with TLS.
+HTTPS = {f"10.0.0.{last}:8500": f"https://10.0.0.{last}:8501" for last in (11, 12, 13)}
+
+
+async def test_a_rolling_upgrade_loses_nothing_and_brings_invitations(cluster, load, tmp_path):
+    software.earlier_release(cluster.rig.shared / "release")
+    hosts = await asyncio.gather(*map(cluster.add, SERVERS + AGENTS))
+    await software.install(hosts, by_hand.INSTALL, tmp_path / "release.tar")
+    await by_hand.set_up(cluster)
+    await load.start(cluster.agents, silent=[cluster["server-1"]], raftreg="raftreg")
+
+    assert section(PAGE, "An upgrade")[0].command == section(DEPLOY, "Install")[0].command
+    new_hosts = await asyncio.gather(cluster.add("server-4"), cluster.add("host-3"))
+    await cluster.install(*new_hosts)
+    changes = [(upgrade, hosts[0]), (go_back, hosts[0]), (upgrade, hosts[3]), (go_back, hosts[3])]
+    leader = (await hosts[0].until("raftreg status")).split("Leader")[1].split()[0]
+    in_order = sorted(hosts, key=lambda host: (not is_server(host.name), host.name == leader))
+    restarts = []
+    for change, host in (*changes, *((upgrade, host) for host in in_order)):
+        began_s = now_s()
+        await change(cluster, host)
+        restarts.append((host.name, began_s, now_s()))
+        await host.until("raftreg operator autopilot health")
+        await load.works()
+    assert await load.lost_writes() == []
+    assert await load.lost_locks() == []
+    # The old process ends at once, so the callers on its host are refused for a moment.
+    for fault in load.faults(*LOOKUPS):
+        assert fault.error, fault
+        assert any(
+            name == fault.host and began_s < fault.ended_s and fault.began_s < ended_s
+            for name, began_s, ended_s in restarts
+        ), fault
+
+    since_s = now_s()
+    for host in hosts[:3]:
+        await host.run("sudo sed -i '/^verify_client/d' /etc/raftreg/server.toml")
+        steps = section("docs/joining.md", "A cluster that was set up by hand")
+        await cluster.follow(moved(steps, {"server-1": host.name}))
+        await host.until("raftreg operator autopilot health")
+    for name, option in (("host-3", ""), ("server-4", "--server")):
+        await cluster.run("server-1", f"raftreg invite {option}")
+        await cluster.run(name, f"sudo raftreg join {INVITATION}")
+        await cluster[name].until("raftreg lookup web", "host-2")
+    assert "7 of 7 alive" in await cluster["host-3"].until("raftreg status", "4 of 4 alive")
+    await load.works()
+    assert await load.lost_writes() == []
+    assert await load.lost_locks() == []
+    assert [each for each in load.faults(*LOOKUPS) if each.began_s > since_s] == []
+
+
+async def upgrade(cluster, host):
+    """Replace the process of version 0.2 on a host."""
+    await cluster.install(host)
+    await host.run(f"sudo rm -f /etc/systemd/system/{unit(host)}.service.d/old.conf")
+    _, *new_unit = section(PAGE, "An upgrade")
+    await cluster.follow(moved(new_unit, {"server-1": host.name, "raftreg-server": unit(host)}))
+    shown = "server-1" if is_server(host.name) else "host-1"
+    steps = [step for step in section(PAGE, "From version 0.2") if step.host == shown]
+    await cluster.follow(moved(steps, {shown: host.name} | HTTPS))
+    await runs(host, "0.3.0")
+
+
+async def go_back(cluster, host):
+    """Put a host back to version 0.2. A server of that version must keep the feature level low."""
+    names = {"host-1": host.name, "raftreg-agent": unit(host)}
+    if is_server(host.name):
+        names["results.log"] = "agent/results.log"
+    await cluster.follow(moved(section(PAGE, "Back to version 0.2"), names | HTTPS))
+    await runs(host, "0.2.0")
+
+
+async def runs(host, version):
+    await host.until("raftreg status", f"), raftreg {version}")
