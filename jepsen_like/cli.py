@@ -115,7 +115,7 @@ def cli() -> None:
     "--access-control/--no-access-control",
     default=True,
     show_default=True,
-    help="Refuse requests without permission, and give each client a token.",
+    help="Set up by `raftreg init` and `join`, with tokens and TLS; or an open cluster by flags.",
 )
 def run(
     seed: int | None,

@@ -22,8 +22,9 @@ from jepsen_like.checkers.verdict import Valid
 from jepsen_like.decide import decide
 from jepsen_like.environment.access import COMMON_RULES
 from jepsen_like.environment.api import Need
-from jepsen_like.environment.build import LocalEnvironment, NotReady, Settings, build
+from jepsen_like.environment.build import LocalEnvironment, Settings, build
 from jepsen_like.environment.network import NetworkLost, second_address
+from jepsen_like.environment.setup import NotReady
 from jepsen_like.folder import Folder, NoRun, Results, Run
 from jepsen_like.generator import child
 from jepsen_like.http import Endpoint, HttpClient
@@ -48,6 +49,8 @@ EXIT_USAGE: Final = 2
 EXIT_UNKNOWN: Final = 3
 EXIT_SIGNAL: Final = 128  #: plus the signal number
 
+#: People share the folder of a run. Backups hold the keys of the CAs.
+_KEY_FILES: Final = shutil.ignore_patterns("backups", "*.pem")
 _EXITS: Final = {
     Valid.TRUE: EXIT_VALID,
     Valid.FALSE: EXIT_ANOMALY,
@@ -72,7 +75,7 @@ class Order(msgspec.Struct, frozen=True, kw_only=True):
         keep_data: Copy the servers' data into the folder at the end.
         quiet: Print the verdict only.
         root: Use network namespaces and faulty disks and clocks if this machine permits them.
-        access_control: Refuse requests without permission, and give each client a token.
+        access_control: Set up by `raftreg init` and `join`; False: an open cluster, by hand.
     """
 
     workload: str
@@ -327,7 +330,7 @@ async def _stop_hosts(
     for host in environment.servers:
         if host.data_dir.is_dir():
             target = folder.path / "data" / host.name
-            await asyncio.to_thread(shutil.copytree, host.data_dir, target)
+            await asyncio.to_thread(shutil.copytree, host.data_dir, target, ignore=_KEY_FILES)
 
 
 def check_folder(folder: Folder, console: Console | None) -> Results:

@@ -1,6 +1,6 @@
-"""Access control of a cluster that refuses requests without permission from its first moment.
+"""Tokens of the nemesis, the clients and the programs of the mesh. Hosts get theirs by joining.
 
-Each process and each kind of client has a token with the rights that it needs, and no more. Only
+Each program and each kind of client has a token with the rights that it needs, and no more. Only
 the nemesis, which does the work of an operator, has a management token.
 """
 
@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from pathlib import Path
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Final
 
 from jepsen_like.mesh import layout
@@ -23,47 +22,25 @@ node_prefix "jepsen-" { policy = "write" }
 node_prefix "" { policy = "read" }
 session_prefix "jepsen-" { policy = "write" }
 """
-_DISCOVERY_RULES: Final = """\
-service_prefix "" { policy = "read" }
-node_prefix "" { policy = "read" }
-"""
 _PAUSE_S: Final = 0.05
 _SERVICES: Final = (layout.API, layout.SHOP, layout.GUEST)
-_SETTINGS: Final = """\
-[acl]
-enabled = true
-enforce = true
-[acl.tokens]
-agent = "{agent}"
-dns = "{dns}"
-"""
 
 
 class AccessControl:
-    """Tokens of a cluster, and the settings that turn access control on.
+    """The tokens that the harness creates.
 
     Args:
         rules: Rights of the clients.
-        hosts: Names of all servers and agents.
 
     Attributes:
-        operator: Management token.
+        operator: Management token. Unlike that of a server, it outlasts all replacements.
         clients: Token of the clients.
     """
 
-    def __init__(self, rules: str, hosts: Iterable[str]) -> None:
-        self.operator, self.clients, self._dns = (new_id() for _ in range(3))
-        self._rules = {"clients": rules, "discovery": _DISCOVERY_RULES}
-        self._hosts = {host: new_id() for host in hosts}
+    def __init__(self, rules: str) -> None:
+        self.operator, self.clients = new_id(), new_id()
+        self._rules = rules
         self._services = {service: new_id() for service in _SERVICES}
-
-    def write_settings(self, host: str, file: Path, *, server: bool) -> None:
-        """Write the settings of a server or agent. Only the owner may read them."""
-        text = _SETTINGS.format(agent=self._hosts[host], dns=self._dns)
-        if server:
-            text += f'initial_management = "{self.operator}"\n'
-        file.touch(mode=0o600)
-        file.write_text(text, "ascii")
 
     def environment(self, what: str) -> dict[str, str]:
         """Return the environment variables of a program of the mesh."""
@@ -84,13 +61,9 @@ class AccessControl:
 
     def _requests(self) -> Iterator[tuple[str, dict[str, Any]]]:
         """Yield path and body of the requests that create the policies and tokens."""
-        for name, rules in self._rules.items():
-            yield "/v1/acl/policy", {"Name": name, "Rules": rules}
-        for name, secret in (("clients", self.clients), ("discovery", self._dns)):
-            yield "/v1/acl/token", _token(name, secret, Policies=[{"Name": name}])
-        for host, secret in self._hosts.items():
-            identity = {"NodeName": host, "Datacenter": "dc1"}
-            yield "/v1/acl/token", _token(host, secret, NodeIdentities=[identity])
+        yield "/v1/acl/policy", {"Name": "clients", "Rules": self._rules}
+        for policy, secret in (("clients", self.clients), ("global-management", self.operator)):
+            yield "/v1/acl/token", _token(policy, secret, Policies=[{"Name": policy}])
         for service, secret in self._services.items():
             identities = [{"ServiceName": service}]
             yield "/v1/acl/token", _token(service, secret, ServiceIdentities=identities)

@@ -165,8 +165,15 @@ class Host(Protocol):
         """
         ...
 
-    async def start(self, flags: Sequence[str] = ()) -> None:
-        """Start the process, unless it runs. Do not wait until it responds."""
+    async def start(
+        self, flags: Sequence[str] = (), variables: Mapping[str, str] | None = None
+    ) -> None:
+        """Start the process, unless it runs. Do not wait until it responds.
+
+        Args:
+            flags: Additional flags, for this start only.
+            variables: Additional environment variables, for this start only.
+        """
         ...
 
     def send(self, number: signal.Signals) -> None:
@@ -182,7 +189,7 @@ class Host(Protocol):
         ...
 
     async def wipe(self) -> None:
-        """Empty the data directory; the process must not run."""
+        """Empty the data directory; the process must not run. Settings, tokens and CAs stay."""
         ...
 
 
@@ -215,6 +222,13 @@ class Environment(Protocol):
         """Give stopped servers other addresses, by name. DNS stays as it is. Needs a `network`."""
         ...
 
+    async def set_up_anew(self, host: Host) -> None:
+        """Let a stopped server without data join by an invitation, as a new machine does.
+
+        It is not started. A server of a cluster that was set up by hand needs no such step.
+        """
+        ...
+
     def publish(self, listed: Sequence[Host], *, own_names: bool = True) -> None:
         """Let the name of all servers resolve to the present addresses of those in `listed`, and
         with `own_names` the name of every server to its own. Needs a `network`.
@@ -226,7 +240,7 @@ class Environment(Protocol):
 
         Args:
             host: The original. It is paused while its data directory is copied.
-            name: Node name of the copy, with the token of that name: the original's, or `CLONE`.
+            name: Node name of the copy: the original's, with its tokens; or `CLONE`, which joins.
         """
         ...
 

@@ -7,10 +7,8 @@ Inside a sandbox (`sandbox.enter`) every host has a network namespace. Elsewhere
 loopback interface of this machine, and `environment.network` is None. Everything is removed at the
 end.
 
-The set-up is the hardest one that users have. Every host has two addresses, and listens on both by
-a list or by 0.0.0.0. Servers join by one name for all of them. An agent is given that name, or a
-single server, and has to find its own address. On loopback there are no names and no 0.0.0.0, and
-agents are told their address.
+With `client_rules` the hosts are set up by `raftreg init` and `raftreg join`, and otherwise by hand
+(`jepsen_like.environment.setup`).
 """
 
 from __future__ import annotations
@@ -19,9 +17,8 @@ import asyncio
 import contextlib
 import shutil
 import signal
-import sys
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -35,6 +32,7 @@ from jepsen_like.environment.access import AccessControl
 from jepsen_like.environment.api import CLONE, DiskControl, Host, Need, Network
 from jepsen_like.environment.clock import Clock
 from jepsen_like.environment.hosts import Busy, ProcessHost
+from jepsen_like.environment.setup import RAFTREG, ByHand, ByInvitation, Identity, NotReady, Site
 from jepsen_like.mesh import layout
 from raftreg_cli.supervise import die_with_parent
 
@@ -53,26 +51,22 @@ _FIRST_AGENT: Final = 101
 _CLONE: Final = 250
 
 
-class NotReady(Exception):
-    """The cluster did not start; the text names the missing hosts and their logs."""
-
-
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Number and kinds of the hosts to build.
 
     Attributes:
         logs: Folder for the logs of all processes; it is created.
-        servers, spares, agents: Number of hosts. Spares are created but not started.
+        servers, spares, agents: Number of hosts. Spares are set up but not started.
         disk: Mount a simulated disk under the data of every server and spare.
         clock: Give every server and spare a clock of its own.
         mesh: Run the programs of `jepsen_like.mesh.layout` on the agents' hosts.
-        client_rules: Turn access control on, and give the clients these rights; None: leave it off.
+        client_rules: Rights of the clients; None: an open cluster, without TLS and backups.
         loopback: Use no namespaces, even inside a sandbox.
         seed: Random seed of the network.
-        command_prefix: Command that runs raftreg; "server" or "agent" and flags follow.
+        command_prefix: Command that runs raftreg; "server", "agent" or "proxy" and flags follow.
         server_flags, agent_flags: Additional flags.
         data_root: Parent folder of the data; None: the sandbox's or the system's temporary folder.
-        ready_s: Time limit for the start of the cluster, in seconds.
+        ready_s: Time limit for each step of the start of the cluster, in seconds.
     """
 
     logs: Path
@@ -85,7 +79,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     client_rules: str | None = None
     loopback: bool = False
     seed: int = 0
-    command_prefix: tuple[str, ...] = (sys.executable, "-m", "raftreg_cli.main")
+    command_prefix: tuple[str, ...] = RAFTREG
     server_flags: tuple[str, ...] = ()
     agent_flags: tuple[str, ...] = ()
     data_root: Path | None = None
@@ -169,7 +163,15 @@ class LocalEnvironment:
         assert self._builder.switch is not None
         await self._builder.switch.assign(addresses)
         for name, address in addresses.items():
-            self.host(name).address = address
+            host = self.host(name)
+            former, host.address = host.address, address
+            if (setup := self._builder.by_invitation) is not None:
+                setup.move(_identity(host), former)
+
+    async def set_up_anew(self, host: Host) -> None:
+        """Let a server join again; see `api.Environment.set_up_anew`. Raises `NotReady`."""
+        if (setup := self._builder.by_invitation) is not None:
+            await setup.join(_identity(host))
 
     def publish(self, listed: Sequence[Host], *, own_names: bool = True) -> None:
         """Bring DNS up to date; see `api.Environment.publish`."""
@@ -183,6 +185,12 @@ class LocalEnvironment:
         """Copy a server or agent; see `api.Environment.clone`."""
         clone = self._builder.clone(host.name, name)
         await clone.wipe()
+        if (setup := self._builder.by_invitation) is not None:
+            identity = Identity(name, host.name, CLONE, clone.address)
+            if name == host.name:
+                setup.copy(_identity(host), identity)
+            else:
+                await setup.join(identity)
         host.send(signal.SIGSTOP)
         try:
             await asyncio.to_thread(
@@ -219,8 +227,10 @@ class LocalEnvironment:
         entries = health.get("Servers", [])
         return next((entry["LastTerm"] for entry in entries if entry["Leader"]), None)
 
-    async def ask(self, host: Host, path: str, method: str = "GET", body: Any = None) -> Any:
-        """Send one HTTP request of the nemesis to a host.
+    async def ask(
+        self, host: Host, path: str, method: str = "GET", body: Any = None, *, token: str = ""
+    ) -> Any:
+        """Send one HTTP request of the nemesis to a host, by default with the operator's token.
 
         Returns:
             The decoded JSON, whatever the status; {"status": …, "text": …} if it is not JSON; None
@@ -228,8 +238,9 @@ class LocalEnvironment:
         """
         url = f"http://{host.address}:{host.port}{path}"
         data = None if body is None else msgspec.json.encode(body)
+        headers = {TOKEN_HEADER: token} if token else None
         try:
-            async with self._session.request(method, url, data=data) as response:
+            async with self._session.request(method, url, data=data, headers=headers) as response:
                 answer = await response.content.read(_BODY_BYTES_MAX)
         except (aiohttp.ClientError, OSError, TimeoutError):
             return None
@@ -247,22 +258,35 @@ class LocalEnvironment:
         """
         if self.network is not None:
             self.publish(self.servers)
-        await self._start(self.servers, timeout_s)
         if self._access is not None:
-            await self._create_tokens(self._access, timeout_s)
+            await self._found(self._access, timeout_s)
+        await self._start(self.servers, timeout_s)
+        async with _limited("not all servers got a vote", timeout_s):
+            while not await self._all_vote():  # noqa: ASYNC110  # the state of another process
+                await asyncio.sleep(_POLL_S)
         await self._start(self.agents, timeout_s)
         for program in self.programs:
             await program.start()
 
-    async def _create_tokens(self, access: AccessControl, timeout_s: float) -> None:
-        """Create the tokens of all processes and clients; see `start` for the error."""
-        try:
-            async with asyncio.timeout(timeout_s):
-                await access.create(partial(self.ask, self.servers[0]))
-        except TimeoutError:
-            raise NotReady(f"the tokens were not created within {timeout_s:g} s") from None
+    async def _found(self, access: AccessControl, timeout_s: float) -> None:
+        """Start the first server, and let all other hosts join. Raises `NotReady`."""
+        setup, server = self._builder.by_invitation, self.servers[0]
+        assert setup is not None
+        first, *others = (_identity(host) for host in (*self.servers, *self.spares, *self.agents))
+        async with _limited("`raftreg init` did not end", timeout_s):
+            token = await setup.init(first)
+        await self._start([server], timeout_s, token)
+        async with _limited("the hosts did not join", timeout_s):
+            await access.create(partial(self.ask, server, token=token))
+            await _together(setup.invite(first, role) for role in {each.role for each in others})
+            await _together(setup.join(each) for each in others)
 
-    async def _start(self, hosts: list[Host], timeout_s: float) -> None:
+    async def _all_vote(self) -> bool:
+        known = await self.ask(self.servers[0], "/v1/operator/raft/configuration")
+        members = known.get("Servers", []) if isinstance(known, dict) else []
+        return len([member for member in members if member["Voter"]]) == len(self.servers)
+
+    async def _start(self, hosts: list[Host], timeout_s: float, token: str = "") -> None:
         """Start hosts, and wait until all of them answer a linearizable read.
 
         Raises:
@@ -274,14 +298,14 @@ class LocalEnvironment:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while True:
-                    missing = await self._not_ready(missing)
+                    missing = await self._not_ready(missing, token)
                     if not missing:
                         return
                     await asyncio.sleep(_POLL_S)
         which = ", ".join(f"{host.name} (state {host.state()}, see {host.log})" for host in missing)
         raise NotReady(f"no answer within {timeout_s:g} s from {which}")
 
-    async def _not_ready(self, hosts: list[Host]) -> list[Host]:
+    async def _not_ready(self, hosts: list[Host], token: str) -> list[Host]:
         """Return the hosts that do not answer a linearizable read; see `_start` for the error."""
         ended = [host for host in hosts if host.pid is None]
         if ended:
@@ -289,13 +313,37 @@ class LocalEnvironment:
             raise NotReady(f"{ended[0].name} ended at once: {said} (see {ended[0].log})")
         # A linearizable read succeeds only if the host knows a leader with a majority.
         answers = await asyncio.gather(
-            *(self.ask(host, "/v1/kv/jepsen/ready?keys&consistent") for host in hosts)
+            *(self.ask(host, "/v1/kv/jepsen/ready?keys&consistent", token=token) for host in hosts)
         )
         return [
             host
             for host, answer in zip(hosts, answers, strict=True)
             if not (isinstance(answer, list) or _is_absent(answer))
         ]
+
+
+def _identity(host: Host) -> Identity:
+    return Identity(host.name, host.name, host.name, host.address)
+
+
+@contextlib.asynccontextmanager
+async def _limited(otherwise: str, timeout_s: float) -> AsyncIterator[None]:
+    """Limit the time of a block. Raises `NotReady` with the text `otherwise` and the limit."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            yield
+    except TimeoutError:
+        raise NotReady(f"{otherwise} within {timeout_s:g} s") from None
+
+
+async def _together(steps: Iterable[Coroutine[Any, Any, None]]) -> None:
+    """Run steps at the same time. The first `NotReady` cancels the others, and is raised."""
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            for step in steps:
+                tasks.create_task(step)
+    except* NotReady as errors:
+        raise errors.exceptions[0] from None
 
 
 def _last_line(log: Path) -> str:
@@ -341,7 +389,7 @@ async def _create(settings: Settings, stack: contextlib.AsyncExitStack) -> Local
         net = stack.enter_context(loopback.claimed())
         named = addresses.named(lambda number: f"{net}.{number}")
     rules = settings.client_rules
-    access = None if rules is None else AccessControl(rules, named)
+    access = None if rules is None else AccessControl(rules)
     builder = _HostBuilder(settings, named, data, stack, access, switch)
     hosts = {name: await builder.host(name) for name in named if name != CLONE}
     beside = layout.programs(addresses.agents) if settings.mesh else []
@@ -399,6 +447,7 @@ class _HostBuilder:
 
     Attributes:
         switch, records: The network, and the names that it resolves; None on loopback.
+        by_invitation: Sets the hosts up; None if they are set up by hand.
     """
 
     def __init__(
@@ -415,7 +464,9 @@ class _HostBuilder:
         self._addresses = addresses
         self._data = data
         self._stack = stack
-        self._founders = list(addresses)[: settings.servers]
+        servers = dict(list(addresses.items())[: settings.servers])
+        self._site = Site(data, servers, switch is not None, self._placed)
+        self.by_invitation = None if access is None else ByInvitation(self._site)
         self.switch = switch
         self.records = None
         if switch is not None:
@@ -423,7 +474,7 @@ class _HostBuilder:
 
     async def host(self, name: str) -> Host:
         """Create a server or agent, with disk and clock if the settings ask for them."""
-        data_dir = self._data / name
+        data_dir = self._site.data_dir(name)
         server = name.startswith("n")
         environment = dict(names.ENVIRONMENT)
         disk = await self._disk(name, data_dir) if server and self._settings.disk else None
@@ -449,7 +500,7 @@ class _HostBuilder:
             name,
             self._addresses[CLONE],
             partial(self._command, original, CLONE, name),
-            data_dir=self._data / CLONE,
+            data_dir=self._site.data_dir(CLONE),
             log=self._settings.logs / f"{CLONE}.log",
             environment=names.ENVIRONMENT,
         )
@@ -484,50 +535,11 @@ class _HostBuilder:
         return await self._stack.enter_async_context(disk.mount(name, backing, at, log))
 
     def _command(self, like: str, machine: str, name: str, address: str) -> list[str]:
-        """Return the command line of a server or agent.
-
-        Args:
-            like: The host whose settings it has.
-            machine: The host that runs it, and has its data directory.
-            name: Its node name.
-            address: First address of the machine.
-        """
-        settings, number = self._settings, int(like[1:])
-        kind = "server" if like.startswith("n") else "agent"
-        client = f"{address},{network.second_address(address)}"
-        if self.switch is not None and number % 2:
-            client = "0.0.0.0"
-        joins = self._server_joins() if kind == "server" else [self._agent_join(number)]
-        command = [
-            *(*settings.command_prefix, kind, "--node", name),
-            *("--data-dir", str(self._data / machine), "--client", client),
-            *(("--bind", address) if kind == "server" or self.switch is None else ()),
-            *(part for join in joins for part in ("--join", join)),
-            *self._access_flags(kind, name),
-            *(settings.server_flags if kind == "server" else settings.agent_flags),
-        ]
-        if like in self._founders:
-            command += ["--bootstrap-expect", str(settings.servers)]
-        return self._placed(machine, command)
-
-    def _server_joins(self) -> list[str]:
-        if self.switch is not None:
-            return [names.SERVERS]
-        return [self._addresses[name] for name in self._founders]
-
-    def _agent_join(self, number: int) -> str:
-        """Return one server for an agent with an odd number, else the name of all if it exists."""
-        server = self._founders[(number - 1) % len(self._founders)]
-        if self.switch is None:
-            return self._addresses[server]
-        return names.of(server) if number % 2 else names.SERVERS
-
-    def _access_flags(self, kind: str, name: str) -> list[str]:
-        if self._access is None:
-            return []
-        file = self._data / f"{name}.toml"
-        self._access.write_settings(name, file, server=kind == "server")
-        return ["--config", str(file)]
+        """Return the command line of a server or agent; `Identity` explains the arguments."""
+        settings, identity = self._settings, Identity(name, like, machine, address)
+        arguments = (self.by_invitation or ByHand(self._site)).arguments(identity)
+        flags = settings.server_flags if identity.role == "server" else settings.agent_flags
+        return self._placed(machine, [*settings.command_prefix, *arguments, *flags])
 
 
 async def _end_all(hosts: list[Host]) -> None:

@@ -63,7 +63,7 @@ class ProcessHost:
         self.disk = disk
         self.clock = clock
         self._command = command
-        self._environment = {**_clean_environment(), **(environment or {})}
+        self._environment = {**clean_environment(), **(environment or {})}
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -86,16 +86,18 @@ class ProcessHost:
         letter = text.rpartition(")")[2].split()[0]
         return "-" if letter in {"Z", "X"} else letter
 
-    async def start(self, flags: Sequence[str] = ()) -> None:
-        """Start the process, unless it runs. Do not wait until it responds.
+    async def start(
+        self, flags: Sequence[str] = (), variables: Mapping[str, str] | None = None
+    ) -> None:
+        """Start the process, unless it runs; see `api.Host.start`.
 
         Raises:
             OSError: The program can't be run.
         """
         if self.pid is None:
-            self._process = self._spawn(flags)
+            self._process = self._spawn(flags, variables or {})
 
-    def _spawn(self, flags: Sequence[str]) -> subprocess.Popen[bytes]:
+    def _spawn(self, flags: Sequence[str], variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
         """Start the process in a session of its own, with its output in the log."""
         with self.log.open("ab") as log:
             return subprocess.Popen(
@@ -104,7 +106,7 @@ class ProcessHost:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                env=self._environment,
+                env={**self._environment, **variables},
             )
 
     def send(self, number: signal.Signals) -> None:
@@ -171,5 +173,6 @@ def _empty(folder: Path) -> None:
             entry.unlink()
 
 
-def _clean_environment() -> dict[str, str]:
+def clean_environment() -> dict[str, str]:
+    """Return the environment variables of this process, without the settings of others."""
     return {name: value for name, value in os.environ.items() if not name.startswith(_FOREIGN)}

@@ -17,9 +17,9 @@ from rich.console import Console
 
 from jepsen_like.environment import sandbox
 from jepsen_like.environment.api import Need
-from jepsen_like.environment.build import NotReady
 from jepsen_like.environment.capabilities import capabilities
 from jepsen_like.environment.hosts import Busy
+from jepsen_like.environment.setup import NotReady
 from jepsen_like.figures.compaction_kills import CompactionKills
 from jepsen_like.figures.divergent import Divergent
 from jepsen_like.figures.figure import Figure

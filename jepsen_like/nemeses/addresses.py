@@ -65,7 +65,7 @@ class AddressFault(Fault):
 
 
 class ReplaceServers(AddressFault):
-    """All servers are replaced, one by one, by empty ones at new addresses; an agent restarts.
+    """All servers are replaced, one by one, by invited ones at new addresses; an agent restarts.
 
     Only the name of all servers follows. An agent that was given a single server has to learn the
     new ones, and to remember them across its restart.
@@ -75,7 +75,10 @@ class ReplaceServers(AddressFault):
     hold_s = (0.5, 2.0)
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """Replace each server when the one before votes. An operator may remove it first."""
+        """Replace each server when the one before votes.
+
+        An operator may first remove it, and revoke its tokens.
+        """
         if not await self.begin(environment, environment.servers):
             return _SKIPPED
         addresses = _unused(environment, rng)
@@ -83,12 +86,14 @@ class ReplaceServers(AddressFault):
             if number == 1:  # all others may be replaced between two heartbeats
                 await asyncio.sleep(_LIST_SPREADS_S)
             host = environment.host(name)
-            if rng.random() < 0.5:
-                await operators.remove(environment, host)
+            is_removed = rng.random() < 0.5 and await operators.remove(environment, host)
             await host.stop()
             await operators.empty(host)
+            if is_removed and (leader := await environment.leader()):
+                await environment.ask(leader, f"/v1/acl/hosts/{name}", "DELETE")
             await environment.move({name: address})
             environment.publish(environment.servers, own_names=False)
+            await environment.set_up_anew(host)
             await host.start()
             listed = await operators.until(partial(_listed_at, environment, {name: address}))
             if not (listed and await operators.whole(environment, [host])):

@@ -22,6 +22,11 @@ from jepsen_like.environment.api import DiskControl, Environment, Host, Need
 from jepsen_like.nemeses import operators
 from jepsen_like.nemeses.base import VIOLATION, Evidence, Fault
 
+#: Make a server take a snapshot every 20 entries, and keep 5 entries before it.
+SMALL_SNAPSHOTS: Final = {
+    "RAFTREG_RAFT_SNAPSHOT_THRESHOLD": "20",
+    "RAFTREG_RAFT_TRAILING_LOGS": "5",
+}
 _STARTED_S_MAX: Final = 15.0
 _SNAPSHOT_S_MAX: Final = 20.0
 _LINE_CHARS_MAX: Final = 400
@@ -321,22 +326,13 @@ class FlipSnapshot(_FlipByte):
         if _files(host, self.pattern):
             return True
         await host.stop()
-        await host.start(small_snapshots(host))
+        await host.start(variables=SMALL_SNAPSHOTS)
 
         async def written() -> bool:
             return bool(_files(host, self.pattern))
 
         found = await operators.until(written, _SNAPSHOT_S_MAX)
         return found and await operators.whole(environment, environment.servers, _STARTED_S_MAX)
-
-
-def small_snapshots(host: Host) -> tuple[str, ...]:
-    """Return flags with which a server takes a snapshot every 20 entries and keeps 5 entries before
-    it.
-    """
-    file = host.data_dir.parent / f"{host.name}-small-snapshots.toml"
-    file.write_text("raft_snapshot_threshold = 20\nraft_trailing_logs = 5\n", encoding="ascii")
-    return ("--config", str(file))
 
 
 def _files(host: Host, pattern: str) -> list[Path]:

@@ -12,7 +12,7 @@ from urllib.parse import quote
 from jepsen_like.environment.api import Environment, Host
 from jepsen_like.nemeses import operators
 from jepsen_like.nemeses.base import Evidence, Fault
-from jepsen_like.nemeses.disk import small_snapshots
+from jepsen_like.nemeses.disk import SMALL_SNAPSHOTS
 
 _CHANGE_S_MAX: Final = 15.0
 _LOOKS_MAX: Final = 2000
@@ -22,7 +22,7 @@ _VOTERS_MIN: Final = 3
 
 
 class WipeOne(Fault):
-    """A server loses its whole disk and joins again under its old name.
+    """A server loses its data directory and joins again under its old name.
 
     Either an operator removes the old member first, or the new one replaces it by itself.
     """
@@ -174,10 +174,9 @@ class SnapshotRestart(Fault):
         """Begin the fault; return what it affects, for the history."""
         host = rng.choice(operators.running(environment.servers) or environment.servers)
         self._host = host.name
-        flags = small_snapshots(host)
         await host.stop()
         for _ in range(rng.randint(2, 4)):
-            await host.start(flags)
+            await host.start(variables=SMALL_SNAPSHOTS)
             seen = await self._await_snapshot(host)
             # Kill at once, or a little later: during the rename, or while the log is truncated.
             await asyncio.sleep(rng.choice((0.0, rng.uniform(0.0, _CUT_S_MAX))))

@@ -21,7 +21,7 @@ from jepsen_like.nemeses.base import Evidence, Fault
 _STATE_S_MAX: Final = 2.0
 _POLL_S: Final = 0.01
 _STOPPED: Final = frozenset({"T", "t"})
-_ROLLING_S_MAX: Final = 45.0  #: for all servers, with waiting; the runner's limit is a minute
+_ROLLING_S_MAX: Final = 45.0  #: for all servers, with waiting; below `schedule.INJECT_S_MAX`
 _LOOK_S: Final = 1.0
 
 

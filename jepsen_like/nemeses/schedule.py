@@ -16,7 +16,7 @@ from jepsen_like.nemeses.base import Evidence, Fault
 from jepsen_like.nemeses.combination import FaultSelector, family
 from jepsen_like.recorder import Recorder
 
-INJECT_S_MAX: Final = 60.0
+INJECT_S_MAX: Final = 120.0
 HEAL_S_MAX: Final = 120.0
 LEFT_S_MIN: Final = 3.0  #: shortest time left for a round, except the first
 _SHARE: Final = 0.8  #: largest share of the time left for the waiting times of a round

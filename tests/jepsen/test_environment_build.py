@@ -14,9 +14,10 @@ import pytest
 
 from jepsen_like.environment.access import COMMON_RULES
 from jepsen_like.environment.api import Need
-from jepsen_like.environment.build import LocalEnvironment, NotReady, Settings, build
+from jepsen_like.environment.build import LocalEnvironment, Settings, build
 from jepsen_like.environment.capabilities import capabilities, loopback_only
 from jepsen_like.environment.hosts import Busy
+from jepsen_like.environment.setup import ByInvitation, Identity, NotReady, Site
 from jepsen_like.http import Endpoint, HttpClient
 from jepsen_like.nemeses import network
 from tests.jepsen.test_environment_sandbox import ENTER, REFUSED, require_sandbox
@@ -89,9 +90,18 @@ async def test_a_cluster_answers_when_it_is_built_and_is_gone_afterwards(tmp_pat
     }
 
 
-async def test_with_access_control_a_client_has_the_rights_that_it_needs(tmp_path: Path) -> None:
-    """Its token may write the workload's keys at a server and an agent, and nothing else."""
+async def test_a_cluster_with_access_control_is_set_up_by_init_and_join(tmp_path: Path) -> None:
+    """Hosts use HTTPS and make backups. A client may write the workload's keys, and no others."""
     async with build(settings(tmp_path, agents=1, client_rules=COMMON_RULES)) as environment:
+        server, agent = environment.hosts
+        invitations = await environment.ask(server, "/v1/acl/invitations")
+        assert sorted(each["Uses"] for each in invitations) == [0, 1]
+
+        async def logged() -> bool:
+            has_https = f"https://{server.address}:8501" in agent.log.read_text()
+            return has_https and "backup_written" in server.log.read_text()
+
+        await until("the agent uses HTTPS, and the server has made a backup", logged)
         plain = {name: Endpoint(address) for name, address in environment.addresses.items()}
         token = environment.client_token
         own = {
@@ -106,6 +116,15 @@ async def test_with_access_control_a_client_has_the_rights_that_it_needs(tmp_pat
                 for name in endpoints:
                     answer = await client.request(name, "PUT", f"/v1/kv/{key}")
                     assert answer.status == status, (name, key, answer)
+
+
+async def test_a_refused_set_up_is_an_error(tmp_path: Path) -> None:
+    """The text names the command and the host, and has the reason."""
+    site = Site(tmp_path, {"n1": "127.0.0.1"}, has_names=False, placed=lambda _, command: command)
+    site.directory("n1").mkdir()
+    (site.directory("n1") / "server.toml").touch()
+    with pytest.raises(NotReady, match=r"`raftreg init` failed on n1: .*set up by hand"):
+        await ByInvitation(site).init(Identity("n1", "n1", "n1", "127.0.0.1"))
 
 
 async def test_a_paused_server_is_not_reported_as_leader(tmp_path: Path) -> None:

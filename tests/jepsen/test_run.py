@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -48,6 +49,8 @@ WITH_PROCESSES = [
 CELLS = WITH_PROCESSES if capabilities().lacks() else WITH_NAMESPACES
 SMALL = ("--nodes", "3", "--concurrency", "5", "--rate", "60", "--seed", "11")
 LOOPBACK = ("--no-root",)
+#: Starts sooner; for tests that are about the harness, not the cluster.
+BY_HAND = ("--no-access-control",)
 
 
 def command(*arguments: str) -> list[str]:
@@ -124,7 +127,7 @@ def test_services_go_on_calling_each_other(tmp_path: Path) -> None:
 
 
 def test_a_folder_can_be_checked_again(tmp_path: Path) -> None:
-    """It has history, injections, settings, logs, results and report.
+    """It has history, injections, settings, logs, results and report, and no key or invitation.
 
     `check` gives the same verdict.
     """
@@ -147,6 +150,9 @@ def test_a_folder_can_be_checked_again(tmp_path: Path) -> None:
     assert phases == ["setup", "load", "heal", "final", "stop"]
     assert all((folder.logs / f"{name}.log").stat().st_size for name in run.hosts)
     assert all((folder.path / "data" / name).is_dir() for name in run.hosts)
+    files = [path for path in folder.path.rglob("*") if path.is_file()]
+    assert not [path for path in files if re.search(rb"PRIVATE KEY|rr1-", path.read_bytes())]
+    assert not [path for path in files if path.parent.name == "backups"]
     assert "<html" in folder.report.read_text("utf-8")
 
     for path in (folder.results_json, folder.report):
@@ -160,7 +166,8 @@ def test_a_folder_can_be_checked_again(tmp_path: Path) -> None:
 def test_a_history_that_was_changed_is_found_by_check(tmp_path: Path) -> None:
     """`check` decides from the record, not from what was decided before."""
     code, said, folder = execute(
-        tmp_path, "--workload", "register", "--nemesis", "none", "--time-limit", "2", *LOOPBACK
+        tmp_path,
+        *("--workload", "register", "--nemesis", "none", "--time-limit", "2", *LOOPBACK, *BY_HAND),
     )
     assert code == 0, said
     lines = folder.history.read_bytes().splitlines(keepends=True)
@@ -183,7 +190,7 @@ def test_a_fault_that_can_not_act_makes_the_run_unknown(tmp_path: Path) -> None:
     code, said, folder = execute(
         tmp_path,
         *("--workload", "register", "--nemesis", "transfer-leader", "--time-limit", "3"),
-        *("--nodes", "1", *LOOPBACK),
+        *("--nodes", "1", *LOOPBACK, *BY_HAND),
     )
     assert code == 3, said
     results = folder.read_results()
@@ -201,7 +208,7 @@ def test_ctrl_c_leaves_a_readable_folder_and_nothing_else(
     process = subprocess.Popen(
         command(
             *("run", *SMALL, "--workload", "register", "--nemesis", "pause-leader"),
-            *("--time-limit", "600", "--out", str(folder.path), *more),
+            *("--time-limit", "600", "--out", str(folder.path), *BY_HAND, *more),
         ),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
