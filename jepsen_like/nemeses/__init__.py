@@ -13,6 +13,7 @@ from jepsen_like.nemeses import (
     mesh,
     network,
     process,
+    restarts,
     services,
     stagger,
 )
@@ -23,7 +24,7 @@ FAULTS: Final[dict[str, type[Fault]]] = {
     kind.name: kind
     for module in (
         *(network, process, disk, clock, membership, stagger),
-        *(addresses, clones, services, mesh),
+        *(addresses, clones, restarts, services, mesh),
     )
     for kind in module.FAULTS
 }

@@ -244,6 +244,16 @@ _ALL: Final[tuple[Bug, ...]] = (
         rate=20.0,
     ),
     Bug(
+        name="unextended-lease",
+        what="a planned restart does not extend the lease",
+        patch=hosts.unextended_lease,
+        workload="register",
+        nemesis="planned-restart",
+        kinds=frozenset({"planned-restart"}),
+        time_limit_s=4.0,
+        rate=20.0,
+    ),
+    Bug(
         name="kept-server",
         what="an agent never leaves a silent server",
         patch=hosts.kept_server,

@@ -12,6 +12,7 @@ from raftreg.core.lease import LeaseTable
 from raftreg.core.twins import TwinWatch
 from raftreg.raft.copies import Copies
 from raftreg.raft.network import names
+from raftreg_agent.lease import LeaseKeeper
 from raftreg_agent.servers import ServerFinder
 
 
@@ -50,6 +51,15 @@ def unrestarted_terms() -> None:
         real(self, ttls_s, now - LEASE_S)
 
     replace(LeaseTable, "promote", promote)
+
+
+def unextended_lease() -> None:
+    """Let a process end for a planned restart without extending the lease of its host."""
+
+    async def extend(*_: object) -> None:
+        """Do nothing."""
+
+    replace(LeaseKeeper, "extend", extend)
 
 
 def kept_server() -> None:

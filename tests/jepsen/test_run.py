@@ -37,6 +37,7 @@ WITH_NAMESPACES = [
     ("tokens", "partition-leader"),
     ("set", "replace-servers"),
     ("unique", "clone-server"),
+    ("register", "planned-restart"),
 ]
 WITH_PROCESSES = [
     ("register", "kill-leader"),
