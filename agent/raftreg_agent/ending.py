@@ -1,4 +1,4 @@
-"""What becomes of the host's registration when a signal ends its process (ADR 8). Pure."""
+"""Decides whether a host stays registered when a signal ends its process (ADR 8). Pure."""
 
 from __future__ import annotations
 

@@ -293,7 +293,7 @@ async def test_an_agent_returns_to_its_first_server_when_that_has_a_leader(serve
 
 
 async def test_a_restored_server_is_used_at_a_learned_address(server):
-    """It has a new id, and is not in `join`. A recovery of another cluster does not count."""
+    """The server has a new id, and is not in `join`. Another cluster's recovery does not count."""
     a, b = await server("a"), await server("b")
     async with finding([a.url]) as rig:
         await feed(rig, a, a, b)

@@ -112,7 +112,7 @@ async def test_a_repeated_request_does_not_shorten_the_lock_delay(servers: Serve
 
 
 async def test_recover_without_the_key_refuses_while_a_member_runs(tmp_path: Path) -> None:
-    """It can't tell whether the cluster works, which the recovered one would then stop."""
+    """The command can't tell whether the cluster works, which the recovered one would then stop."""
     (key := tmp_path / "key").write_text("k" * 32)
     async with servers_in(tmp_path) as servers:
         servers.place("a", "b", "c", encrypt_key_file=str(key))
@@ -286,7 +286,7 @@ async def test_only_voters_count_for_the_majority(servers: Servers) -> None:
 
 
 async def test_no_invitation_of_a_backup_is_valid_again(servers: Servers) -> None:
-    """It may have been used or revoked since."""
+    """An invitation may have been used or revoked since."""
     invitation = Invitation(secret_hash=bytes(32), server=True, uses_max=1)
     servers.machines["a"].state.invitations[invitation.id] = invitation
     assert read_backup(servers.back_up("a")).state.invitations == {}

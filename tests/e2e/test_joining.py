@@ -9,6 +9,7 @@ import subprocess
 
 import pytest
 
+from raftreg.schema.joining import parse_word
 from tests.e2e.cluster import Member, clean_environment, raftreg
 from tests.support.waiting import until
 
@@ -84,7 +85,7 @@ async def test_hosts_join_while_the_leader_dies_and_leave_unless_the_majority_wo
     await set_up(third, "join", await run(first, "invite", "--server"))
 
 
-async def test_an_agent_joins_by_a_file_and_invitations_outlast_a_restore(new_cluster):
+async def test_an_agent_joins_by_a_file_and_the_cas_outlast_a_restore(new_cluster):
     cluster = new_cluster(servers=1, agents=1)
     (server,), (agent,) = cluster.servers, cluster.agents
     word = (await set_up(server, "init", "--datacenter", "west"))["invitation"]
@@ -114,8 +115,11 @@ async def test_an_agent_joins_by_a_file_and_invitations_outlast_a_restore(new_cl
     )
     await until("the server has its CAs and tokens back", lambda: well(server))
 
+    assert json.loads(await run(server, "invite", "list", "--json")) == []
+    new = (await run(server, "invite")).split()[-1]
+    assert parse_word(new).ca_sha256 == parse_word(word).ca_sha256
     (listed,) = json.loads(await run(server, "invite", "list", "--json"))
-    assert listed["ID"] in await run(server, "invite", "revoke", word)
+    assert listed["ID"] in await run(server, "invite", "revoke", new)
     assert "revoked" in await run(server, "invite", "list", "--all")
-    secrets = (word, (agent.directory / "host-token").read_text().strip())
+    secrets = (word, new, (agent.directory / "host-token").read_text().strip())
     assert not any(secret in host.log.read_text() for host in cluster.members for secret in secrets)
