@@ -22,7 +22,7 @@ def test_requests_have_the_bytes_of_version_0_2() -> None:
     """A prefix, except for renewals, and maps with these fields. Newer fields are ignored there."""
     renewal = Batch(nodes=(NodeRenewal("n1"),), sessions=("s",))
     sent = msgspec.msgpack.decode(RENEW.encode(renewal))
-    newer = {"chaos": None, "address": "", "revives": True}
+    newer = {"chaos": None, "address": "", "revives": True, "process": ""}
     sender = {"server": "", "overload": "", "repeats": False}
     assert sent == {"nodes": [NODE | newer], "sessions": ["s"]} | sender
     assert STATUS.encode(None) == b"\xa6status"

@@ -7,6 +7,7 @@ import pytest
 from raftreg.core.access.host_tokens import accessors_of
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, Conflict
+from raftreg.raft.probe import Found
 from raftreg_cli.processes.founding import Backup
 from raftreg_cli.setup import found, join
 from raftreg_cli.setup.host import Host
@@ -33,12 +34,12 @@ def first_server(directory, **chosen):
 
 
 async def test_a_restore_that_is_refused_leaves_no_file(tmp_path, monkeypatch):
-    async def working_cluster(*_, **__):
-        return ["s2"]
+    async def find_servers(*_, **__):
+        return Found(majority=["s2"], refusing=[])
 
     backup = Backup(state=State(), authority={}, saved_s=0.0)
     monkeypatch.setattr(found, "read_backup", lambda _: backup)
-    monkeypatch.setattr("raftreg_cli.processes.recovery.working_cluster", working_cluster)
+    monkeypatch.setattr("raftreg_cli.processes.recovery.find_servers", find_servers)
     host = first_server(tmp_path)
     with pytest.raises(Conflict, match="s2 still has a majority"):
         await found.found(host, tmp_path / "backup")
