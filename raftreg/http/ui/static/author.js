@@ -1,6 +1,6 @@
 // The name under which the registry records changes. With a token, the registry takes the token's name.
 
-import { html, render, useEffect, useRef } from "./vendor/preact.js";
+import { html, render, useLayoutEffect, useRef } from "./vendor/preact.js";
 
 const NAME = "raftreg-author";
 const NAME_CHARS_MAX = 128;
@@ -45,7 +45,7 @@ async function answered() {
 function Question({ resolve, cancel }) {
   const dialog = useRef();
   const field = useRef();
-  useEffect(() => dialog.current.showModal(), []);
+  useLayoutEffect(() => dialog.current.showModal(), []); // at once, so that no key is lost
   const end = (settle, name) => {
     dialog.current.close(); // gives the focus back
     settle(name);
