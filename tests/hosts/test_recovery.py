@@ -66,6 +66,10 @@ async def copy_next_backup(server, target):
 
 
 async def add_server(cluster, name, inviter):
+    """Follow the page once the name is free: the lost hosts had joined only seconds ago."""
+    await cluster[inviter].until(f"hosts=$(raftreg members) && [[ $hosts != *{name}* ]] && echo ok")
+    word = (await cluster[inviter].run("sudo raftreg invite --server")).split()[-1]
+    await cluster[name].until(f"sudo raftreg join --dry-run {word}")
     names = {"server-1": inviter, "server-2": name}
     await cluster.follow(moved(section(PAGE, "Adding the other servers"), names))
 

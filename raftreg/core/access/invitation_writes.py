@@ -121,8 +121,13 @@ def _why_name_is_taken(state: State, command: HostAdmit, invitation: Invitation)
         return "is that of a host without an agent: choose another with --node, or deregister it"
     is_new = former is not None and abs(command.token.created_ms - former.created_ms) < ARRIVAL_MS
     is_arriving = is_new and former and (lease is None or lease.modify_index < former.create_index)
-    if is_arriving or (lease is not None and lease.status is not Status.CRITICAL):
-        return "is taken by a host that is alive, or has just joined: choose another with --node"
+    if is_arriving:
+        return (
+            "is taken by a host that has just joined: choose another with --node, or if that host "
+            f"is gone, try again in {ARRIVAL_MS // 1000} s"
+        )
+    if lease is not None and lease.status is not Status.CRITICAL:
+        return "is taken by a host that is alive: choose another with --node"
     if not invitation.may_replace:
         return (
             "is taken by a host that is down: choose another with --node, remove that host with "
