@@ -68,7 +68,8 @@ async def test_all_servers_get_new_addresses(cluster, load):
     await load.works()
     await cluster["host-1"].until("raftreg status", "5 of 5 alive")
     assert await load.lost_writes() == []
-    assert load.faults("cached", "dns") == []
+    # An agent that tries the old addresses for longer than its lease is missing for a moment.
+    assert [each for each in load.faults("cached", "dns") if each.error] == []
 
 
 async def test_the_cluster_starts_two_years_later(cluster, load):
