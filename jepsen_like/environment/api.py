@@ -225,7 +225,7 @@ class Environment(Protocol):
     async def set_up_anew(self, host: Host) -> None:
         """Let a stopped server without data join by an invitation, as a new machine does.
 
-        It is not started. A server of a cluster that was set up by hand needs no such step.
+        The server is not started. In a cluster that was set up by hand, this does nothing.
         """
         ...
 

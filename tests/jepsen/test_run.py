@@ -128,7 +128,7 @@ def test_services_go_on_calling_each_other(tmp_path: Path) -> None:
 
 
 def test_a_folder_can_be_checked_again(tmp_path: Path) -> None:
-    """It has history, injections, settings, logs, results and report, and no key or invitation.
+    """The folder has history, injections, settings, logs, results and report, but no secret.
 
     `check` gives the same verdict.
     """
