@@ -1,0 +1,101 @@
+"""`raftreg maint` and `raftreg reload` against an agent with access control."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from structlog.testing import capture_logs
+
+from raftreg.config import AccessSettings
+from raftreg.model import NODE_MAINTENANCE
+from tests.agent.registry import registry
+from tests.agent.test_reloading import agent
+from tests.cli.acl.test_commands import Shell
+from tests.server.access_rig import MANAGEMENT, token, turn_on
+from tests.support.waiting import eventually
+
+ACL = {"enabled": True, "tokens": {"agent": MANAGEMENT}}
+WEB = {"name": "web", "id": "web-1", "port": 80, "token": MANAGEMENT}
+
+
+@pytest.fixture
+async def host(tmp_path):
+    """A registry, its agent `n1` with the instance `web-1`, and commands for that agent."""
+    async with registry(acl=AccessSettings(enabled=True)) as found:
+        await turn_on(found)
+        async with agent(found, tmp_path, acl=ACL, services=[WEB]) as (app, _):
+            await eventually(lambda: found.machine.state.catalog.instances("web"))
+            shell = Shell(f"127.0.0.1:{app.http_port}", tmp_path)
+            shell.env["CONSUL_HTTP_TOKEN"] = MANAGEMENT
+            with capture_logs():  # the log would get into the output of a command
+                yield found, app, shell
+
+
+async def test_maintenance_is_started_listed_and_ended(host):
+    _, app, shell = host
+    assert (await shell.run("maint")).err == "Nothing is in maintenance on this host.\n"
+    ran = await shell.run("maint", "--enable", "--reason", "new kernel")
+    assert ran.out == "n1 is in maintenance: discovery leaves its instances out.\n"
+    assert NODE_MAINTENANCE in app.local.state.checks
+    assert "keeps its first reason" in (await shell.run("maint", "--enable", "--reason=b")).out
+    await shell.row("maint", "--enable", "--service", "web-1")
+    assert await shell.row("maint") == [
+        {"service_id": None, "reason": "new kernel"},
+        {"service_id": "web-1", "reason": ""},
+    ]
+    assert (await shell.run("maint", "--disable")).out == (
+        "n1 is no longer in maintenance.\n"
+        "Still in maintenance, until --disable --service ID: web-1.\n"
+    )
+    await shell.row("maint", "--disable", "--service", "web-1")
+    assert await shell.row("maint") == []
+
+
+async def test_the_token_of_a_service_changes_only_its_instances(host):
+    found, _, shell = host
+    shell.env["CONSUL_HTTP_TOKEN"] = await token(found, 'service "web" { policy = "write" }')
+    ran = await shell.run("maint", "--enable", "--service", "web")
+    assert (ran.code, "takes the ID of an instance: web-1" in ran.err) == (4, True)
+    ran = await shell.run("maint", "--enable", "--service", "web-1")
+    assert ran.out == "web-1 on n1 is in maintenance: discovery leaves it out.\n"
+    assert (await shell.run("maint", "--enable")).code == 3
+    assert (await shell.run("reload")).code == 3
+
+
+async def test_unclear_command_lines_change_nothing(host):
+    _, app, shell = host
+    address = shell.env["RAFTREG_HTTP_ADDR"]
+    for words in (
+        "--enable --disable",
+        "--reason x",
+        "--service web-1",
+        f"--enable --http-addr {address},{address}",
+    ):
+        assert (await shell.run("maint", *words.split())).code == 2, words
+    assert not app.local.state.checks
+
+
+async def test_a_reload_tells_what_has_changed_or_why_not(host, tmp_path):
+    _, app, shell = host
+    file = tmp_path / "conf" / "agent.json"
+    services = [WEB | {"port": 81}, WEB | {"id": "web-2"}]
+    file.write_text(
+        json.dumps(json.loads(file.read_text()) | {"services": services, "domain": "x"})
+    )
+    ran = await shell.run("reload")
+    assert (ran.code, ran.out.splitlines()[1:]) == (
+        0,
+        [
+            "Added: service web-2.",
+            "Changed: service web-1.",
+            "Changed settings are not in force: dns.domain. Restart this process.",
+        ],
+    )
+    file.write_text("{\n  oops")
+    ran = await shell.run("reload")
+    assert ran.code == 2
+    assert str(file) in ran.err
+    assert "line 2" in ran.err
+    assert "stays in force" in ran.err
+    assert set(app.local.state.services) == {"web-1", "web-2"}
