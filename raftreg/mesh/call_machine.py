@@ -49,7 +49,7 @@ from raftreg.mesh.resilience.retry_on import NOT_BEGUN, UNBEGUN_HEADER
 from raftreg.mesh.route import Routed
 from raftreg.mesh.steps import STATUSES, Done, Refusal, Send, Step, Substitute, Wait, WaitFor
 from raftreg.mesh.target import Assignment, TargetState
-from raftreg.mesh.types import Call, Failure, Outcome, Reason
+from raftreg.mesh.types import BLOCKING, Call, Failure, Outcome, Reason
 from raftreg.mesh.upstream import Generation, Leg, Upstream
 
 #: Greatest number of other services that one call can be sent to by fallbacks.
@@ -81,6 +81,7 @@ _SERVING: Final = Stage.SERVING
 _OVER: Final = Stage.OVER
 _ADMITTED: Final = PlaceStage.ADMITTED
 _ANSWERED: Final = Result.ANSWERED
+_REFUSED: Final = Result.REFUSED
 _MEASURED: Final = Sample.MEASURED
 _TIMEOUT: Final = Failure.TIMEOUT
 
@@ -232,8 +233,8 @@ class CallMachine:
         state, assignment, tries = self._state, self._assignment, self._tries
         if self._stage is not _SENT or state is None or assignment is None or tries is None:
             raise Misuse(f"finished: the call is {self._stage.value}")
-        if outcome.status >= 500 and UNBEGUN_HEADER in headers and assignment.instance.secure:
-            outcome = msgspec.structs.replace(outcome, unbegun=True)
+        if outcome.status >= 400 and UNBEGUN_HEADER in headers and assignment.instance.secure:
+            outcome = _of_sidecar(outcome, headers)
         state.learn(assignment, outcome, now_s)
         self._report_attempt(state, assignment, outcome)
         if self._uncounted is not None:
@@ -271,7 +272,9 @@ class CallMachine:
         if broke:
             state.response_broke(assignment, now_s)
         self._release(outcome, now_s)
-        self._end(_ANSWERED, None, outcome.status, now_s)
+        self._end(
+            _REFUSED if outcome.blocked else _ANSWERED, outcome.blocked, outcome.status, now_s
+        )
 
     def abandon(self, now_s: float) -> None:
         """End the call, as the caller left.
@@ -289,7 +292,8 @@ class CallMachine:
         self._release(outcome, now_s, ignored=True)
         if self._tries is not None:
             self._tries.abandoned()
-        self._end(Result.ABANDONED, None, outcome.status, now_s)
+        result = _REFUSED if outcome.blocked else Result.ABANDONED
+        self._end(result, outcome.blocked, outcome.status, now_s)
 
     # -- admission -----------------------------------------------------------------------------
 
@@ -608,7 +612,7 @@ class CallMachine:
     def _report_version(self, outcome: Outcome | None, *, refused: bool = False) -> None:
         """Report the first result of a call to a service in a rollout. Later ones are ignored."""
         routed, self._uncounted = self._uncounted, None
-        if routed is None or routed.version is None:
+        if routed is None or routed.version is None or (outcome and outcome.blocked):
             return
         call, service = self._call, routed.destination.targets[0].service
         sticky = self._upstream.config.routes.sticky_number(call, self._environment.rng)
@@ -629,6 +633,16 @@ class CallMachine:
         place, self._place = self._place, None
         if place is not None and self._state is not None:
             self._state.leave(place, sample, now_s)
+
+
+def _of_sidecar(outcome: Outcome, headers: Mapping[str, str]) -> Outcome:
+    """Mark the result of a request that the called sidecar did not pass on.
+
+    The reason alone would prove nothing: a service may forward it from a call of its own.
+    """
+    if outcome.status >= 500:
+        return msgspec.structs.replace(outcome, unbegun=True)
+    return msgspec.structs.replace(outcome, blocked=BLOCKING.get(headers.get("x-raftreg-reason")))
 
 
 def _sample(outcome: Outcome) -> Sample:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from typing import Protocol
+from typing import Final, Protocol
 
 import msgspec
 
@@ -70,12 +70,14 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         failure: Kind of the failure if there was no response; otherwise None.
         duration_s: Seconds until the head of the response, or until the failure.
         unbegun: Whether the responding sidecar did not pass the request on.
+        blocked: `DENIED` or `RATE_LIMIT` if that sidecar refused the request for this reason.
     """
 
     status: int = 0
     failure: Failure | None = None
     duration_s: float = 0.0
     unbegun: bool = False
+    blocked: Reason | None = None
 
     @property
     def failed(self) -> bool:
@@ -96,6 +98,12 @@ class Reason(enum.Enum):
     DENIED = "denied-by-intention"
     UPSTREAM_FAILED = "upstream-failed"
     BAD_REQUEST = "bad-request"
+
+
+#: Reasons for which the mesh keeps calls from a service on purpose, by their value in the header.
+BLOCKING: Final[Mapping[str | None, Reason]] = {
+    each.value: each for each in (Reason.DENIED, Reason.RATE_LIMIT)
+}
 
 
 class Randomness(Protocol):

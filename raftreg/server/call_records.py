@@ -45,11 +45,13 @@ class _Request(msgspec.Struct, frozen=True):
         kind: Kind of the request. Earlier versions do not know "breakers".
         text: A report, or the name of a service.
         node: Node of the agent that sent the report.
+        denied: Only the traffic with denied calls. Earlier versions return all.
     """
 
     kind: Literal["report", "traffic", "retries", "breakers"]
     text: bytes = b""
     node: str = ""
+    denied: bool = False
 
 
 _MESH: Final = LeaderRequest(b"mesh\n", _Request, Refusable)
@@ -113,17 +115,18 @@ class CallRecords:
         """
         return await self._ask(_Request("report", data, node))
 
-    async def traffic(self, service: str = "") -> bytes:
+    async def traffic(self, service: str = "", *, denied: bool = False) -> bytes:
         """Return the recent traffic as JSON (`TrafficJson`).
 
         Args:
             service: Only calls from and to this service; "": all. A leader of an earlier version
                 returns all calls.
+            denied: Only `Edges` with denied calls, of all services.
 
         Raises:
             NoLeader: No leader answered.
         """
-        return await self._ask(_Request("traffic", service.encode()))
+        return await self._ask(_Request("traffic", service.encode(), denied=denied))
 
     async def breakers(self) -> bytes:
         """Return the states of breakers and bulkheads as JSON (`BreakersJson`).
@@ -167,6 +170,8 @@ class CallRecords:
                     ).encode(),
                     len(request.text),
                 )
+            case "traffic" if request.denied:
+                return await self.in_thread(lambda: _json(statistics.denied(now_s)))
             case "traffic":
                 service = request.text.decode(errors="replace")
                 return await self.in_thread(lambda: _json(statistics.traffic(now_s, service)))

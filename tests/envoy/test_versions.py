@@ -49,6 +49,10 @@ def test_lines_are_calls(fields, outcome):
     assert events(line(**fields), "web") == [expected]
 
 
+def test_a_denied_call_counts_for_no_version():
+    assert events(line(status=403, reason="denied-by-intention"), "web") == []
+
+
 def test_damaged_lines_are_ignored():
     data = line()[20:] + line(version="other") + b"\xff\n" + b"[" * 100_000 + b"\n" + line()
     assert len(events(data + line()[:20], "web")) == 1

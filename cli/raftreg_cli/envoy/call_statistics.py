@@ -22,7 +22,9 @@ from raftreg.mesh.histogram import Histogram
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.rollout.leg_counts import LegCounts
 from raftreg.mesh.stats.traffic import CodeClass, Key, Sums, Traffic
+from raftreg.mesh.types import BLOCKING
 from raftreg_agent.xds.resources.messages import STRANGERS
+from raftreg_cli.envoy.version_log import Blocked
 
 _HTTP: Final = rf"http\.(?:outbound/(.+)|{STRANGERS})\.downstream_rq_(time|[2-5]xx)"
 _TCP: Final = r"tcp\.(.+/.+)\.downstream_cx_total"
@@ -148,6 +150,7 @@ class EnvoyCallStatistics:
         self._tcp: set[str] = set()
         self._calls: defaultdict[tuple[str, str], _Calls] = defaultdict(_Calls)
         self._versions = LegCounts()
+        self._blocked: defaultdict[Key, Sums] = defaultdict(Sums)
 
     @property
     def waiting(self) -> bool:
@@ -169,14 +172,20 @@ class EnvoyCallStatistics:
             self._add(name, duration_s, count - before if count >= before else count)
         self._before = counts
 
-    def count_versions(self, calls: Iterable[VersionCalled]) -> None:
-        """Count calls to services in a rollout by version."""
+    def count_logged(self, calls: Iterable[VersionCalled | Blocked]) -> None:
+        """Count calls to services in a rollout by version, and blocked calls."""
         for call in calls:
-            self._versions.count(call)
+            if isinstance(call, VersionCalled):
+                self._versions.count(call)
+            elif call.reason in BLOCKING:
+                key = Key(self._service, call.upstream, "", CodeClass.CLIENT_ERROR)
+                self._blocked[key].block(BLOCKING[call.reason])
 
     def take(self) -> Window:
         """End a reporting window and return its calls."""
         traffic = Traffic()
+        traffic.merge(self._blocked.items())
+        self._blocked.clear()
         for (source, destination), calls in self._calls.items():
             rows = [(Key(source, destination, "", code), sums) for code, sums in calls.take()]
             traffic.merge(rows)

@@ -214,7 +214,7 @@ class EnvoySidecar:
         try:
             stats = await self._admin.ask("GET", "/stats", params=QUERY)
             self._calls.update(stats.json(Stats))
-            self._calls.count_versions(self._versions.read())
+            self._calls.count_logged(self._versions.read())
         except RaftregError as error:
             _log.debug("no_figures", reason=error.message)
             return

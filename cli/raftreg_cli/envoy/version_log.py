@@ -1,4 +1,4 @@
-"""Reads Envoy's log of the calls to services in a rollout, and counts them by version.
+"""Reads Envoy's log of the calls to services in a rollout, and of blocked calls.
 
 `raftreg_agent.xds.resources.version_log` describes the log. What was read is removed from the file.
 """
@@ -13,7 +13,7 @@ import msgspec
 
 from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.rollout.legs import Leg
-from raftreg.mesh.types import Outcome
+from raftreg.mesh.types import BLOCKING, Outcome
 
 #: Greatest part of the log that is counted at a time: some 20,000 calls.
 _READ_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -32,6 +32,7 @@ class _Line(msgspec.Struct, frozen=True):
     stands_in: bool | str | None = None
     answered_us: int | None = None
     duration_ms: int | None = None
+    reason: str | None = None
 
     @property
     def is_late(self) -> bool:
@@ -53,7 +54,15 @@ class _Line(msgspec.Struct, frozen=True):
         return VersionCalled(self.service, self.route, source, Leg(self.version), outcome)
 
 
+class Blocked(msgspec.Struct, frozen=True):
+    """A call with the status 403 or 429, and the reason that the mesh has given for it."""
+
+    upstream: str
+    reason: str | None = None
+
+
 _decode: Final = msgspec.json.Decoder(_Line, strict=False).decode
+_decode_blocked: Final = msgspec.json.Decoder(Blocked).decode
 
 
 class VersionLog:
@@ -77,7 +86,7 @@ class VersionLog:
         if self._file is not None:
             self._file.close()
 
-    def read(self) -> list[VersionCalled]:
+    def read(self) -> list[VersionCalled | Blocked]:
         """Return the calls since the last time.
 
         Calls that Envoy logs at the same moment can be lost, whatever their version.
@@ -90,14 +99,16 @@ class VersionLog:
         return events(data, self._source)
 
 
-def events(data: bytes, source: str) -> list[VersionCalled]:
+def events(data: bytes, source: str) -> list[VersionCalled | Blocked]:
     """Decode lines of the log. Lines that were cut and late calls are ignored."""
-    found = []
+    found: list[VersionCalled | Blocked] = []
     for line in data.splitlines():
         try:
-            call = _decode(line)
+            call = _decode(line) if b'"version":' in line else _decode_blocked(line)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             continue
-        if not call.is_late:
+        if isinstance(call, Blocked):
+            found.append(call)
+        elif not call.is_late and call.reason not in BLOCKING:
             found.append(call.event(source))
     return found

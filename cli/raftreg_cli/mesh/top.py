@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from functools import partial
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 import click
 from rich.console import Group
@@ -30,6 +30,8 @@ NO_LEGS = (
 )
 _Row = TypeVar("_Row", TrafficRowJson, LegJson)
 _HEADERS = ("CALLER", "SERVICE", "CALLS/S", "ERRORS", "P50", "P99", "RETRIES")
+#: Fields of blocked calls. Each has a column while there are such calls.
+_BLOCKED: tuple[Literal["Denied", "Limited"], ...] = ("Denied", "Limited")
 _INSTANCE_HEADERS = ("SERVICE", "TARGET", "INSTANCE", "CALLS/S", "ERRORS", "MEAN")
 _LEG_HEADERS = ("CALLER", "SERVICE", "ROUTE", "VERSION", "CALLS/S", "ERRORS", "4XX", "P50", "P90")
 
@@ -74,8 +76,9 @@ async def top(
 ) -> None:
     """Show which services call which: rate, errors, latency and retries of the last 20 seconds.
 
-    Errors are responses with status 5xx and calls without a response. `*` combines callers,
-    services or routes with few calls. `(unknown)` is a caller without a certificate.
+    Errors are responses with status 5xx and calls without a response. DENIED and LIMITED appear
+    while an intention or a rate limit keeps calls from a service. `*` combines callers, services or
+    routes with few calls. `(unknown)` is a caller without a certificate.
     """
     if routes and legs:
         raise click.UsageError("--legs always has one row per route: leave out --routes.")
@@ -126,13 +129,16 @@ def table(traffic: TrafficJson, *, routes: bool = False) -> Columns:
         traffic: JSON of `/v1/mesh/traffic`.
         routes: One row per route and status class, instead of one per pair of services.
     """
-    if not routes:
-        return columns(_HEADERS, [_cells(row) for row in traffic["Edges"]], EMPTY)
-    headers = (*_HEADERS[:2], "ROUTE", "CODE", *_HEADERS[2:])
+    found = traffic["Rows"] if routes else traffic["Edges"]
+    blocked = [field for field in _BLOCKED if any(row.get(field) for row in found)]
+    by_route = ("ROUTE", "CODE") if routes else ()
     rows = []
-    for row in traffic["Rows"]:
+    for row in found:
         caller, service, *figures = _cells(row)
-        rows.append((caller, service, row["Route"] or "-", row["Code"], *figures))
+        route = (row["Route"] or "-", row["Code"]) if routes else ()
+        shares = [percent(row.get(field, 0) / max(row["Count"], 1)) for field in blocked]
+        rows.append((caller, service, *route, *figures, *shares))
+    headers = (*_HEADERS[:2], *by_route, *_HEADERS[2:], *map(str.upper, blocked))
     return columns(headers, rows, EMPTY)
 
 

@@ -65,6 +65,7 @@ class Cell:
         total: Everything that `take` has returned so far.
         count, retries: Number of calls and of their retries since then.
         sum_s, max_s, buckets: Durations of these calls; `buckets` is a histogram.
+        fresh: Has the number of those that were blocked; `take` adds the rest.
     """
 
     __slots__ = (
@@ -73,6 +74,7 @@ class Cell:
         "_idle_windows",
         "buckets",
         "count",
+        "fresh",
         "key",
         "label",
         "max_s",
@@ -98,6 +100,7 @@ class Cell:
         self._clear()
 
     def _clear(self) -> None:
+        self.fresh = Sums()
         self.count = 0
         self.retries = 0
         self.sum_s = 0.0
@@ -106,7 +109,7 @@ class Cell:
 
     def take(self) -> Sums:
         """Return the statistics since the last call of this method, and add them to `total`."""
-        found = Sums()
+        found = self.fresh
         found.count = self.count
         found.errors = self.count if self._failed else 0
         found.retries = self.retries
@@ -210,6 +213,7 @@ class CallMeter:
         if event.reason is not None:
             tally = self.refusals if event.result is Result.REFUSED else self.fallbacks
             tally.add(event.upstream, event.reason.value)
+            cell.fresh.block(event.reason)
 
     def _new_cell(self, source: str, destination: str, route: str, code: int) -> Cell:
         """Create a cell; with `CELLS_MAX` cells, return the shared one of the class of statuses."""

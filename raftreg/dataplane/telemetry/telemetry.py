@@ -9,6 +9,7 @@ import msgspec
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
+from raftreg.core.config.chain import is_http
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.telemetry.breakers import breaker_rows
 from raftreg.dataplane.telemetry.calls import CallMeter
@@ -20,7 +21,7 @@ from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.stats.breaker_rows import BreakerRow
 from raftreg.mesh.stats.instance_calls import InstanceRow
-from raftreg.mesh.stats.traffic import Traffic
+from raftreg.mesh.stats.traffic import CodeClass, Key, Sums, Traffic
 
 
 class Window(msgspec.Struct, frozen=True):
@@ -131,15 +132,25 @@ class Telemetry(Collector):
     def _move_counts(self) -> None:
         """Add the meters' new counts to the current window.
 
-        Inbound calls of an identified caller are skipped: its own sidecar reports them. Requests to
-        exposed paths are skipped too: they are health checks.
+        Inbound calls of an identified caller are skipped: its own sidecar reports them. Only it
+        can't know which TCP connections were blocked. Requests to exposed paths are skipped too:
+        they are health checks.
         """
         self._traffic.merge(self.outbound.take())
-        self._traffic.merge(
-            row
-            for row in self.inbound.take()
-            if not row[0].source and not is_exposed(row[0].destination)
-        )
+        for key, sums in self.inbound.take():
+            if not key.source and not is_exposed(key.destination):
+                self._traffic.merge([(key, sums)])
+            elif sums.blocked and self._is_tcp():
+                blocked = Sums()
+                blocked.denied, blocked.limited = sums.denied, sums.limited
+                self._traffic.merge(
+                    [(Key(key.source, key.destination, "/", CodeClass.TCP), blocked)]
+                )
+
+    def _is_tcp(self) -> bool:
+        """Return whether inbound connections are passed on without reading them."""
+        config = self._engine and self._engine.config
+        return bool(config and config.inbound and not is_http(config.inbound.protocol))
 
     def _recoveries(self) -> dict[str, Recoveries]:
         """Take the durations of failures out of the retry planners, by service."""

@@ -2,7 +2,7 @@
 
 Callers report every two seconds (`raftreg.mesh.stats.report_pace` has the exception), and a window
 gets what arrives within it. Retries and fallbacks count as callers see them: whether these help is
-the question of an experiment.
+the question of an experiment. Calls that an intention or a rate limit blocks do not count.
 """
 
 from __future__ import annotations
@@ -47,14 +47,17 @@ class Window:
         if caller not in self.callers and len(self.callers) >= CALLERS_MAX:
             caller = _OTHERS
         known = self.callers.get(caller, CallerPoint(0, 0))
-        self.callers[caller] = CallerPoint(known.calls + sums.count, known.errors + sums.errors)
-        self.latency.merge(sums.latency)
+        passed = sums.count - sums.blocked  # below 0 in the report of the called sidecar
+        self.callers[caller] = CallerPoint(known.calls + passed, known.errors + sums.errors)
+        if passed > 0:
+            self.latency.merge(sums.latency)
 
     def point(self) -> Point:
         """Return the sums over all callers."""
+        found = callers([self]).values()
         return Point(
-            sum(each.calls for each in self.callers.values()),
-            sum(each.errors for each in self.callers.values()),
+            sum(each.calls for each in found),
+            sum(each.errors for each in found),
             round(self.latency.quantile_s(0.99) * 1000, 1),
         )
 
@@ -74,7 +77,8 @@ class ServiceCalls:
         if not self._windows or self._windows[-1].number != number:
             self._windows.append(Window(number))
         self._windows[-1].add(caller, sums)
-        self.heard_s = now_s
+        if sums.count > sums.blocked:
+            self.heard_s = now_s
 
     def add_upstream(self, name: str, now_s: float) -> None:
         """Note that the service has called another one. Beyond `UPSTREAMS_MAX` it is ignored."""
@@ -126,7 +130,9 @@ def callers(windows: list[Window]) -> dict[str, CallerPoint]:
     for window in windows:
         for name, point in window.callers.items():
             found[name] = _sum(found.get(name, CallerPoint(0, 0)), point)
-    return found
+    return {
+        name: CallerPoint(max(each.calls, each.errors), each.errors) for name, each in found.items()
+    }
 
 
 def _sum(one: CallerPoint, other: CallerPoint) -> CallerPoint:

@@ -99,6 +99,7 @@ class CallStatistics:
         self._urgent = ReportSchedule(URGENT_PER_S)
         self._retries: dict[str, _ServiceRetries] = {}
         self._shown_traffic = _Shared[TrafficJson]()
+        self._shown_denied = _Shared[TrafficJson]()
         self._shown_breakers = _Shared[BreakersJson]()
 
     def take(self, report: MeshReport, now_s: float, node: str = "") -> MeshPlans:
@@ -151,9 +152,20 @@ class CallStatistics:
                 Edges=self._traffic.edges(now_s, ROWS_MAX, service),
                 Rows=self._traffic.recent(now_s, ROWS_MAX, service),
                 Legs=self._legs.recent(now_s, ROWS_MAX, service),
-                Instances=self._instances.recent(now_s, ROWS_MAX, service),
+                Instances=self._instances.recent(
+                    now_s, ROWS_MAX, service, self._traffic.passed_shares(now_s, service)
+                ),
             ),
         )
+
+    def denied(self, now_s: float) -> TrafficJson:
+        """Return only the pairs of services with denied calls in the last seconds."""
+
+        def make() -> TrafficJson:
+            edges = [edge for edge in self._traffic.edges(now_s) if edge.get("Denied")]
+            return TrafficJson(Edges=edges[:ROWS_MAX], Rows=[])
+
+        return self._shown_denied.get("", now_s, make)
 
     def breakers(self, now_s: float, unix_s: float) -> BreakersJson:
         """Return the present states of breakers and bulkheads.

@@ -75,9 +75,9 @@ class InstanceCalls:
         return bool(self._counts)
 
     def count(self, event: AttemptEnded) -> None:
-        """Count an attempt, unless its caller left first."""
+        """Count an attempt, unless its caller left first or the instance's sidecar blocked it."""
         outcome = event.outcome
-        if outcome is not None:
+        if outcome is not None and outcome.blocked is None:
             key = (event.upstream, event.target, event.instance)
             counts = self._counts.get(key) or self._new(key)
             counts.calls += 1

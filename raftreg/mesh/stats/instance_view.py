@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from raftreg.mesh.stats.instance_calls import LEADER_KEYS_MAX, InstanceCalls, InstanceRow
 from raftreg.mesh.stats.traffic_json import InstanceCallsJson
@@ -26,30 +26,39 @@ class InstanceCallsView:
         """Add the rows of a report."""
         self._slots.present(now_s).merge(rows)
 
-    def recent(self, now_s: float, rows_max: int, service: str = "") -> list[InstanceCallsJson]:
+    def recent(
+        self,
+        now_s: float,
+        rows_max: int,
+        service: str = "",
+        shares: Mapping[str, float] | None = None,
+    ) -> list[InstanceCallsJson]:
         """Return the calls of all slots, the instances with the most calls first.
 
         Args:
             now_s: Monotonic time in seconds.
             rows_max: Greatest number of rows.
             service: Called service; "": all.
+            shares: Share of the calls that have reached the instances, by service, if it is not 1.
+                Callers count a TCP connection that the called sidecar closes like any other.
         """
         total = InstanceCalls(LEADER_KEYS_MAX)
         for calls in self._slots.all(now_s):
             total.merge_service(calls, service)
         span_s = self._slots.span_s(now_s)
         rows = sorted(total.rows(), key=lambda row: (-row.calls, row.target, row.instance))
-        return [_json(row, span_s) for row in rows[:rows_max]]
+        shares = shares or {}
+        return [_json(row, span_s, shares.get(row.service, 1.0)) for row in rows[:rows_max]]
 
 
-def _json(row: InstanceRow, span_s: float) -> InstanceCallsJson:
+def _json(row: InstanceRow, span_s: float, share: float) -> InstanceCallsJson:
     calls = max(row.calls, 1)
     return InstanceCallsJson(
         Destination=row.service,
         Target=row.target,
         Instance=row.instance,
-        PerSecond=round(row.calls / span_s, 3),
-        Count=row.calls,
+        PerSecond=round(row.calls * share / span_s, 3),
+        Count=round(row.calls * share),
         ErrorShare=round(row.errors / calls, 6),
         MeanMs=round(row.busy_us / calls / 1000, 3),
     )

@@ -31,7 +31,8 @@ def own_rows(
 ) -> Generator[None, None, MeshReport]:
     """Return a report with the rows that count, in steps (`raftreg.slices`).
 
-    Calls of unknown callers are reported by the called service, and judge nothing.
+    Calls of unknown callers and blocked TCP connections are reported by the called service, and
+    judge nothing.
     """
     exists = cache(partial(_exists, catalog))
     calls = {}
@@ -42,7 +43,7 @@ def own_rows(
             is_denied = found is not None and found.action == "deny" and exists(called)
             calls[caller, called] = bool(caller) and not is_denied
         yield
-    return _only(report, calls)
+    return _only(report, calls, speaks_for)
 
 
 def _calls(report: MeshReport) -> set[Call]:
@@ -56,16 +57,22 @@ def _calls(report: MeshReport) -> set[Call]:
     return calls - {(OTHERS, OTHERS)}
 
 
-def _only(report: MeshReport, calls: Mapping[Call, bool]) -> MeshReport:
+def _only(report: MeshReport, calls: Mapping[Call, bool], speaks_for: SpeaksFor) -> MeshReport:
     """Return a report with the rows of certain calls, and with the sums that have no names.
 
     Args:
         report: The whole report.
         calls: The calls, and whether they may judge the called service.
+        speaks_for: The services whose blocked connections count, whoever has called.
     """
     judged = {called for (_, called), may_judge in calls.items() if may_judge} | {OTHERS}
     counted = {*calls, (OTHERS, OTHERS)}
-    rows = (row for row in report.traffic.rows if (row.key.source, row.key.destination) in counted)
+    rows = (
+        row
+        for row in report.traffic.rows
+        if (row.key.source, row.key.destination) in counted
+        or (not row.count and not row.retries and speaks_for(row.key.destination))
+    )
     return msgspec.structs.replace(
         report,
         traffic=msgspec.structs.replace(report.traffic, rows=tuple(rows)),

@@ -20,7 +20,7 @@ from raftreg.core.config.entries.settings import within
 from raftreg.errors import InvalidRequest
 from raftreg.mesh import histogram
 from raftreg.mesh.histogram import COUNT_MAX, Histogram, WireHistogram
-from raftreg.mesh.types import Outcome
+from raftreg.mesh.types import Outcome, Reason
 
 NAME_CHARS_MAX: Final = 256
 KEYS_MAX: Final = 1000
@@ -84,15 +84,35 @@ class Sums:
         errors: Calls that failed or had a 5xx response.
         retries: Number of retries.
         latency: Histogram of their durations.
+        denied, limited: Calls that an intention or a rate limit has blocked. They can come in
+            another report than their `count`: only the called sidecar knows why it has closed a
+            TCP connection.
     """
 
-    __slots__ = ("count", "errors", "latency", "retries")
+    __slots__ = ("count", "denied", "errors", "latency", "limited", "retries")
 
     def __init__(self) -> None:
         self.count = 0
         self.errors = 0
         self.retries = 0
         self.latency = Histogram()
+        self.denied = 0
+        self.limited = 0
+
+    @property
+    def blocked(self) -> int:
+        """Calls that are denied or limited."""
+        return self.denied + self.limited
+
+    @property
+    def calls(self) -> int:
+        """Number of calls, with blocked ones that no caller has reported."""
+        return max(self.count, self.blocked)
+
+    def block(self, reason: Reason | None, count: int = 1) -> None:
+        """Count calls as blocked, if the reason is an intention or a rate limit."""
+        self.denied += count if reason is Reason.DENIED else 0
+        self.limited += count if reason is Reason.RATE_LIMIT else 0
 
     def add(self, outcome: Outcome, retries: int) -> None:
         """Count a call."""
@@ -107,6 +127,8 @@ class Sums:
         self.errors += other.errors
         self.retries += other.retries
         self.latency.merge(other.latency)
+        self.denied += other.denied
+        self.limited += other.limited
 
 
 class Traffic:
@@ -177,6 +199,8 @@ class Traffic:
                 errors=min(sums.errors, COUNT_MAX),
                 retries=min(sums.retries, COUNT_MAX),
                 latency=sums.latency.to_wire(),
+                denied=min(sums.denied, COUNT_MAX),
+                limited=min(sums.limited, COUNT_MAX),
             )
             for key, sums in self.largest(len(self))
         )
@@ -213,17 +237,19 @@ def _folded(key: Key) -> bool:
 
 def _rank(row: tuple[Key, Sums]) -> tuple[int, str, str, str, str]:
     key, sums = row
-    return -sums.count, key.source, key.destination, key.route, key.code.value
+    return -sums.calls, key.source, key.destination, key.route, key.code.value
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
-    """Counts of one key in a report; see `Sums`."""
+    """Counts of one key in a report; see `Sums`. Release 0.2 ignores the last two."""
 
     key: Key
     count: int
     errors: int
     retries: int
     latency: WireHistogram
+    denied: int = 0
+    limited: int = 0
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
@@ -278,11 +304,11 @@ def _sums_of(row: Row) -> Sums:
     names = (row.key.source, row.key.destination, row.key.route)
     if any(len(name) > NAME_CHARS_MAX for name in names):
         raise InvalidRequest(f"traffic: a name has more than {NAME_CHARS_MAX} characters")
-    counts = (row.count, row.errors, row.retries)
+    counts = (row.count, row.errors, row.retries, row.denied, row.limited)
     if not all(0 <= count <= COUNT_MAX for count in counts) or row.errors > row.count:
         raise InvalidRequest(f"traffic: counts {counts}")
     sums = Sums()
-    sums.count, sums.errors, sums.retries = counts
+    sums.count, sums.errors, sums.retries, sums.denied, sums.limited = counts
     sums.latency = histogram.from_wire(row.latency)
     if sums.latency.count != row.count:
         raise InvalidRequest(f"traffic: {row.count} calls with {sums.latency.count} durations")

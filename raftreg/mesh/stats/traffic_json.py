@@ -1,7 +1,5 @@
 """JSON of traffic and learned retries, for `/v1/mesh` and the command line."""
 
-from __future__ import annotations
-
 from typing import Literal, NotRequired, TypedDict
 
 
@@ -10,7 +8,8 @@ class TrafficRowJson(TypedDict):
 
     `Code` is `2xx` and the like, `tcp`, or `failed` if there was no response. Small rows are summed
     under the name `*`. `ErrorShare` counts 5xx and missing responses. `Route` and `Code` are empty
-    in rows for all of them.
+    in rows for all of them. `Denied` and `Limited` are the calls of `Count` that an intention or a
+    rate limit has kept from the service; an older leader does not send them.
     """
 
     Source: str
@@ -23,6 +22,8 @@ class TrafficRowJson(TypedDict):
     Retries: int
     P50Ms: float
     P99Ms: float
+    Denied: NotRequired[int]
+    Limited: NotRequired[int]
 
 
 class LegJson(TypedDict):
@@ -48,7 +49,7 @@ class LegJson(TypedDict):
 
 
 class InstanceCallsJson(TypedDict):
-    """Recent calls to one instance by all callers; each attempt counts.
+    """Recent calls to one instance by all callers; each attempt counts that was not blocked.
 
     `Target` is the target that a route, split or failover has chosen. `Instance` is its node and
     id, "node/id"; `*` stands for several instances, or for those on nodes that are not readable.

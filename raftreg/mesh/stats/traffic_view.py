@@ -12,7 +12,7 @@ from typing import Annotated, Final
 from msgspec import Meta as Limits
 
 from raftreg.core.config.entries.settings import Settings
-from raftreg.mesh.stats.traffic import KEYS_MAX, Report, Sums, Traffic
+from raftreg.mesh.stats.traffic import KEYS_MAX, CodeClass, Report, Sums, Traffic
 from raftreg.mesh.stats.traffic_json import TrafficRowJson, milliseconds
 from raftreg.mesh.time_slots import TimeSlots
 
@@ -109,11 +109,22 @@ class TrafficView:
             :rows_max
         ]
 
+    def passed_shares(self, now_s: float, service: str = "") -> dict[str, float]:
+        """Return the share of TCP connections that were not blocked, by called service."""
+        whole: dict[str, Sums] = {}
+        for traffic in self._slots.all(now_s):
+            for key, sums in traffic:
+                if key.code is CodeClass.TCP and service in {"", key.destination}:
+                    whole.setdefault(key.destination, Sums()).merge(sums)
+        return {name: 1 - sums.blocked / sums.calls for name, sums in whole.items() if sums.blocked}
+
     def _total(self, now_s: float, service: str) -> Traffic:
         total = Traffic(self._settings.keys_max)
         for traffic in self._slots.all(now_s):
             total.merge(
-                row for row in traffic if service in {"", row[0].source, row[0].destination}
+                (key, sums)
+                for key, sums in traffic
+                if sums.calls and service in {"", key.source, key.destination}
             )
         return total
 
@@ -126,10 +137,12 @@ def _row(names: tuple[str, str, str, str], sums: Sums, span_s: float) -> Traffic
         Destination=destination,
         Route=route,
         Code=code,
-        PerSecond=round(sums.count / span_s, 3),
-        Count=sums.count,
-        ErrorShare=round(sums.errors / max(sums.count, 1), 6),
+        PerSecond=round(sums.calls / span_s, 3),
+        Count=sums.calls,
+        ErrorShare=round(sums.errors / max(sums.calls, 1), 6),
         Retries=sums.retries,
         P50Ms=milliseconds(sums.latency.quantile_s(0.5)),
         P99Ms=milliseconds(sums.latency.quantile_s(0.99)),
+        Denied=sums.denied,
+        Limited=sums.limited,
     )

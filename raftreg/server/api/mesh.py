@@ -62,7 +62,12 @@ class CallRecordRoutes(Endpoints):
         needs=BY_HANDLER,
         about="Not in Consul. Totals of the last 20 seconds from the reports of proxies, the "
         "largest first. They are in the leader's memory, so a new leader starts without any.",
-        query=(DATACENTER, _PRETTY, Param("service", "only calls from and to this service")),
+        query=(
+            DATACENTER,
+            _PRETTY,
+            Param("service", "only calls from and to this service"),
+            Param("denied", "only `Edges` with denied calls, of all services", Flag),
+        ),
         answer=TrafficJson,
     )
     async def traffic(self, request: web.Request) -> Reply:
@@ -71,7 +76,8 @@ class CallRecordRoutes(Endpoints):
         service = query_of(request).get("service", "")
         if service:
             name_of(service, "service name")
-        body, access = await self._records.traffic(service), authorization_of(request)
+        body = await self._records.traffic(service, denied="denied" in query_of(request))
+        access = authorization_of(request)
         if access is not UNCHECKED:
             body = _readable_traffic(access, body)
         return _reply(request, body, options)

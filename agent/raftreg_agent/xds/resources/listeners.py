@@ -27,10 +27,11 @@ from raftreg_agent.xds.resources.messages import (
     raw_path,
     socket,
     typed,
+    with_status,
 )
 from raftreg_agent.xds.resources.rate_limits import peer_filter, rate_limit_filter
 from raftreg_agent.xds.resources.secrets import from_services
-from raftreg_agent.xds.resources.version_log import version_filter, version_log
+from raftreg_agent.xds.resources.version_log import blocked_log, version_filter, version_log
 
 _NETWORK: Final = f"{FILTERS}.network"
 _ROUTER: Final[Json] = {
@@ -56,6 +57,7 @@ _LOCAL_REPLIES: Final[Sequence[tuple[Sequence[str], Reason, int | None]]] = (
 )
 #: Flags of calls that did not reach the service: over the limit, no instance, no connection.
 _UNBEGUN: Final = frozenset({"UO", "UH", "UF"})
+_NOT_PASSED_ON: Final[Json] = {"header": {"key": UNBEGUN_HEADER, "value": "1"}}
 
 
 def outbound_listener(
@@ -83,7 +85,7 @@ def outbound_listener(
         log = access_log("outbound", name) if config.access_log else []
         if log_path:
             own.append(version_filter())
-            log.append(version_log(log_path))
+            log += [version_log(log_path), blocked_log(log_path, name)]
         filters = [_http(outbound(name), own, log, source)]
     return {
         "name": outbound(name),
@@ -171,7 +173,7 @@ def _http(
         upgrade_configs=[{"upgrade_type": "websocket"}],
         local_reply_config={
             "mappers": [
-                _DENIED,
+                _denied(inbound=name == INBOUND),
                 *(_reply(*each, inbound=name == INBOUND) for each in _LOCAL_REPLIES),
             ]
         },
@@ -187,7 +189,7 @@ def _reply(flags: Sequence[str], reason: Reason, status: int | None, *, inbound:
     """
     mapper = _reason({"response_flag_filter": {"flags": list(flags)}}, reason)
     if inbound and _UNBEGUN.issuperset(flags):
-        mapper["headers_to_add"].append({"header": {"key": UNBEGUN_HEADER, "value": "1"}})
+        mapper["headers_to_add"].append(_NOT_PASSED_ON)
     return mapper if status is None else {**mapper, "status_code": status}
 
 
@@ -196,11 +198,12 @@ def _reason(found: Json, reason: Reason) -> Json:
     return {"filter": found, "headers_to_add": [header]}
 
 
-#: Only intentions cause this status in responses of Envoy itself.
-_FORBIDDEN: Final = {"default_value": 403, "runtime_key": "raftreg.forbidden"}
-_DENIED: Final = _reason(
-    {"status_code_filter": {"comparison": {"op": "EQ", "value": _FORBIDDEN}}}, Reason.DENIED
-)
+def _denied(*, inbound: bool) -> Json:
+    """Add the reason to a 403 of Envoy itself, which only intentions cause."""
+    mapper = _reason(with_status(403), Reason.DENIED)
+    if inbound:
+        mapper["headers_to_add"].append(_NOT_PASSED_ON)
+    return mapper
 
 
 def access_log(direction: str, destination: str) -> list[Json]:

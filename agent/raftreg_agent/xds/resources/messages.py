@@ -97,3 +97,9 @@ def raw_path(path: str) -> str:
 def outbound(upstream: str) -> str:
     """Return the name of an upstream's listener and routes."""
     return f"outbound/{upstream}"
+
+
+def with_status(status: int) -> Json:
+    """Return the filter of logs and local replies that selects responses with a status."""
+    value = {"default_value": status, "runtime_key": f"raftreg.status_{status}"}
+    return {"status_code_filter": {"comparison": {"op": "EQ", "value": value}}}

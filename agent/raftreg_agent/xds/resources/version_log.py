@@ -5,6 +5,8 @@ has taken over, and those of routes without a split. So each leg of the split ha
 which notes service, route and version of the call. Only such calls are logged.
 
 Calls to services with `Sticky` are not logged: the log would need the users' cookies.
+
+The same file gets the calls that may have been blocked, as the statistics have only their class.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftreg.mesh.route import Routed
-from raftreg_agent.xds.resources.messages import FILTERS, Json, typed
+from raftreg_agent.xds.resources.messages import FILTERS, Json, typed, with_status
 
 #: Name of the filter, and of its part of the metadata of calls and instances.
 NAME: Final = "raftreg.version"
@@ -27,6 +29,7 @@ function envoy_on_request(handle)
   end
 end
 """
+_REASON: Final = "%RESP(X-RAFTREG-REASON)%"
 _LINE: Final = {
     "service": f"%DYNAMIC_METADATA({NAME}:service)%",
     "route": f"%DYNAMIC_METADATA({NAME}:route)%",
@@ -36,6 +39,7 @@ _LINE: Final = {
     "status": "%RESPONSE_CODE%",
     "answered_us": "%COMMON_DURATION(DS_RX_BEG:US_RX_BEG:us)%",
     "duration_ms": "%DURATION%",
+    "reason": _REASON,
 }
 
 
@@ -64,12 +68,25 @@ def version_log(path: str) -> Json:
         path: Path of the file.
     """
     is_noted = {"filter": NAME, "path": [{"key": "version"}], "value": {"present_match": True}}
+    chosen = {"metadata_filter": {"matcher": is_noted, "match_if_key_not_found": False}}
+    return _log("versions", chosen, path, _LINE)
+
+
+def blocked_log(path: str, upstream: str) -> Json:
+    """Return the access log of the calls to an upstream with the status 403 or 429."""
+    chosen = {"or_filter": {"filters": [with_status(403), with_status(429)]}}
+    return _log(
+        "blocked", chosen, path, {"upstream": upstream.replace("%", "%%"), "reason": _REASON}
+    )
+
+
+def _log(name: str, chosen: Json, path: str, line: Json) -> Json:
     return {
-        "name": "versions",
-        "filter": {"metadata_filter": {"matcher": is_noted, "match_if_key_not_found": False}},
+        "name": name,
+        "filter": chosen,
         "typed_config": typed(
             "envoy.extensions.access_loggers.file.v3.FileAccessLog",
             path=path,
-            log_format={"json_format": _LINE},
+            log_format={"json_format": line},
         ),
     }
