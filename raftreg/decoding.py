@@ -7,29 +7,32 @@ and be stopped by a few bytes of input.
 
 from __future__ import annotations
 
-import codecs
-from typing import Any, Final, Generic, TypeVar
+import json
+from typing import Any, Generic, TypeVar
 
 import msgspec
 
 _T = TypeVar("_T")
-_UTF16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 
 def file_text(data: bytes) -> str:
     """Decode a text file that a person wrote: UTF-8, or UTF-16 as PowerShell writes it.
 
-    Line ends are converted to a line feed.
+    Line ends are converted to a line feed. A byte order mark is dropped at the start of each line,
+    since files that were joined by `cat` have several.
 
     Raises:
         ValueError: The encoding is another one; the message names the line.
     """
+    encoding = json.detect_encoding(data)  # by the mark, or else by zeros in the first character
     try:
-        text = data.decode("utf-16" if data.startswith(_UTF16) else "utf-8-sig")
+        text = data.decode(encoding)
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"line {line} is not UTF-8: save the file as UTF-8") from error
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+        line = error.object[: error.start].decode(error.encoding, "replace").count("\n") + 1
+        name = encoding[:6].upper().rstrip("-")
+        raise ValueError(f"line {line} is not {name}: save the file as UTF-8") from error
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    return text.lstrip("\ufeff").replace("\n\ufeff", "\n")
 
 
 class _Strict(Generic[_T]):

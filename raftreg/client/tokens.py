@@ -22,7 +22,7 @@ def token_from_environment(env: Mapping[str, str] = os.environ) -> str:
     token = next((env[name] for name in TOKEN_VARIABLES if env.get(name)), "")
     file = next((env[name] for name in TOKEN_FILE_VARIABLES if env.get(name)), "")
     if token or not file:
-        return token
+        return token.strip()  # a file of variables with CRLF leaves a carriage return
     from raftreg.config.acl import token_in  # noqa: PLC0415  # heavy; only for a file
 
     return token_in(Path(file))

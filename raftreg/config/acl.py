@@ -7,6 +7,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from raftreg.config.text_files import read_text
 from raftreg.errors import ConfigurationError
 
 TOKEN_BYTES_MAX: Final = 4096
@@ -90,13 +91,14 @@ def token_in(file: Path) -> str:
     """Return the token in a file, without white space around it; "" if the file is empty.
 
     Raises:
-        ConfigurationError: The file can't be read, or is too large.
+        ConfigurationError: The file can't be read, is too large, or holds something else. The text
+            quotes nothing from it.
     """
-    try:
-        with file.open("rb") as opened:
-            data = opened.read(TOKEN_BYTES_MAX + 1)
-    except OSError as problem:
-        raise ConfigurationError(f"can't read the token file {file}: {problem.strerror}") from None
-    if len(data) > TOKEN_BYTES_MAX:
-        raise ConfigurationError(f"{file} is too large for a token")
-    return data.decode("ascii", "replace").strip()
+    token = read_text(file, TOKEN_BYTES_MAX, what="the token file").strip()
+    if "\n" in token:
+        raise ConfigurationError(f"{file} has several lines: write only the token into it")
+    if odd := [at for at, each in enumerate(token, 1) if not " " <= each <= "~"]:
+        raise ConfigurationError(
+            f"{file}: character {odd[0]} of the token is not printable ASCII: copy the token again"
+        )
+    return token

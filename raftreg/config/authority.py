@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from raftreg.config.text_files import plain_pem, read_bytes
 from raftreg.durable import FILE_MODE, make_directory_durably, replacing
 from raftreg.errors import ConfigurationError
 
@@ -35,21 +36,17 @@ def read_authority(directory: str) -> dict[str, bytes]:
 
 
 def read_pem(path: Path) -> bytes | None:
-    """Return the content of a file with certificates or a key; None if it does not exist.
+    """Return `plain_pem` of a file with certificates or a key; None if it does not exist.
 
     Raises:
         ConfigurationError: It can't be read, or is too large.
     """
     try:
-        with path.open("rb") as file:
-            data = file.read(AUTHORITY_FILE_BYTES_MAX + 1)
-    except FileNotFoundError:
-        return None
-    except OSError as error:
-        raise ConfigurationError(f"can't read {path}: {error.strerror}") from None
-    if len(data) > AUTHORITY_FILE_BYTES_MAX:
-        raise ConfigurationError(f"{path} is larger than {AUTHORITY_FILE_BYTES_MAX} bytes")
-    return data
+        return plain_pem(read_bytes(path, AUTHORITY_FILE_BYTES_MAX))
+    except ConfigurationError as error:
+        if isinstance(error.__cause__, FileNotFoundError):
+            return None
+        raise
 
 
 def write_authority(directory: str, files: Mapping[str, bytes]) -> None:

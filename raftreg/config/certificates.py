@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import ssl
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 
+from raftreg.config.text_files import PEM_BYTES_MAX, plain_pem, read_bytes
 from raftreg.errors import ConfigurationError
 
 _CERTIFICATE_ENDINGS: Final = frozenset({".pem", ".crt", ".cer"})
@@ -130,10 +133,9 @@ def _is_named(kind: str, name: str, wanted: str) -> bool:
 
 
 def _load_pair(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
-    for path in (cert_file, key_file):
-        _read(path)
     try:
-        context.load_cert_chain(cert_file, key_file, password=_no_passphrase)
+        with for_openssl(cert_file) as certificate, for_openssl(key_file) as key:
+            context.load_cert_chain(certificate, key, password=_no_passphrase)
     except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
         raise ConfigurationError(
             f"can't use the certificate {cert_file} with the key {key_file}: {_fault(error)}"
@@ -148,9 +150,9 @@ def _load_authorities(context: ssl.SSLContext, ca_file: str, ca_path: str) -> No
     if ca_path:
         files += _certificates_in(Path(ca_path))
     for file in files:
-        _read(file)
         try:
-            context.load_verify_locations(file)
+            with for_openssl(file) as authorities:
+                context.load_verify_locations(authorities)
         except OSError as error:
             text = f"can't use the CA certificate {file}: {_fault(error)}"
             raise ConfigurationError(text) from error
@@ -166,12 +168,37 @@ def _certificates_in(directory: Path) -> list[Path]:
     return sorted(found)
 
 
-def _read(path: str | Path) -> None:
-    """Read a file, since OpenSSL's own error does not name it."""
-    try:
-        Path(path).read_bytes()
-    except OSError as error:
-        raise ConfigurationError(f"can't read {path}: {error.strerror}") from error
+@contextmanager
+def for_openssl(path: str | Path) -> Iterator[str]:
+    """Give the path from which OpenSSL can read a PEM file: its own, or that of a plain copy.
+
+    Raises:
+        ConfigurationError: The file can't be read. OpenSSL's own error would not name it.
+    """
+    data = read_bytes(Path(path), PEM_BYTES_MAX)
+    if (plain := plain_pem(data)) == data:
+        yield str(path)
+        return
+    with in_memory(plain) as copy:
+        yield copy
+
+
+@contextmanager
+def in_memory(data: bytes) -> Iterator[str]:
+    """Give the path of a file in memory: OpenSSL reads certificates and keys from files only."""
+    if hasattr(os, "memfd_create"):
+        descriptor = os.memfd_create("certificate", os.MFD_CLOEXEC)
+        with open(descriptor, "wb") as file:  # noqa: PTH123  # a descriptor
+            file.write(data)
+            file.flush()
+            yield f"/proc/self/fd/{descriptor}"
+        return
+    import tempfile  # noqa: PLC0415  # slow to load; only for other systems
+
+    with tempfile.NamedTemporaryFile("wb") as named:  # deleted after it was read
+        named.write(data)
+        named.flush()
+        yield named.name
 
 
 def _fault(error: Exception) -> str:

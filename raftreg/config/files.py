@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 import orjson
 
 from raftreg.config import hcl
+from raftreg.config.text_files import read_bytes
 from raftreg.decoding import file_text
 from raftreg.errors import ConfigurationError
 
@@ -58,14 +59,7 @@ def decoded_file(path: Path, *, toml: bool = False) -> Any:
     Raises:
         ConfigurationError: The file can't be read, is too large, or has another format.
     """
-    try:
-        with path.open("rb") as file:
-            data = file.read(CONFIG_FILE_BYTES_MAX + 1)
-    except OSError as problem:
-        raise ConfigurationError(f"can't read {path}: {problem.strerror}") from None
-    if len(data) > CONFIG_FILE_BYTES_MAX:
-        raise ConfigurationError(f"{path} is larger than {CONFIG_FILE_BYTES_MAX} bytes")
-    return decoded(data, str(path), toml=toml)
+    return decoded(read_bytes(path, CONFIG_FILE_BYTES_MAX), str(path), toml=toml)
 
 
 def decoded(data: bytes, place: str, *, toml: bool = False) -> Any:

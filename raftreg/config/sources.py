@@ -63,7 +63,8 @@ class Sources:
             values = self._read(file, may_define=False) | values
         for name in self.known:
             if (variable := env_name(name)) in env:
-                values[name] = self._converted(name, env[variable], variable, is_text=True)
+                text = env[variable].removesuffix("\r")  # from a file of variables with CRLF
+                values[name] = self._converted(name, text, variable, is_text=True)
         for name, value in flags.items():
             if value is not None and value != ():
                 values[name] = self._converted(name, value, f"--{name.replace('_', '-')}")

@@ -32,6 +32,7 @@ def token_source(token: str, file: str, env: Mapping[str, str]) -> TokenSource:
     if not token and not file:
         token = next(filter(None, (env.get(f"{each}HTTP_TOKEN") for each in _PREFIXES)), "")
         file = next(filter(None, (env.get(f"{each}HTTP_TOKEN_FILE") for each in _PREFIXES)), "")
+    token = token.strip()  # a file of variables with CRLF leaves a carriage return
     if token or not file:
         return lambda: token
     return _TokenFile(Path(file))

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.config.files import YAML, decoded
+from raftreg.config.text_files import read_bytes
 from raftreg.errors import ConfigurationError
 from raftreg.schema.definition_files import definitions_in
 
@@ -103,13 +104,5 @@ def _refuse_yaml(file: Path) -> None:
 
 
 def _read(file: Path) -> list[FiledEntry]:
-    """Read a file; see `read_entries` for the error.
-
-    A byte above the limit is enough to refuse it.
-    """
-    try:
-        with file.open("rb") as opened:
-            data = opened.read(FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise ConfigurationError(f"can't read {file}: {error.strerror}") from error
-    return entries_in(data, str(file))
+    """Read a file; see `read_entries` for the error."""
+    return entries_in(read_bytes(file, FILE_BYTES_MAX), str(file))

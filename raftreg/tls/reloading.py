@@ -17,6 +17,7 @@ from prometheus_client.registry import Collector
 from raftreg.clock import Clock, SystemClock
 from raftreg.config.certificates import client_context, server_context
 from raftreg.config.processes import AgentSettings, ProcessSettings
+from raftreg.config.text_files import read_plain_pem
 from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError
 
@@ -151,8 +152,8 @@ def _expiry(path: Path) -> datetime.datetime | None:
     that was just removed.
     """
     try:
-        return x509.load_pem_x509_certificate(path.read_bytes()).not_valid_after_utc
-    except (OSError, ValueError):
+        return x509.load_pem_x509_certificate(read_plain_pem(path)).not_valid_after_utc
+    except (ConfigurationError, ValueError):
         return None
 
 

@@ -181,7 +181,22 @@ async def test_a_whole_file_is_one_key(tmp_path: Path, content: bytes) -> None:
     b = Node("b", security=Security.shared_key(content.strip()), limits=PATIENT)
     async with running(a, b):
         await connect(a, b)
-    assert len(a.security.credentials.accepts) == 1
+    assert set(a.security.credentials.accepts).isdisjoint(Credentials.of_keys([OLD, NEW]).accepts)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+async def test_a_key_with_a_byte_order_mark_fits_both_of_its_readings(
+    tmp_path: Path, encoding: str
+) -> None:
+    """Version 0.2 takes the mark as part of the key; a file without a mark has only the text."""
+    content = f"{OLD.decode()}\r\n".encode(encoding)
+    for key in (content.strip(), OLD):
+        for names in ("ab", "ba"):  # each side dials once
+            saved = Keyed(tmp_path, names[0], content)
+            other = Node(names[1], security=Security.shared_key(key), limits=PATIENT)
+            async with running(saved, other):
+                await connect(saved, other)
+    assert saved.security.credentials.uses == Credentials.of_keys([content.strip()]).uses
 
 
 def test_a_file_that_cannot_be_used_changes_no_key(tmp_path: Path) -> None:

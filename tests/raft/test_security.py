@@ -258,7 +258,7 @@ def test_tls_files_that_are_missing_are_named(tmp_path: Path, missing: str) -> N
     """The error says which file can't be used."""
     for name in {"cert.pem", "key.pem", "ca.pem"} - {missing}:
         (tmp_path / name).write_text("not a certificate")
-    with pytest.raises(ConfigurationError, match=r"cannot use the .*\.pem"):
+    with pytest.raises(ConfigurationError, match=r"(can't read|cannot use the) .*\.pem"):
         Security.mutual_tls(tmp_path / "cert.pem", tmp_path / "key.pem", tmp_path / "ca.pem")
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import click
 
+from raftreg.config.text_files import read_text, text_in
 from raftreg.core.access.rules import RULES_BYTES_MAX, parse_rules
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg_cli.output import printable
@@ -20,6 +21,9 @@ from raftreg_cli.output import printable
 Row = dict[str, Any]
 PREFIX_CHARS_MIN: Final = 4
 _ID: Final = re.compile(r"[0-9a-f-]{4,36}\Z")
+#: More than the longest rules need in any encoding, so rules that were cut off are refused.
+_RULES_FILE_BYTES_MAX: Final = 16 * RULES_BYTES_MAX
+_FILE_NAME: Final = re.compile(r'[^={"\n]+')
 #: Fields of links and identities in Consul's JSON, with their names for people.
 GRANTS: Final = MappingProxyType(
     {
@@ -107,32 +111,31 @@ def rules_of(given: str) -> str:
     Rules that are valid but grant nothing are reported on stderr.
 
     Raises:
-        click.FileError: The file can't be read.
-        InvalidRequest: It is too large, or the rules are invalid.
+        ConfigurationError: The file can't be read.
+        InvalidRequest: The rules are invalid, or too long.
     """
-    text = _text(given)
-    for warning in parse_rules(text).warnings:
+    text, place = _text(given)
+    try:
+        warnings = parse_rules(text).warnings
+    except InvalidRequest as error:
+        if place:
+            raise InvalidRequest(f"{place}: {error.message}") from None
+        if _FILE_NAME.fullmatch(given):
+            advice = f"to read a file, write --rules @{given}"
+            raise InvalidRequest(f"--rules takes the rules themselves; {advice}") from None
+        raise
+    for warning in warnings:
         click.echo(f"Warning: {printable(warning)}", err=True)
     return text
 
 
-def _text(given: str) -> str:
-    """Return the text that `rules_of` reads."""
-    if given != "-" and not given.startswith("@"):
-        return given
-    try:
-        if given == "-":
-            text = sys.stdin.read(RULES_BYTES_MAX + 1)
-        else:
-            with Path(given[1:]).open("rb") as file:
-                text = file.read(RULES_BYTES_MAX + 1).decode()
-    except OSError as problem:
-        raise click.FileError(given[1:], problem.strerror) from None
-    except UnicodeDecodeError:
-        raise InvalidRequest(f"{given}: rules must be text in UTF-8") from None
-    if len(text) > RULES_BYTES_MAX:
-        raise InvalidRequest(f"{given}: rules are longer than {RULES_BYTES_MAX} bytes")
-    return text
+def _text(given: str) -> tuple[str, str]:
+    """Return the text that `rules_of` reads, and the name of its file; "" if it has none."""
+    if given == "-":
+        return text_in(sys.stdin.buffer.read(_RULES_FILE_BYTES_MAX), "stdin"), "stdin"
+    if given.startswith("@"):
+        return read_text(Path(given[1:]), _RULES_FILE_BYTES_MAX), given[1:]
+    return given, ""
 
 
 # -- text ------------------------------------------------------------------------------------------

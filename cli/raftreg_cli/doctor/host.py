@@ -19,6 +19,7 @@ from cryptography import x509
 from raftreg import config
 from raftreg.config import ServerSettings
 from raftreg.config.acl import AclTokens
+from raftreg.config.text_files import plain_pem
 from raftreg.errors import ConfigurationError
 from raftreg.model import SERVER_SERVICE
 from raftreg_cli.doctor.facts import (
@@ -183,7 +184,7 @@ def _certificate(path: Path, use: str, needs: Iterable[str]) -> Certificate:
     with path.open("rb") as file:
         data = file.read(_CERTIFICATE_BYTES_MAX)
     try:
-        found = x509.load_pem_x509_certificate(data)
+        found = x509.load_pem_x509_certificate(plain_pem(data))
     except ValueError as error:
         raise ValueError(f"{path} holds no certificate: {error}") from error
     names: set[str] = set()

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import ssl
+from pathlib import Path
 from typing import Any
 
 from raftreg.client.tls import TlsOptions
+from raftreg.config.text_files import PEM_BYTES_MAX, plain_pem, read_bytes
 from raftreg.errors import ConfigurationError
 from raftreg_agent.xds.resources.messages import is_ip, typed
 
@@ -26,7 +29,7 @@ def agent_tls(host: str, options: TlsOptions) -> dict[str, Any]:
     context: dict[str, Any] = {"alpn_protocols": ["http/1.1"]}
     if options.verify:
         context["validation_context"] = {
-            "trusted_ca": {"filename": _ca_file(options)},
+            "trusted_ca": _source(_ca_file(options)),
             "match_typed_subject_alt_names": [
                 {"san_type": "IP_ADDRESS" if is_ip(name) else "DNS", "matcher": {"exact": name}}
             ],
@@ -34,8 +37,8 @@ def agent_tls(host: str, options: TlsOptions) -> dict[str, Any]:
     if options.client_cert:
         context["tls_certificates"] = [
             {
-                "certificate_chain": {"filename": options.client_cert},
-                "private_key": {"filename": options.client_key or options.client_cert},
+                "certificate_chain": _source(options.client_cert),
+                "private_key": _source(options.client_key or options.client_cert),
             }
         ]
     message = typed(
@@ -44,6 +47,17 @@ def agent_tls(host: str, options: TlsOptions) -> dict[str, Any]:
         **({} if is_ip(name) else {"sni": name}),
     )
     return {"name": "tls", "typed_config": message}
+
+
+def _source(file: str) -> dict[str, str]:
+    """Return the data source for a PEM file. Raises `ConfigurationError` if Envoy can't read it."""
+    data = read_bytes(Path(file), PEM_BYTES_MAX) if os.access(file, os.R_OK) else b""
+    start = b"\n-----BEGIN "
+    if (b"\n" + data).count(start) < (b"\n" + plain_pem(data)).count(start):
+        raise ConfigurationError(
+            f"Envoy reads {file} itself: save it as UTF-8 without a byte order mark or indentation"
+        )
+    return {"filename": file}
 
 
 def _ca_file(options: TlsOptions) -> str:

@@ -9,6 +9,7 @@ discarded: the caller fetches the missing results and renders again.
 from __future__ import annotations
 
 import ipaddress
+import os
 import re
 import traceback
 from collections.abc import Callable, Mapping, Sequence
@@ -17,8 +18,10 @@ from typing import Any
 
 import jinja2
 import msgspec
+from jinja2.loaders import split_template_path
 from jinja2.sandbox import ImmutableSandboxedEnvironment
 
+from raftreg.config.text_files import read_text
 from raftreg.errors import ConfigurationError
 from raftreg_cli.template.functions import (
     Instance,
@@ -39,6 +42,15 @@ QUERIES_MAX = 500
 _REQUIRED = object()
 _DNS_LABEL = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?")
 _HOST_CHARS_MAX = 255
+#: Start of an action in Go's template language, which is not valid in Jinja2.
+_GO_ACTION = re.compile(r"""\{\{-?\s*([.$]|(range|with|if)\s|\w+\s+["$])""")
+_GO_ADVICE = """
+This seems to be a template for consul-template. raftreg's templates are Jinja2:
+  {{ range service "web" }}{{ .Address }}:{{ .Port }}{{ end }}
+    becomes {% for s in service("web") %}{{ s.address }}:{{ s.port }}{% endfor %}
+  {{ key "a/b" }}
+    becomes {{ kv("a/b") }}
+`raftreg template --help` lists the functions."""
 
 
 class Complete(msgspec.Struct, frozen=True):
@@ -82,7 +94,7 @@ class Template:
         self._queries = _Queries({})
         self._variables = variables
         environment = ImmutableSandboxedEnvironment(
-            loader=jinja2.FileSystemLoader(self._root),
+            loader=jinja2.FunctionLoader(self._load),
             undefined=jinja2.StrictUndefined,
             auto_reload=False,
             autoescape=False,  # not HTML: configuration files of any kind
@@ -97,11 +109,16 @@ class Template:
         try:
             self._template = environment.get_template(source.name)
         except jinja2.TemplateSyntaxError as error:
-            raise ConfigurationError(f"{error.filename}:{error.lineno}: {error.message}") from error
+            raise ConfigurationError(_syntax_error(error)) from error
         except jinja2.TemplateNotFound as error:
             raise ConfigurationError(f"there is no template {source}") from error
-        except (OSError, UnicodeDecodeError) as error:
-            raise ConfigurationError(f"can't read {source}: {error}") from error
+
+    def _load(self, name: str) -> tuple[str, str, None] | None:
+        """Return text and path of a file in the folder, as Jinja's loaders do; None without one."""
+        path = self._root.joinpath(*split_template_path(name))
+        if not os.path.isfile(path):  # noqa: PTH113  # `Path.is_file` raises for some errors
+            return None
+        return read_text(path, TEXT_BYTES_MAX), str(path), None
 
     def render(self, results: Mapping[Query, Any]) -> Rendering:
         """Render the template with these results."""
@@ -130,7 +147,7 @@ class Template:
     def _explained(self, error: Exception) -> str:
         """Describe an error with the file and line of the template that caused it."""
         if isinstance(error, jinja2.TemplateSyntaxError):
-            return f"{error.filename}:{error.lineno}: {error.message}"
+            return _syntax_error(error)
         where = str(self._source)
         for frame in traceback.extract_tb(error.__traceback__):
             if Path(frame.filename).is_relative_to(self._root):
@@ -213,6 +230,12 @@ class _Queries:
             return self._results[query]
         self.missing.add(query)
         return empty_result(query)
+
+
+def _syntax_error(error: jinja2.TemplateSyntaxError) -> str:
+    """Describe an error with its file and line, and tell users of consul-template what to write."""
+    advice = _GO_ADVICE if _GO_ACTION.search(error.source or "") else ""
+    return f"{error.filename}:{error.lineno}: {error.message}{advice}"
 
 
 def _decoded(key: str, value: bytes) -> str:

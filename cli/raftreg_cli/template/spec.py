@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import tomllib
 from collections.abc import Sequence
@@ -10,7 +11,7 @@ from typing import Annotated
 
 import msgspec
 
-from raftreg.decoding import file_text
+from raftreg.config.text_files import read_text
 from raftreg.durations import parse_duration
 from raftreg.errors import ConfigurationError, InvalidRequest
 
@@ -20,6 +21,13 @@ NEW_FILE_MODE = 0o644
 COMMAND_TIMEOUT_S = 30.0
 #: Placeholder in the arguments of a check for the path of the new text.
 CANDIDATE = "{}"
+
+#: Start of a block in the configuration of consul-template.
+_HCL_BLOCK = re.compile(r"^\s*template\s*\{", re.MULTILINE)
+_HCL_ADVICE = (
+    ". It seems to be for consul-template: write each block as [[template]] of TOML, with source, "
+    "destination, and command as a list of arguments"
+)
 
 Argv = tuple[str, ...]
 
@@ -129,16 +137,12 @@ def from_file(path: Path) -> tuple[tuple[Spec, ...], Wait | None]:
     Raises:
         ConfigurationError: The file can't be read or is malformed; the text says where.
     """
+    text = read_text(path, FILE_BYTES_MAX)
     try:
-        data = path.read_bytes()
-    except OSError as problem:
-        raise ConfigurationError(f"can't read {path}: {problem.strerror}") from None
-    if len(data) > FILE_BYTES_MAX:
-        raise ConfigurationError(f"{path} is larger than {FILE_BYTES_MAX} bytes")
-    try:
-        found = msgspec.convert(tomllib.loads(file_text(data)), _File)
+        found = msgspec.convert(tomllib.loads(text), _File)
     except (ValueError, msgspec.ValidationError) as error:
-        raise ConfigurationError(f"{path}: {error}") from error
+        advice = _HCL_ADVICE if _HCL_BLOCK.search(text) else ""
+        raise ConfigurationError(f"{path}: {error}{advice}") from error
     folder = path.resolve().parent
     specs = tuple(
         Spec(

@@ -13,6 +13,7 @@ from typing import Final
 import click
 
 from raftreg.clock import SystemClock
+from raftreg.config.text_files import read_plain_pem
 from raftreg.errors import ConfigurationError
 from raftreg.tls.authority import Pair, Role, Validity, make_authority, make_certificate
 from raftreg_cli.call import with_output
@@ -22,7 +23,6 @@ from raftreg_cli.output import Output, show
 _CA_DAYS: Final = 5 * 365
 _CERTIFICATE_DAYS: Final = 365
 _NUMBERS_MAX: Final = 10_000
-_FILE_BYTES_MAX: Final = 1 << 20
 
 
 def _name(context: click.Context, option: click.Parameter, text: str | None) -> str | None:
@@ -189,13 +189,11 @@ def _tell(output: Output, certificate: Path, key: Path) -> None:
 
 def _read(file: Path) -> bytes:
     try:
-        with file.open("rb") as opened:
-            return opened.read(_FILE_BYTES_MAX)
-    except OSError as error:
-        hint = (
-            "; `raftreg tls ca create` makes a CA" if isinstance(error, FileNotFoundError) else ""
-        )
-        raise ConfigurationError(f"can't read {file}: {error.strerror}{hint}") from None
+        return read_plain_pem(file)
+    except ConfigurationError as error:
+        if isinstance(error.__cause__, FileNotFoundError):
+            raise ConfigurationError(f"{error}; `raftreg tls ca create` makes a CA") from None
+        raise
 
 
 def _write(pair: Pair, certificate: Path, key: Path) -> None:

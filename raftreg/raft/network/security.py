@@ -14,6 +14,9 @@ from typing import Any, Final
 
 import msgspec
 
+from raftreg.config.certificates import for_openssl
+from raftreg.config.text_files import read_plain_pem
+from raftreg.decoding import file_text
 from raftreg.errors import ConfigurationError
 from raftreg.raft.network.credentials import Credentials
 from raftreg.raft.network.handshake import NONCE_BYTES, AuthenticationFailed, Handshake, Mode, Side
@@ -98,7 +101,7 @@ class Security:
         """
         if os.path.isfile(path):  # noqa: PTH113 - `Path.is_file` raises for some errors
             return cls(Mode.SHARED_KEY, key_file=path)
-        return cls.shared_key(_read_key(path))
+        return cls(Mode.SHARED_KEY, keys=_read_key(path))
 
     @classmethod
     def mutual_tls(
@@ -214,18 +217,36 @@ def tls_failure(error: ssl.SSLError) -> AuthenticationFailed:
 
 def _read_keys(path: Path) -> list[bytes]:
     """Read the shared key, and the next one if there is one; errors as in `_read_key`."""
-    key, next_path = _read_key(path), path.with_name(f"{path.name}.next")
-    return list(dict.fromkeys([key, _read_key(next_path)])) if next_path.exists() else [key]
+    keys, next_path = _read_key(path), path.with_name(f"{path.name}.next")
+    return list(dict.fromkeys([*keys, *_read_key(next_path)])) if next_path.exists() else keys
 
 
-def _read_key(path: Path) -> bytes:
-    """Read a shared key. Raises `ConfigurationError` if it can't be read, or is too short."""
+def _read_key(path: Path) -> list[bytes]:
+    """Read a shared key: the bytes of the file, and then its text if that differs.
+
+    The text is the same however an editor has saved it. The bytes come first, since version 0.2
+    knows only them, with a byte order mark as part of the key.
+
+    Raises:
+        ConfigurationError: The file can't be read, or the key is too short.
+    """
     try:
-        return _checked(path.read_bytes().strip(), f"shared key in {path}")
+        data = path.read_bytes()
     except OSError as error:
         raise ConfigurationError(
             f"encrypt_key_file {path} can't be read: {error.strerror}"
         ) from error
+    key, text = _checked(data.strip(), f"shared key in {path}"), _key_text(data)
+    return [key, text] if text != key and len(text) >= KEY_BYTES_MIN else [key]
+
+
+def _key_text(data: bytes) -> bytes:
+    """Return a key in UTF-8, without white space around its lines; b"" if it is not text."""
+    try:
+        lines = [line.strip() for line in file_text(data).strip().split("\n")]
+    except ValueError:
+        return b""
+    return "\n".join(lines).encode() if "".join(lines).isprintable() else b""
 
 
 def _checked(key: bytes, name: str) -> bytes:
@@ -241,8 +262,8 @@ def _checked(key: bytes, name: str) -> bytes:
 def _describe(paths: TlsPaths) -> Credentials:
     """Return the fingerprints of the CAs. Raises `ConfigurationError` if a file can't be read."""
     try:
-        return Credentials.of_certificates(paths.ca.read_bytes(), paths.cert.read_bytes())
-    except (OSError, ValueError) as error:
+        return Credentials.of_certificates(read_plain_pem(paths.ca), read_plain_pem(paths.cert))
+    except ValueError as error:
         raise ConfigurationError(f"cannot read {paths.ca} and {paths.cert}: {error}") from error
 
 
@@ -261,11 +282,13 @@ def _tls_context(protocol: int, paths: TlsPaths) -> ssl.SSLContext:
     # Trust every certificate in the CA file, also an intermediate CA, as Go and curl do.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
-        context.load_verify_locations(paths.ca)
+        with for_openssl(paths.ca) as ca:
+            context.load_verify_locations(ca)
     except (OSError, ssl.SSLError) as error:
         raise ConfigurationError(f"cannot use the CA certificate {paths.ca}: {error}") from error
     try:
-        context.load_cert_chain(paths.cert, paths.key, password=_no_password)
+        with for_openssl(paths.cert) as cert, for_openssl(paths.key) as key:
+            context.load_cert_chain(cert, key, password=_no_password)
     except (OSError, ssl.SSLError, ValueError) as error:
         raise ConfigurationError(
             f"cannot use the certificate {paths.cert} with the key {paths.key}: {error}"
