@@ -120,6 +120,10 @@ class CatalogRows:
                 rows |= table.get(spelling, _NO_KEYS)
         return [rows[key] for key in sorted(rows)]
 
+    def connected_names(self) -> Iterable[str]:
+        """Return the names of the services that have mesh endpoints, in no order."""
+        return self._connected.keys()
+
     def connected(self, name: str) -> list[ServiceInstance]:
         """Return the mesh endpoints of a service by node and id; letter case is ignored.
 

@@ -44,6 +44,7 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True):
         node_meta: Key-value pairs that the metadata of a node must contain.
         near, filter: As sent; "" when absent.
         pretty: Indent the JSON.
+        sidecars: The checks of sidecars count for their instances.
     """
 
     index: int = 0
@@ -59,6 +60,7 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True):
     near: str = ""
     filter: str = ""
     pretty: bool = False
+    sidecars: bool = False
 
 
 DEFAULT_READ = ReadOptions()
@@ -154,6 +156,7 @@ def _read_options(query: Query) -> ReadOptions:
         near=query.get("near", ""),
         filter=query.get("filter", ""),
         pretty="pretty" in query,
+        sidecars="sidecars" in query,
     )
 
 

@@ -164,7 +164,9 @@ def _catalog(sizes: list[int]) -> Catalog:
 
 
 def _page(after: str = "", size: int = 100, filter_: str = "", *, instances: bool = False) -> Page:
-    return Page((), (), None, read_cursor(after), size, instances, filter_)
+    return Page(
+        (), (), None, after=read_cursor(after), size=size, instances=instances, filter=filter_
+    )
 
 
 @given(
@@ -211,4 +213,4 @@ def test_a_cursor_leads_back_to_its_name(name: str) -> None:
 def test_a_page_is_read_with_its_defaults() -> None:
     """A hundred services, from the beginning, without instances."""
     page = service_pages.read_page(Query(()), ReadOptions())
-    assert page == Page((), (), None, "", 100, False, "")
+    assert page == Page((), (), None, after="", size=100, instances=False, filter="")

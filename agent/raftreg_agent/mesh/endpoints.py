@@ -16,14 +16,14 @@ be cut off from hosts that callers still reach.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from typing import Final, TypedDict
 
 import msgspec
 
-from raftreg.core import mesh_reads, reads
+from raftreg.core import sidecars
 from raftreg.core.catalog import Catalog
-from raftreg.core.changes import Topic, fold
+from raftreg.core.changes import Topic
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.reads import aggregate
 from raftreg.core.rows import mesh_service
@@ -45,10 +45,7 @@ _EVEN: Final = Weights()
 
 def topics_endpoints(service: str) -> tuple[Topic, ...]:
     """Return the topics of changes that affect a service's endpoints."""
-    return (
-        *reads.topics_health_service(service),
-        *mesh_reads.topics_health_connected(service),
-    )
+    return sidecars.topics_health_service(service)
 
 
 def zone_of(service: ServiceInstance | None, node: Node | None) -> str:
@@ -171,14 +168,14 @@ def callable_instances(catalog: Catalog, wanted: Instances) -> list[Pair]:
     plain = {(row.node, row.id): row for row in catalog.instances(wanted.service)}
     found: list[Pair] = []
     stopped: dict[tuple[str, str], ServiceInstance] = {}
-    sidecars = catalog.connected(wanted.service)
-    named = {(row.node, str(row.proxy.get("DestinationServiceID"))) for row in sidecars}
-    for row in sidecars:
+    connected = catalog.connected(wanted.service)
+    named = sidecars.named_instances(connected)
+    for row in connected:
         if row.kind != CONNECT_PROXY:
             found.append((row, None))
             plain.pop((row.node, row.id), None)
             continue
-        represented = _represented(catalog, row, wanted.service, named)
+        represented = sidecars.represented(catalog, row, wanted.service, named)
         if steps_aside(row) and not wanted.strict:
             stopped |= {(each.node, each.id): row for each in represented}
             continue
@@ -188,28 +185,6 @@ def callable_instances(catalog: Catalog, wanted: Instances) -> list[Pair]:
     if not wanted.strict:
         found += [(row, stopped.get(key)) for key, row in plain.items()]
     return found
-
-
-def _represented(
-    catalog: Catalog, sidecar: ServiceInstance, service: str, taken: Collection[tuple[str, str]]
-) -> list[ServiceInstance]:
-    """Return the instances that a sidecar represents, all on its own host.
-
-    These are the one that it names, or else those at the port that it forwards to, as an instance
-    may come back under another id. A sidecar without id and port may represent any instance, so all
-    are returned except those in `taken`, which other sidecars name.
-    """
-    named, port = sidecar.proxy.get("DestinationServiceID"), sidecar.proxy.get("LocalServicePort")
-    found = catalog.service(sidecar.node, named) if named else None
-    if found is not None and fold(found.name) == fold(service):
-        return [found]
-    here = [
-        each
-        for each in catalog.services_of(sidecar.node)
-        if fold(each.name) == fold(service) and (each.node, each.id) not in taken
-    ]
-    at_port = [each for each in here if port and each.port == port]
-    return at_port or ([] if named else here)
 
 
 def _with_defaults(row: ServiceInstance, represented: ServiceInstance) -> ServiceInstance:

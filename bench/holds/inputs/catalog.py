@@ -35,6 +35,8 @@ _LISTS = {
     "health/node/agent-1": "Node",
     "health/state/any": "Node",
     f"health/services?page-size={PAGE_SIZE_MAX}&instances": "",
+    f"health/services?page-size={PAGE_SIZE_MAX}&sidecars": "",
+    "health/service/big?sidecars": "Checks.Status",
 }
 _STREAMS = ("health/service/big", "catalog/service/big", "catalog/services", "health/services")
 _PAGES = {

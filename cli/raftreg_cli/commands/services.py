@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import aclosing, suppress
+import shlex
+from collections.abc import Iterable, Mapping
+from contextlib import aclosing
 from typing import Any
 
 import click
@@ -12,23 +13,18 @@ import click
 from raftreg.client.options import Read, segment
 from raftreg.client.records import HealthEntry
 from raftreg.config import join_host_port
-from raftreg.errors import InvalidRequest, NotFound, RaftregError
-from raftreg.schema.definition_files import Defined, DefinitionFile
+from raftreg.errors import NotFound, RaftregError
 from raftreg_cli.call import Call, reads, with_client
-from raftreg_cli.commands.definition import (
-    ServiceOptions,
-    definition,
-    read_definitions,
-    service_options,
-)
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import columns
+from raftreg_cli.output import columns, counted
 
 _PARALLEL = 16
+_NAMED_MAX = 20
 _STATUSES = ("passing", "warning", "critical")
+_Entry = Mapping[str, Any]
 
 
-@click.group(cls=LazyGroup)
+@click.group(cls=LazyGroup, found_at={"register": "raftreg_cli.commands.register:register"})
 def services() -> None:
     """List, register and remove services."""
 
@@ -37,25 +33,65 @@ def services() -> None:
 @reads
 @with_client
 async def list_(call: Call, read: Read) -> None:
-    """List services with their tags and the health of their instances."""
+    """List services with their tags and the health of their instances.
+
+    The checks of a sidecar count for its instance. Only JSON has rows for the sidecars themselves.
+    """
     names = await call.client.catalog.services(read=read)
-    limit = asyncio.Semaphore(_PARALLEL)
-
-    async def shape(name: str, tags: list[str]) -> dict[str, Any]:
-        async with limit:
-            found = await call.client.health.service(name, read=read)
-        counts = {status: _count(found, status) for status in _STATUSES}
-        return {"name": name, "tags": tags, "instances": len(found), **counts}
-
-    async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(shape(name, names[name])) for name in sorted(names)]
-    shapes = [task.result() for task in tasks]
+    found = await _instances_of(call, names, read)
+    served = {name: _served(entries) for name, entries in found.items()}
+    # A program may be registered only by its sidecar.
+    found |= await _instances_of(call, set(served.values()) - {"", *names}, read)
+    shapes = [
+        _summary(name, names.get(name, []), found[name])
+        for name in sorted(found)
+        if name in names or found[name]
+    ]
     headers = ("SERVICE", "INSTANCES", "PASSING", "WARNING", "CRITICAL", "TAGS")
     rows = [
         (s["name"], s["instances"], *(s[status] for status in _STATUSES), ",".join(s["tags"]))
         for s in shapes
+        if not any(entry.get("Sidecar") for entry in found.get(served.get(s["name"], ""), ()))
     ]
     call.show(shapes, columns(headers, rows))
+
+
+async def _instances(call: Call, name: str, read: Read) -> list[_Entry]:
+    """Return the instances of a service. Earlier releases and Consul add no checks of sidecars."""
+    path = f"/v1/health/service/{segment(name)}"
+    found: list[_Entry] = await call.get(path, sidecars="", **read.params())
+    return found
+
+
+async def _instances_of(call: Call, names: Iterable[str], read: Read) -> dict[str, list[_Entry]]:
+    limit = asyncio.Semaphore(_PARALLEL)
+
+    async def instances(name: str) -> list[_Entry]:
+        async with limit:
+            return await _instances(call, name, read)
+
+    async with asyncio.TaskGroup() as group:
+        tasks = {name: group.create_task(instances(name)) for name in names}
+    return {name: task.result() for name, task in tasks.items()}
+
+
+def _served(entries: list[_Entry]) -> str:
+    """Return the service of which all these instances are sidecars; "" if there is none."""
+    names = {
+        (entry["Service"].get("Proxy") or {}).get("DestinationServiceName") or ""
+        for entry in entries
+        if entry.get("Sidecar") != entry["Service"]["ID"]
+    }
+    return str(names.pop()) if len(names) == 1 else ""
+
+
+def _summary(name: str, tags: list[str], entries: list[_Entry]) -> dict[str, Any]:
+    worst = [
+        max((check["Status"] for check in entry["Checks"]), key=_STATUSES.index, default="passing")
+        for entry in entries
+    ]
+    counts = {status: worst.count(status) for status in _STATUSES}
+    return {"name": name, "tags": tags, "instances": len(entries), **counts}
 
 
 @services.command("show")
@@ -63,85 +99,16 @@ async def list_(call: Call, read: Read) -> None:
 @reads
 @with_client
 async def show_(call: Call, name: str, read: Read) -> None:
-    """Show the instances of a service and their checks; exit code 4 when there is none."""
-    found = await call.get(f"/v1/health/service/{segment(name)}", **read.params())
+    """Show the instances of a service and their checks; exit code 4 when there is none.
+
+    The checks of an instance include those of its sidecar.
+    """
+    found = await _instances(call, name, read)
     if not found:
         raise NotFound(f"no service {name!r} is registered; `raftreg services list` lists services")
-    headers = ("INSTANCE", "NODE", "ADDRESS", "CHECK", "STATUS", "OUTPUT")
+    headers = ("INSTANCE", "NODE", "ADDRESS", "VERSION", "CHECK", "STATUS", "OUTPUT")
     rows = [row for entry in found for row in _check_rows(entry)]
     call.show(found, columns(headers, rows))
-
-
-@services.command("register")
-@click.argument("file", type=click.File("rb"), required=False)
-@service_options
-@with_client
-async def register(call: Call, file: Any, service: ServiceOptions | None) -> None:
-    """Register services and checks with the agent: from a FILE (JSON or HCL), or by options."""
-    if (file is None) == (service is None):
-        raise click.UsageError("give a FILE, or --name with further options")
-    if service is None:
-        found = read_definitions(file)
-    else:
-        found = DefinitionFile([Defined("", definition(service))], [], [], [])
-    await _register_all(call, found, "" if file is None else file.name)
-    shapes = [_registered(item.body) for item in (*found.services, *found.checks)]
-    call.show(shapes, "\n".join(f"Registered {shape['id']}." for shape in shapes))
-    _warn_of_names(str(_registered(item.body)["name"]) for item in found.services)
-    await _warn_of_outage(call)
-
-
-async def _register_all(call: Call, found: DefinitionFile, file: str) -> None:
-    """Register the definitions in order.
-
-    Raises:
-        InvalidRequest: A definition was refused; the text names its place in the file. The
-            definitions before it are registered.
-    """
-    agent = call.client.agent
-    steps: list[tuple[Defined, Callable[[dict[str, Any]], Awaitable[None]]]] = [
-        *((item, agent.register_service) for item in found.services),
-        *((item, agent.register_check) for item in found.checks),
-    ]
-    for item, register in steps:
-        try:
-            await register(item.body)
-        except InvalidRequest as problem:
-            if not file:
-                raise
-            raise InvalidRequest(f"{file}, {item.place}: {problem.message}") from None
-
-
-def _warn_of_names(names: Iterable[str]) -> None:
-    """Warn of services whose names are not valid in DNS."""
-    from raftreg.dns.labels import label_fault  # noqa: PLC0415  # loads dnspython
-
-    for name in names:
-        if fault := label_fault(name):
-            click.echo(f"Warning: DNS clients can't find {name!r}: {fault}", err=True)
-
-
-async def _warn_of_outage(call: Call) -> None:
-    """Warn if the agent can't reach the registry: it keeps new services and registers them later.
-
-    An agent that does not tell gives no warning, such as Consul's.
-    """
-    with suppress(RaftregError, KeyError):
-        stats = (await call.get("/v1/agent/self"))["Stats"]["agent"]
-        if stats["lease_held"] == "false":
-            text = "the registry has no leader or can't be reached: other hosts find this later"
-            click.echo(f"Warning: {text}", err=True)
-
-
-def _registered(body: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the result of a registration for JSON output. `body` may be a service or a check."""
-    fields = {name.lower().replace("_", ""): value for name, value in body.items()}
-    name = fields.get("name")
-    return {
-        "name": name,
-        "id": fields.get("id") or fields.get("checkid") or name,
-        "registered": True,
-    }
 
 
 @services.command("deregister")
@@ -160,10 +127,25 @@ async def deregister(call: Call, service_id: str, node: str | None) -> None:
     else:
         found = await call.client.agent.service(service_id) is not None
         await call.client.agent.deregister_service(service_id)
-    where = node or "this agent"
-    missing = f"Nothing to remove: {where} has no instance with the ID {service_id!r}."
-    text = f"Deregistered {service_id}." if found else missing
+    text = f"Deregistered {service_id}." if found else await _missing(call, service_id, node)
     call.show({"id": service_id, "deregistered": found}, text)
+
+
+async def _missing(call: Call, service_id: str, node: str | None) -> str:
+    """Say that there is no such instance, and name the instances of a service with this name."""
+    text = f"Nothing to remove: {node or 'this agent'} has no instance with the ID {service_id!r}."
+    try:
+        rows = await call.get(f"/v1/catalog/service/{segment(service_id)}", stale="")
+    except RaftregError:
+        return text
+    if not rows:
+        return text
+    ids = ", ".join(f"{row['ServiceID']} on {row['Node']}" for row in rows[:_NAMED_MAX])
+    return (
+        f"{text}\nThe service {service_id!r} has {counted(len(rows), 'instance')}: {ids}"
+        f"{', …' if len(rows) > _NAMED_MAX else ''}\nRemove one by its ID, on its host: "
+        f"raftreg services deregister {shlex.quote(rows[0]['ServiceID'])}"
+    )
 
 
 @services.command("watch")
@@ -193,20 +175,26 @@ async def _has(call: Call, node: str, service_id: str) -> bool:
     return entry is not None and any(instance.id == service_id for instance in entry.services)
 
 
-def _count(entries: list[HealthEntry], status: str) -> int:
-    return sum(entry.status.value == status for entry in entries)
+def _check_name(check: Mapping[str, Any], instance: str) -> str:
+    of_sidecar = check.get("ServiceID", "") not in ("", instance)
+    return f"{'sidecar: ' if of_sidecar else ''}{check['Name'] or check['CheckID']}"
 
 
 def _check_rows(entry: Mapping[str, Any]) -> list[tuple[str, ...]]:
     """Return a row for each check of an instance, or one row if it has no checks."""
     service, node = entry["Service"], entry["Node"]
     address = join_host_port(service["Address"] or node["Address"], service["Port"])
-    instance = (service["ID"], node["Node"], address)
+    instance = (
+        service["ID"],
+        node["Node"],
+        address,
+        (service.get("Meta") or {}).get("version", "-"),
+    )
     checks = entry["Checks"] or [{"Name": "-", "Status": "-", "Output": ""}]
     return [
         (
             *instance,
-            check["Name"] or check["CheckID"],
+            _check_name(check, service["ID"]),
             check["Status"],
             " ".join(check["Output"].split())[:80],
         )

@@ -147,6 +147,10 @@ class VisibleCatalog(Catalog):
         """See `CatalogRows.instances`."""
         return self._only(self._complete.instances(name))
 
+    def connected_names(self) -> Iterable[str]:
+        """See `CatalogRows.connected_names`."""
+        return [name for name in self._complete.connected_names() if self.shows_service(name)]
+
     def connected(self, name: str) -> list[ServiceInstance]:
         """See `CatalogRows.connected`. This also needs the right to read the service itself."""
         rows = self._complete.connected(name)

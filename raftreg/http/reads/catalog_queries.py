@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from raftreg.core import mesh_reads, reads
+from raftreg.core import mesh_reads, reads, sidecars
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic
 from raftreg.core.frozen import frozen
@@ -28,6 +28,12 @@ _INSTANCES: tuple[Topic, ...] = (("instances", ""),)
 _Name = tuple[str, list[str]]
 FindInstances = Callable[[Catalog, str, Sequence[str], MetaFilter], Found[list[ServiceEntry]]]
 FindHealth = Callable[[Catalog, str, Sequence[str], bool, MetaFilter], Found[list[ServiceEntry]]]
+
+
+class SidecarEntryJson(HealthEntryJson, total=False):
+    """An instance with its node and checks. `?sidecars` adds the id of its sidecar; "": none."""
+
+    Sidecar: str
 
 
 class Rows(msgspec.Struct, frozen=True):
@@ -126,8 +132,11 @@ def health_query(
 
 
 def health_json(entry: ServiceEntry) -> HealthEntryJson:
-    """Return an instance with its node and checks."""
-    return catalog_json.health_entry_json(entry.node, entry.service, entry.checks)
+    """Return an instance with its node and checks, and with its sidecar if that was asked for."""
+    found = catalog_json.health_entry_json(entry.node, entry.service, entry.checks)
+    if type(entry) is sidecars.SidecarEntry:
+        return SidecarEntryJson(**found, Sidecar=entry.sidecar)
+    return found
 
 
 def _instance_key(entry: ServiceEntry) -> Hashable:
@@ -215,6 +224,9 @@ def node_query(name: str, options: ReadOptions) -> CatalogQuery:
 
 def health_service_query(name: str, options: ReadOptions) -> CatalogQuery:
     """/v1/health/service/{name}."""
+    if options.sidecars:
+        topics = sidecars.topics_health_service(name)
+        return health_query("health-sidecars", name, options, topics, sidecars.health_service)
     topics = reads.topics_health_service(name)
     return health_query("health-service", name, options, topics, reads.health_service)
 

@@ -29,6 +29,7 @@ from raftreg.http.operation import Flag, Operation, Param, describe, operation
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.catalog_queries import (
     CatalogQuery,
+    SidecarEntryJson,
     catalog_connect_query,
     health_checks_query,
     health_connect_query,
@@ -300,6 +301,9 @@ _TAG = Param("tag", "only instances with this tag; all that are given must match
 _NEAR = Param("near", "nearest first, by the distance from a node, `_agent` or `_ip`")
 _PEER = Param("peer", "only rows imported from this cluster; there are none")
 _PASSING = Param("passing", "only instances whose checks all pass", Flag)
+SIDECARS = Param(
+    "sidecars", "count the checks of sidecars for their instances; not in Consul", Flag
+)
 
 
 def _described(summary: str, tag: str, answer: object, *query_params: Param) -> Operation:
@@ -359,11 +363,12 @@ _READS: tuple[tuple[str, str, MakeQuery, Operation], ...] = (
         _described(
             "Lists the instances of a service with their checks",
             "health",
-            list[HealthEntryJson],
+            list[SidecarEntryJson],
             _PASSING,
             _TAG,
             _META,
             _NEAR,
+            SIDECARS,
         ),
     ),
     (

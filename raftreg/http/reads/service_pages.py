@@ -1,7 +1,7 @@
 """GET /v1/health/services: all services with their health, tags and metadata, in pages.
 
 Consul has no such endpoint; there, clients need a request for each service. The options `tag`,
-`node-meta`, `status` and `passing` select instances. The result has the services of these
+`node-meta`, `status`, `passing` and `search` select instances. The result has the services of these
 instances, with counts and sums over them. `filter` selects among the rows of the result.
 
 Pages are sorted by name, and the cursor is a name, so changes between two pages neither repeat nor
@@ -30,7 +30,7 @@ from raftreg.http.params import Query, ReadOptions, parse_bool, parse_uint
 from raftreg.http.reads.catalog_queries import CatalogQuery, Rows, health_json
 from raftreg.http.reads.delta_queries import follow_query
 from raftreg.http.reads.delta_streams import DeltaStreams, wants_events
-from raftreg.http.reads.discovery import CatalogSource, answer
+from raftreg.http.reads.discovery import SIDECARS, CatalogSource, answer
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_summaries import (
     SUMMARY,
@@ -64,7 +64,7 @@ class ServicePageJson(TypedDict):
     After: str
 
 
-class Page(Selection, frozen=True):
+class Page(Selection, frozen=True, kw_only=True):
     """Parameters of a page.
 
     Attributes:
@@ -106,7 +106,7 @@ def stream_query(page: Page, rendered: RenderedCache) -> CatalogQuery:
     """
     if page.after or page.instances:
         raise InvalidRequest("A stream of all services takes neither ?after nor ?instances")
-    selection = Selection(page.tags, page.node_meta, page.status)
+    selection = Selection(**{name: getattr(page, name) for name in Selection.__struct_fields__})
     summaries = Summaries(selection, rendered)
     rows = Rows(
         summaries.find,
@@ -137,6 +137,8 @@ def read_page(params: Query, options: ReadOptions) -> Page:
         tags=options.tags,
         node_meta=options.node_meta,
         status=status,
+        sidecars=options.sidecars,
+        search=params.get("search", "").lower(),
         after=read_cursor(params.get("after", "")),
         size=size,
         instances=instances is not None and (not instances or parse_bool(instances, "instances")),
@@ -172,7 +174,7 @@ def _page_json(catalog: Catalog, page: Page, holds: Predicate) -> Iterator[tuple
 
     It ends after `page.size` rows, or when the limits for one page are reached.
     """
-    names = sorted(catalog.service_names())
+    names = page.names(catalog)
     at = bisect_right(names, page.after) if page.after else 0
     rows: list[Mapping[str, Any]] = []
     scanned = returned = 0
@@ -218,6 +220,8 @@ def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[w
             Param("passing", "only instances whose checks all pass", Flag),
             Param("tag", "only instances with this tag; all given must match", repeats=True),
             Param("node-meta", "only nodes with this `key:value`", repeats=True),
+            Param("search", "only instances with this text in their id, address, port or node"),
+            SIDECARS,
             Param("instances", "include the instances and their checks", Flag),
         ),
         answer=ServicePageJson,

@@ -7,12 +7,13 @@ from typing import Final, NotRequired, TypedDict
 
 import msgspec
 
-from raftreg.core import reads
+from raftreg.core import reads, sidecars
 from raftreg.core.catalog import Catalog
 from raftreg.core.frozen import frozen
 from raftreg.core.reads import ServiceEntry
+from raftreg.core.rows import mesh_service
 from raftreg.http.reads.rendered import RenderedCache
-from raftreg.model import Status
+from raftreg.model import ServiceInstance, Status
 from raftreg.schema.catalog_json import HealthEntryJson
 from raftreg.schema.filter_fields import fields_of
 from raftreg.slices import Steps
@@ -27,7 +28,8 @@ class ServiceSummaryJson(TypedDict):
     """Summary of a service.
 
     `Kind` is empty, or that of a proxy or gateway, such as `connect-proxy`. `Status` is the best
-    one of its instances, `Meta` has all values by key.
+    one of its instances, `Meta` has all values by key. With `?sidecars`, `Sidecars` is the number
+    of instances that have one.
     """
 
     Name: str
@@ -39,18 +41,41 @@ class ServiceSummaryJson(TypedDict):
     Passing: int
     Warning: int
     Critical: int
+    Sidecars: NotRequired[int]
     Instances: NotRequired[list[HealthEntryJson]]
 
 
-SUMMARY: Final = fields_of(ServiceSummaryJson, Instances=None)
+SUMMARY: Final = fields_of(ServiceSummaryJson, Instances=None, Sidecars=None)
 
 
 class Selection(msgspec.Struct, frozen=True):
-    """Conditions for instances. A status of None allows any."""
+    """Conditions for instances.
+
+    Attributes:
+        status: None allows any.
+        sidecars: Sidecars count for their instances, and have no rows of their own.
+        search: Text in lower case that must be in the id, "address:port" or node of an instance.
+    """
 
     tags: tuple[str, ...]
     node_meta: tuple[tuple[str, str], ...]
     status: Status | None
+    sidecars: bool = False
+    search: str = ""
+
+    def names(self, catalog: Catalog) -> list[str]:
+        """Return the sorted names of the services that may have selected instances."""
+        names = catalog.service_names()
+        return sorted({*names, *catalog.connected_names()} if self.sidecars else names)
+
+    def holds(self, entry: ServiceEntry) -> bool:
+        """Return whether an instance has the status and the text."""
+        if self.status is not None and entry.status is not self.status:
+            return False
+        row, node = entry.service, entry.node
+        return not self.search or self.search in (
+            f"{row.id}\n{node.name}\n{row.address or node.address}:{row.port}".lower()
+        )
 
 
 def topics() -> tuple[tuple[str, str], ...]:
@@ -63,16 +88,26 @@ def selected(catalog: Catalog, name: str, selection: Selection) -> Steps[list[Se
 
     Names that differ in letter case have rows of their own.
     """
-    status, found = selection.status, []
-    rows = [row for row in catalog.instances(name) if row.name == name]
-    for at in range(0, len(rows), _STEP_MAX):
-        part = reads.entries_of(
-            catalog, rows[at : at + _STEP_MAX], selection.tags, selection.node_meta
-        )
-        entries = reads.with_checks(catalog, part, passing_only=False)
-        found += [entry for entry in entries if status is None or entry.status is status]
+    found: list[ServiceEntry] = []
+    tags, meta = selection.tags, selection.node_meta
+    if selection.sidecars:
+        pairs = [pair for pair in sidecars.paired(catalog, name) if _service_of(pair[0]) == name]
+    else:
+        pairs = [(row, ()) for row in catalog.instances(name) if row.name == name]
+    for at in range(0, len(pairs), _STEP_MAX):
+        part = pairs[at : at + _STEP_MAX]
+        if selection.sidecars:
+            entries = sidecars.entries(catalog, part, tags, meta)
+        else:
+            entries = reads.entries_of(catalog, (row for row, _ in part), tags, meta)
+            entries = reads.with_checks(catalog, entries, passing_only=False)
+        found += filter(selection.holds, entries)
         yield
     return found
+
+
+def _service_of(row: ServiceInstance) -> str:
+    return mesh_service(row) if sidecars.is_sidecar(row) else row.name
 
 
 def summary(name: str, entries: Sequence[ServiceEntry]) -> ServiceSummaryJson:
@@ -81,9 +116,9 @@ def summary(name: str, entries: Sequence[ServiceEntry]) -> ServiceSummaryJson:
     for entry in entries:
         counts[entry.status] += 1
     best = next(status for status in Status if counts[status])
-    return {
+    found: ServiceSummaryJson = {
         "Name": name,
-        "Kind": entries[0].service.kind,
+        "Kind": entries[0].service.kind if entries[0].service.name == name else "",
         "Status": best.value,
         "Tags": sorted({tag for entry in entries for tag in entry.service.tags}),
         "Meta": _meta(entry.service.meta for entry in entries),
@@ -92,6 +127,9 @@ def summary(name: str, entries: Sequence[ServiceEntry]) -> ServiceSummaryJson:
         "Warning": counts[Status.WARNING],
         "Critical": counts[Status.CRITICAL],
     }
+    if paired := [entry.sidecar for entry in entries if isinstance(entry, sidecars.SidecarEntry)]:
+        found["Sidecars"] = sum(map(bool, paired))
+    return found
 
 
 def _meta(metas: Iterable[dict[str, str]]) -> dict[str, list[str]]:
@@ -136,7 +174,7 @@ class Summaries:
     def _summaries(
         self, catalog: Catalog, before: dict[str, _Known], after: dict[str, _Known]
     ) -> Iterator[ServiceSummaryJson | None]:
-        for name in sorted(catalog.service_names()):
+        for name in self._selection.names(catalog):
             after[name] = yield from self._present(catalog, name, before.get(name))
             yield after[name][1]
 
@@ -148,7 +186,8 @@ class Summaries:
 
     def _present(self, catalog: Catalog, name: str, known: _Known | None) -> Steps[_Known]:
         """Return what is known of a service, or a new summary if the service has changed."""
-        index = catalog.last_change(reads.topics_health_service(name))
+        module = sidecars if self._selection.sidecars else reads
+        index = catalog.last_change(module.topics_health_service(name))
         if known is not None and known[0] == index:
             return known
         entries = yield from selected(catalog, name, self._selection)

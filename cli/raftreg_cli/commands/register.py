@@ -1,0 +1,91 @@
+"""`raftreg services register`."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Any
+
+import click
+
+from raftreg.errors import InvalidRequest, RaftregError
+from raftreg.schema.definition_files import Defined, DefinitionFile
+from raftreg_cli.call import Call, with_client
+from raftreg_cli.commands.definition import (
+    ServiceOptions,
+    definition,
+    read_definitions,
+    service_options,
+)
+
+
+@click.command()
+@click.argument("file", type=click.File("rb"), required=False)
+@service_options
+@with_client
+async def register(call: Call, file: Any, service: ServiceOptions | None) -> None:
+    """Register services and checks with the agent: from a FILE (JSON or HCL), or by options."""
+    if (file is None) == (service is None):
+        raise click.UsageError("give a FILE, or --name with further options")
+    if service is None:
+        found = read_definitions(file)
+    else:
+        found = DefinitionFile([Defined("", definition(service))], [], [], [])
+    await _register_all(call, found, "" if file is None else file.name)
+    shapes = [_registered(item.body) for item in (*found.services, *found.checks)]
+    call.show(shapes, "\n".join(f"Registered {shape['id']}." for shape in shapes))
+    _warn_of_names(str(_registered(item.body)["name"]) for item in found.services)
+    await _warn_of_outage(call)
+
+
+async def _register_all(call: Call, found: DefinitionFile, file: str) -> None:
+    """Register the definitions in order.
+
+    Raises:
+        InvalidRequest: A definition was refused; the text names its place in the file. The
+            definitions before it are registered.
+    """
+    agent = call.client.agent
+    steps: list[tuple[Defined, Callable[[dict[str, Any]], Awaitable[None]]]] = [
+        *((item, agent.register_service) for item in found.services),
+        *((item, agent.register_check) for item in found.checks),
+    ]
+    for item, register in steps:
+        try:
+            await register(item.body)
+        except InvalidRequest as problem:
+            if not file:
+                raise
+            raise InvalidRequest(f"{file}, {item.place}: {problem.message}") from None
+
+
+def _warn_of_names(names: Iterable[str]) -> None:
+    """Warn of services whose names are not valid in DNS."""
+    from raftreg.dns.labels import label_fault  # noqa: PLC0415  # loads dnspython
+
+    for name in names:
+        if fault := label_fault(name):
+            click.echo(f"Warning: DNS clients can't find {name!r}: {fault}", err=True)
+
+
+async def _warn_of_outage(call: Call) -> None:
+    """Warn if the agent can't reach the registry: it keeps new services and registers them later.
+
+    An agent that does not tell gives no warning, such as Consul's.
+    """
+    with suppress(RaftregError, KeyError):
+        stats = (await call.get("/v1/agent/self"))["Stats"]["agent"]
+        if stats["lease_held"] == "false":
+            text = "the registry has no leader or can't be reached: other hosts find this later"
+            click.echo(f"Warning: {text}", err=True)
+
+
+def _registered(body: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the result of a registration for JSON output. `body` may be a service or a check."""
+    fields = {name.lower().replace("_", ""): value for name, value in body.items()}
+    name = fields.get("name")
+    return {
+        "name": name,
+        "id": fields.get("id") or fields.get("checkid") or name,
+        "registered": True,
+    }
