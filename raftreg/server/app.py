@@ -91,6 +91,7 @@ from raftreg.server.quota import Quota
 from raftreg.server.reads import Reads
 from raftreg.server.rollouts.leader import RolloutLeader
 from raftreg.server.rollouts.routes import Rollouts
+from raftreg.server.service_history import ServiceHistory
 from raftreg.server.shared_keys import SharedKeyRequests
 from raftreg.server.viewfeed import ViewFeed
 from raftreg.server.viewfeed.writer import ViewWriter
@@ -199,6 +200,9 @@ class RegistryServer:
         self.backups = Backups(settings, replica, machine, clock)
         self._disks = Disks(
             replica, leader, clock, settings.data_dir, log_syncs, self.quota, self.backups.report
+        )
+        self.history = ServiceHistory(
+            replica, leader, machine, self.records, clock, self.reads.rendered
         )
         self.chaos = ChaosLeader(replica, leader, machine, self.leases, self.records, clock, rng)
         leader.handle(RENEW, self.chaos.renew)
@@ -359,6 +363,7 @@ class RegistryServer:
         optional = {
             "maintenance": self._maintenance.run,
             "call records": self.records.run,
+            "service history": self.history.run,
             "disks": self._disks.run,
             "backups": self.backups.run,
             "access reports": self.access_reports.run,
@@ -407,7 +412,7 @@ class RegistryServer:
             Gateways(context),
             ConnectAuthority(context, self._issuer),
             Internal(context, self._views),
-            CallRecordRoutes(context, self.records),
+            CallRecordRoutes(context, self.records, self.history),
             Rollouts(context, self.records),
             Findings(context),
             ChaosExperiments(context),

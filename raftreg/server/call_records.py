@@ -21,6 +21,7 @@ from raftreg.errors import NoLeader, NotProposed, RaftregError
 from raftreg.mesh.settings import DEFAULTS, ServiceSettings
 from raftreg.mesh.settings_reader import service_settings
 from raftreg.mesh.stats.call_statistics import CallStatistics, LegsListener, TrafficListener
+from raftreg.mesh.stats.history import Series
 from raftreg.mesh.stats.report import decode_report
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.leader_channel import LeaderChannel, LeaderRequest, Refusable
@@ -182,6 +183,17 @@ class CallRecords:
                 service = request.text.decode(errors="replace")
                 settings = self._settings(service)
                 return await self.in_thread(lambda: _json(statistics.retries(service, settings)))
+
+    async def history(self, service: str, now_s: float) -> Series:
+        """Return the calls to a service in the last minutes.
+
+        Raises:
+            NoLeader: This server does not lead.
+        """
+        statistics = self._statistics
+        if statistics is None:
+            raise NoLeader
+        return await self.in_thread(lambda: statistics.history.series(service, now_s))
 
     async def in_thread(self, job: Callable[[], _T], size_bytes: int = 0) -> _T:
         """Run a job in the thread. Nothing else may use the statistics.

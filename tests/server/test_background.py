@@ -35,6 +35,7 @@ OF_SERVERS = (
     "raftreg.server.disks:Disks.run",
     "raftreg.server.maintenance:Maintenance.run",
     "raftreg.server.rollouts.leader:RolloutLeader.run",
+    "raftreg.server.service_history:ServiceHistory.run",
     "raftreg_agent.external:ExternalChecks.run",
     "raftreg_cli.processes:server_process._reload_on",
 )

@@ -274,6 +274,7 @@ TRIES = {
     "GET /v1/mesh/traffic": [Try("/v1/mesh/traffic", "", "Edges")],
     "GET /v1/mesh/breakers": [Try("/v1/mesh/breakers", "", "Edges")],
     "GET /v1/mesh/retries/{service}": [Try("/v1/mesh/retries/web", service("read"))],
+    "GET /v1/mesh/history/{service}": [Try("/v1/mesh/history/web", service("read"))],
     "GET /v1/mesh/rollouts": [Try("/v1/mesh/rollouts", service("read"), '"Service":"web"')],
     "GET /v1/mesh/rollouts/{service}": [Try("/v1/mesh/rollouts/web", service("read"))],
     "GET /v1/mesh/rollouts/{service}/history": [

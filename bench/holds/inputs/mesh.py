@@ -191,7 +191,7 @@ def _calls() -> Iterator[Request]:
         sent.but(body=sent.body | {"Reporter": f"{n}"}, headers={AGENT_HEADER: f"node-{n}"})
         for n in range(_REPORTERS)
     ]
-    for target in ("traffic?pretty", "breakers?pretty", "retries/svc-0"):
+    for target in ("traffic?pretty", "breakers?pretty", "retries/svc-0", "history/svc-0"):
         yield Request(f"GET /v1/mesh/{target}", token=Token.WIDE, before=reports)
     rollout = "/v1/mesh/rollouts/big"
     start = {"New": "v2", "Filter": "Service.Meta.version == v2"}

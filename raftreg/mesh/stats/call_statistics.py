@@ -18,6 +18,7 @@ from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.stats.breaker_table import BreakerTable
 from raftreg.mesh.stats.breaker_view import BreakersJson, breakers_json
+from raftreg.mesh.stats.history import CallHistory
 from raftreg.mesh.stats.instance_view import InstanceCallsView
 from raftreg.mesh.stats.report import SERVICES_MAX, MeshPlans, MeshReport
 from raftreg.mesh.stats.report_pace import (
@@ -80,6 +81,9 @@ class CallStatistics:
             services in a rollout, if there are any. It must be quick.
         on_traffic: Called for each new report with its traffic, likewise. It returns True if it
             needs the next report of this agent soon.
+
+    Attributes:
+        history: Calls of the last minutes by service.
     """
 
     def __init__(
@@ -94,6 +98,7 @@ class CallStatistics:
         self._traffic = TrafficView(TRAFFIC)
         self._legs = LegView(TRAFFIC.slot_s, TRAFFIC.slots)
         self._instances = InstanceCallsView(TRAFFIC.slot_s, TRAFFIC.slots)
+        self.history = CallHistory(now_s)
         self._breakers = BreakerTable(BREAKERS_MAX)
         self._routine = ReportSchedule(ROUTINE_PER_S)
         self._urgent = ReportSchedule(URGENT_PER_S)
@@ -115,6 +120,7 @@ class CallStatistics:
         if self._traffic.add(f"{node}\0{report.reporter}", report.traffic, now_s):
             for service, seen in report.learned():
                 self._of(service, now_s).planner.merge(seen)
+            self.history.add(report.traffic.rows, now_s)
             self._instances.add(report.instances, now_s)
             self._breakers.put(node or report.reporter, report.breakers, now_s, node)
             if report.legs:

@@ -16,6 +16,7 @@ from raftreg.http.reply import Reply, json_reply
 from raftreg.http.request_options import options_of, query_of
 from raftreg.http.request_origin import agent_of
 from raftreg.mesh.stats.breaker_view import BreakerCountJson, BreakerJson, BreakersJson
+from raftreg.mesh.stats.history import HistoryJson
 from raftreg.mesh.stats.own_rows import of_agent, own_rows
 from raftreg.mesh.stats.report import REPORT_BYTES_MAX, decode_unchecked
 from raftreg.mesh.stats.traffic import OTHERS
@@ -30,6 +31,7 @@ from raftreg.schema import json
 from raftreg.schema.fields import name_of
 from raftreg.server.api.base import Context, Endpoints, read_body
 from raftreg.server.call_records import CallRecords
+from raftreg.server.service_history import ServiceHistory
 
 _PRETTY = Param("pretty", "indent", Flag)
 _Row = TypeVar("_Row", TrafficRowJson, LegJson, BreakerCountJson, BreakerJson)
@@ -41,11 +43,13 @@ class CallRecordRoutes(Endpoints):
     Args:
         context: The parts of the server.
         records: Sends reports and queries to the leader.
+        history: Gets the history of services from the leader.
     """
 
-    def __init__(self, context: Context, records: CallRecords) -> None:
+    def __init__(self, context: Context, records: CallRecords, history: ServiceHistory) -> None:
         super().__init__(context)
         self._records = records
+        self._history = history
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
@@ -53,6 +57,7 @@ class CallRecordRoutes(Endpoints):
             web.get("/v1/mesh/traffic", self.traffic),
             web.get("/v1/mesh/breakers", self.breakers),
             web.get("/v1/mesh/retries/{service:(?s:.+)}", self.retries),
+            web.get("/v1/mesh/history/{service:(?s:.+)}", self.history),
             web.put("/v1/internal/mesh/report", self.report),
         ]
 
@@ -114,6 +119,26 @@ class CallRecordRoutes(Endpoints):
         service = request.match_info["service"]
         name_of(service, "service name")
         return _reply(request, await self._records.retries(service), options)
+
+    @operation(
+        "Shows the last 15 minutes of a service: calls, errors and healthy instances",
+        tag="mesh",
+        needs=Need(Resource.SERVICE, Level.READ, "service"),
+        about="Not in Consul. The leader has them in memory, so the time before its election is "
+        "null. The numbers of instances need the permission to read all nodes.",
+        query=(DATACENTER, _PRETTY),
+        answer=HistoryJson,
+    )
+    async def history(self, request: web.Request) -> Reply:
+        """Return the history of a service."""
+        options = options_of(request, self._datacenter)
+        service = request.match_info["service"]
+        name_of(service, "service name")
+        found = await self._history.of(service)
+        if not authorization_of(request).rights.reads_nodes:
+            for point in found["Points"]:
+                point["Healthy"] = point["Instances"] = None
+        return _reply(request, json.dumps(found), options)
 
     @undocumented(BY_HANDLER)
     async def report(self, request: web.Request) -> Reply:
