@@ -50,8 +50,8 @@ _INTERRUPTED = 130
 def demo(once: bool, wanted: Path | None, base_port: int, mesh: bool, output: Output) -> None:
     """Run three servers, three agents and sample services on 127.0.x.y, and show their state.
 
-    The services call each other through sidecars. Ctrl-C stops all processes and removes their
-    data.
+    The services call each other through sidecars. The demo shows the address of its web page, and
+    commands to try. Ctrl-C stops all processes and removes their data.
     """
     logs.configure("text", "error")  # for the calls of the demo itself
     code = process.run(_demo(once, wanted, base_port, output, mesh=mesh))

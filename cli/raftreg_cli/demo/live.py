@@ -9,20 +9,19 @@ import signal
 import sys
 import termios
 import tty
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 import click
-from rich.console import Console, Group, RenderableType
-from rich.live import Live
+from rich.console import Console, RenderableType
 from rich.text import Text
 
 from raftreg.errors import RaftregError
+from raftreg_cli.demo import hints
 from raftreg_cli.demo.calls import Caller
 from raftreg_cli.demo.cluster import Cluster
-from raftreg_cli.demo.experiments import START_TEXT as CHAOS_TEXT
-from raftreg_cli.demo.plan import API, API_V2, STOCK, WEB, Host, instance_id
+from raftreg_cli.demo.plan import Host
 from raftreg_cli.demo.probe import Probe, View
-from raftreg_cli.demo.rollouts import START_TEXT
+from raftreg_cli.demo.screen import Screen
 from raftreg_cli.output import Columns, columns, plain_lines, rich_table
 
 REFRESH_S = 0.5
@@ -30,42 +29,62 @@ REFRESH_S = 0.5
 
 async def run_live(cluster: Cluster, probe: Probe, caller: Caller | None) -> None:
     """Show the state until cancelled; the key `r` and SIGUSR1 restart dead processes."""
-    restart = asyncio.Event()
-    with _on_keys(restart):
-        if sys.stdout.isatty():
-            await _live(cluster, probe, caller, restart)
+    restart, console, loop = asyncio.Event(), Console(), asyncio.get_running_loop()
+    loop.add_signal_handler(signal.SIGUSR1, restart.set)
+    try:
+        if sys.stdout.isatty() and not console.is_dumb_terminal:
+            await _live(console, cluster, probe, caller, restart)
         else:
-            await _plain(cluster, probe, restart)
+            with _on_keys({"r": restart.set}):
+                await _plain(cluster, probe, restart)
+    finally:
+        loop.remove_signal_handler(signal.SIGUSR1)
 
 
 async def _live(
-    cluster: Cluster, probe: Probe, caller: Caller | None, restart: asyncio.Event
+    console: Console, cluster: Cluster, probe: Probe, caller: Caller | None, restart: asyncio.Event
 ) -> None:
-    """Update the tables on the terminal until cancelled."""
-    console = Console()
-    console.print(Text(hints_text(cluster)))
-    with Live(console=console, auto_refresh=False, transient=True) as live:
+    """Update the terminal until cancelled. The key `m` shows and hides further commands."""
+    screen, view, more = Screen(console), await _observe(cluster, probe), False
+
+    def toggle() -> None:
+        nonlocal more
+        more = not more
+        screen.draw(page(cluster, view, caller, more=more))
+
+    with console.screen(), _on_keys({"r": restart.set, "m": toggle}):
         while True:
-            view = await _observe(cluster, probe)
-            titled = [
-                *tables_of(cluster, view),
-                *([] if caller is None else [("Calls", _calls(caller))]),
-            ]
-            tables = [rich_table(table, title) for title, table in titled]
-            spaced: list[RenderableType] = [part for table in tables for part in ("", table)]
-            live.update(Group(*spaced), refresh=True)
+            screen.draw(page(cluster, view, caller, more=more))
             await _pause(cluster, restart)
+            view = await _observe(cluster, probe)
+
+
+def page(
+    cluster: Cluster, view: View | None, caller: Caller | None, *, more: bool
+) -> list[RenderableType]:
+    """Return the content of a terminal of 100 by 30. With `more`, commands replace the services."""
+    lines = [*hints.first(cluster, _leader(cluster, view)), *(hints.more(cluster) if more else ())]
+    text = Text("\n".join([*lines, hints.KEYS.format("fewer" if more else "more")]))
+    text.highlight_regex(r"http://\S+/ui/", "bold cyan")
+    text.highlight_regex(r"  # .*|Keys: .*", "dim")
+    tables = [
+        *([] if caller is None else [_calls(caller)]),
+        _nodes(cluster, view),
+        *([] if more else [_services(view)]),
+    ]
+    return [text, *(part for table in tables for part in ("", rich_table(table)))]
 
 
 async def _plain(cluster: Cluster, probe: Probe, restart: asyncio.Event) -> None:
     """Print the tables as text after each change of leader, leases or health."""
-    click.echo(hints_text(cluster))
+    leader = _leader(cluster, await _observe(cluster, probe))
+    click.echo("\n".join([*hints.first(cluster, leader), "More:", *hints.more(cluster)]))
     shown = ""
     while True:
         view = await _observe(cluster, probe)
         if (now := _fingerprint(cluster, view)) != shown:
             shown = now
-            for title, table in tables_of(cluster, view):
+            for title, table in (("Nodes", _nodes(cluster, view)), ("Services", _services(view))):
                 click.echo("\n".join(["", title, *plain_lines(table)]))
         await _pause(cluster, restart)
 
@@ -89,11 +108,6 @@ async def _pause(cluster: Cluster, restart: asyncio.Event) -> None:
         for process in cluster.all():
             if not process.running:
                 await process.start()
-
-
-def tables_of(cluster: Cluster, view: View | None) -> list[tuple[str, Columns]]:
-    """Return the tables of nodes and services with their titles."""
-    return [("Nodes", _nodes(cluster, view)), ("Services", _services(view))]
 
 
 def _nodes(cluster: Cluster, view: View | None) -> Columns:
@@ -124,8 +138,16 @@ def _role(host: Host, view: View | None) -> str:
     """Return the role of a running host. Without `view`, servers count as followers."""
     if not host.raft_port:
         return "agent"
-    leads = view is not None and view.leader.rpartition(":")[0] == host.address
-    return "leader" if leads else "follower"
+    return "leader" if _leads(host, view) else "follower"
+
+
+def _leads(host: Host, view: View | None) -> bool:
+    return view is not None and view.leader.rpartition(":")[0] == host.address
+
+
+def _leader(cluster: Cluster, view: View | None) -> str:
+    """Return the name of the leader; "" if none is known."""
+    return next((host.name for host in cluster.plan.servers if _leads(host, view)), "")
 
 
 def _services(view: View | None) -> Columns:
@@ -148,7 +170,7 @@ def _calls(caller: Caller) -> Columns:
         f"{took_s[len(took_s) // 2] * 1000:.0f} ms",
         f"{took_s[len(took_s) * 99 // 100] * 1000:.0f} ms",
         versions or "-",
-        wrong[:60],
+        wrong[:40],
     )
     return columns(("CALLS", "FAILED", "P50", "P99", "API VERSIONS", "LAST ERROR"), [row])
 
@@ -165,62 +187,23 @@ def _fingerprint(cluster: Cluster, view: View | None) -> str:
     return repr((up, view.leader, sorted(view.nodes.items()), health))
 
 
-def hints_text(cluster: Cluster) -> str:
-    """Return commands to copy into another terminal."""
-    server, agent = cluster.plan.servers[0], cluster.plan.agents[0]
-    stocked, last = cluster.plan.agents[1:]
-    killed = instance_id(agent, API)
-    raftreg = f"{os.path.dirname(sys.executable)}/raftreg"  # noqa: PTH120  # only text
-    return "\n".join(
-        [
-            f"Open http://{agent.http}/ui/ in a browser. Try, in another terminal:",
-            f"  {raftreg} lookup {WEB.name} --http-addr {agent.http}",
-            f"  curl 'http://{agent.http}/v1/health/service/{WEB.name}?passing&pretty'",
-            f"  dig @{agent.address} -p {agent.dns_port} {WEB.name}.service.consul SRV",
-            *(
-                [
-                    f"  {raftreg} mesh top --http-addr {agent.http}    # calls between services",
-                    f"  {raftreg} mesh split {API.name} v2=10 --http-addr {agent.http}",
-                    f"  {raftreg} {START_TEXT} --http-addr {agent.http}",
-                    f"  {raftreg} rollout status {API.name} --watch=false --http-addr {agent.http}",
-                    f"  curl -X PUT -d 3 http://{stocked.address}:{API_V2.port}/errors"
-                    "  # v2 fails, and its rollout is undone (then: 0)",
-                    f"  kill -9 {cluster.samples[killed].pid}    # {killed} dies; no call fails",
-                    f"  {raftreg} {CHAOS_TEXT} --http-addr {agent.http}"
-                    f"    # {WEB.name} dies every few seconds; no call fails",
-                    f"  curl -X PUT -d 800 http://{stocked.address}:{STOCK.port}/slow"
-                    "  # calls avoid this slow instance (then: 0)",
-                    f"  curl -X PUT -d 800 http://{last.address}:{STOCK.port}/slow"
-                    f"  # {STOCK.name} is slow everywhere: breakers open (then: 0)",
-                ]
-                if cluster.sidecars
-                else []
-            ),
-            f"  kill -9 {cluster.servers[server.name].pid}    # {server.name} dies; others go on",
-            f"  kill -USR1 {os.getpid()}    # restart dead processes (here: press r)",
-            f"Logs are in {cluster.plan.directory}/logs. Ctrl-C stops everything.",
-        ]
-    )
-
-
 @contextlib.contextmanager
-def _on_keys(restart: asyncio.Event) -> Iterator[None]:
-    """Set the event on SIGUSR1, and on the key `r` if stdin is a terminal."""
-    loop = asyncio.get_running_loop()
-    loop.add_signal_handler(signal.SIGUSR1, restart.set)
-    stack = contextlib.ExitStack()
-    stack.callback(loop.remove_signal_handler, signal.SIGUSR1)
-    if sys.stdin.isatty():
-        descriptor = sys.stdin.fileno()
-        before = termios.tcgetattr(descriptor)
-        tty.setcbreak(descriptor)
-        stack.callback(termios.tcsetattr, descriptor, termios.TCSADRAIN, before)
-
-        def pressed() -> None:
-            if os.read(descriptor, 64).lower().startswith(b"r"):
-                restart.set()
-
-        loop.add_reader(descriptor, pressed)
-        stack.callback(loop.remove_reader, descriptor)
-    with stack:
+def _on_keys(actions: Mapping[str, Callable[[], None]]) -> Iterator[None]:
+    """Call a function when its key is pressed, if stdin is a terminal."""
+    if not sys.stdin.isatty():
         yield
+        return
+    loop, descriptor = asyncio.get_running_loop(), sys.stdin.fileno()
+
+    def pressed() -> None:
+        if action := actions.get(os.read(descriptor, 64).decode("latin-1")[:1].lower()):
+            action()
+
+    before = termios.tcgetattr(descriptor)
+    tty.setcbreak(descriptor)
+    loop.add_reader(descriptor, pressed)
+    try:
+        yield
+    finally:
+        loop.remove_reader(descriptor)
+        termios.tcsetattr(descriptor, termios.TCSADRAIN, before)

@@ -1,0 +1,107 @@
+"""Texts of `raftreg demo` that say what to try. Each line fits into 100 columns."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import sysconfig
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from raftreg_cli.demo import experiments, rollouts
+from raftreg_cli.demo.cluster import Cluster
+from raftreg_cli.demo.plan import API, API_V2, STOCK, WEB, instance_id
+
+KEYS: Final = "Keys:  m {} things to try   r restart dead processes   Ctrl-C stop everything"
+_COMMAND_COLUMNS: Final = 34
+
+
+def first(cluster: Cluster, leader: str) -> list[str]:
+    """Return the address of the page, and three commands to copy into another terminal.
+
+    Args:
+        cluster: The processes.
+        leader: Name of the leading server; "" while there is none.
+    """
+    agent = cluster.plan.agents[0]
+    path = _path_variable()
+    where = " in this directory" if "$PWD" in path else ""
+    server = leader or cluster.plan.servers[0].name
+    second = (
+        (
+            f"raftreg mesh split {API.name} v2=10",
+            f"v2 of {API.name} gets a tenth of the calls",
+        )
+        if cluster.sidecars
+        else ("raftreg status", "servers, hosts and failing checks")
+    )
+    return [
+        f"Open http://{agent.http}/ui/ in a browser.",
+        "",
+        f"Three things to try, in another terminal{where}:",
+        f"  export RAFTREG_HTTP_ADDR={agent.http}{path}",
+        *_explained(
+            [
+                (f"raftreg lookup {WEB.name}", f"the healthy instances of {WEB.name}"),
+                second,
+                (f"kill -9 {cluster.servers[server].pid}", f"{server} dies; the others go on"),
+            ]
+        ),
+    ]
+
+
+def more(cluster: Cluster) -> list[str]:
+    """Return further commands, for the terminal that `first` has prepared."""
+    agent = cluster.plan.agents[0]
+    lookups = [
+        (f"curl 'http://{agent.http}/v1/health/service/{WEB.name}?passing&pretty'", "Consul's API"),
+        (f"dig @{agent.address} -p {agent.dns_port} {WEB.name}.service.consul SRV", "DNS"),
+    ]
+    return [
+        *_explained([*lookups, *(_of_mesh(cluster) if cluster.sidecars else ())]),
+        *_explained([(f"kill -USR1 {os.getpid()}", "dead processes start again")]),
+        f"Logs are in {cluster.plan.directory}/logs.",
+    ]
+
+
+def _of_mesh(cluster: Cluster) -> list[tuple[str, str]]:
+    """Return the commands that need sidecars, with their effects."""
+    agent, stocked, last = cluster.plan.agents
+    killed = instance_id(agent, API)
+    put = "curl -X PUT -d"
+    return [
+        ("raftreg mesh top", "calls between services"),
+        (f"kill -9 {cluster.samples[killed].pid}", f"{killed} dies; no call fails"),
+        (f"raftreg {experiments.START_TEXT}", f"{WEB.name} dies every few seconds; no call fails"),
+        (f"raftreg {rollouts.START_TEXT}", ""),
+        (
+            f"{put} 3 http://{stocked.address}:{API_V2.port}/errors",
+            "v2 fails; its rollout is undone (then: 0)",
+        ),
+        (
+            f"{put} 800 http://{stocked.address}:{STOCK.port}/slow",
+            "calls avoid this slow instance (then: 0)",
+        ),
+        (
+            f"{put} 800 http://{last.address}:{STOCK.port}/slow",
+            "both are slow: breakers open (then: 0)",
+        ),
+    ]
+
+
+def _explained(commands: Sequence[tuple[str, str]]) -> list[str]:
+    """Return a line for each command, with its effect as a comment."""
+    return [
+        f"  {command:<{_COMMAND_COLUMNS}}  # {effect}" if effect else f"  {command}"
+        for command, effect in commands
+    ]
+
+
+def _path_variable() -> str:
+    """Return the end of an `export` by which a shell finds `raftreg`; "" if PATH has it."""
+    scripts = Path(sysconfig.get_path("scripts"))
+    if scripts.is_relative_to(Path.cwd()):
+        return f' PATH="$PWD"/{shlex.quote(str(scripts.relative_to(Path.cwd())))}:"$PATH"'
+    return "" if shutil.which("raftreg") else f' PATH={shlex.quote(str(scripts))}:"$PATH"'
