@@ -101,6 +101,7 @@ async def lock(
     \b
     raftreg lock service/backup -- ./backup --all
     raftreg lock -n 3 service/encoding -- ./encode film.mkv
+    raftreg lock service/report -- sh -c 'collect | mail ops'    # no shell unless you name one
 
     Waits for the lock, holds it while the program runs, and exits with the program's code. If the
     lock is lost, the program gets SIGTERM, then SIGKILL, and the exit code is 5. The program also

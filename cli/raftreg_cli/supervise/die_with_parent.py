@@ -26,6 +26,16 @@ def command(arguments: Sequence[str], death_signal: int = signal.SIGTERM) -> lis
     return [*isolated, str(os.getpid()), str(int(death_signal)), *arguments]
 
 
+def not_found(program: Sequence[str]) -> str:
+    """Return the error for a missing program; for a line of shell code, with the way to run it."""
+    text = f"{program[0]}: command not found"
+    if len(program) > 1 or set(program[0]).isdisjoint(" ;|&<>$"):
+        return text
+    import shlex  # noqa: PLC0415  # only after a failure: this script starts every program
+
+    return f"{text}. No shell is used; for one, write: -- sh -c {shlex.quote(program[0])}"
+
+
 def main() -> None:
     """Ask for the signal, then become the program; exit with a shell's codes when that fails."""
     parent, death_signal, program = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3:]
@@ -33,7 +43,7 @@ def main() -> None:
     try:
         os.execvp(program[0], program)  # no shell
     except FileNotFoundError:
-        _fail(f"{program[0]}: command not found", _NOT_FOUND)
+        _fail(not_found(program), _NOT_FOUND)
     except OSError as problem:
         _fail(f"{program[0]}: {problem.strerror}", _NOT_EXECUTABLE)
 

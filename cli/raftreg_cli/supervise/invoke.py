@@ -13,6 +13,8 @@ from typing import IO
 
 import msgspec
 
+from raftreg_cli.supervise.die_with_parent import not_found
+
 OUTPUT_BYTES_MAX = 16 * 1024
 #: Time for which a grandchild may keep the output open after the program has ended.
 LINGER_S = 1.0
@@ -71,7 +73,7 @@ async def invoke(
                     start_new_session=True,
                 )
             except FileNotFoundError:
-                return Ended(_NOT_FOUND, f"{arguments[0]}: command not found")
+                return Ended(_NOT_FOUND, not_found(arguments))
             except (OSError, ValueError) as problem:
                 return Ended(_NOT_EXECUTABLE, f"{arguments[0]}: {problem}")
             timed_out = await _waited(process, timeout_s)

@@ -36,6 +36,16 @@ async def test_a_program_that_is_not_there(capfd: pytest.CaptureFixture[str]) ->
     assert capfd.readouterr().err == "raftreg: /no/such/program: command not found\n"
 
 
+async def test_a_line_of_shell_code_is_not_run_but_explained(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    """`consul lock` hands such a line to a shell."""
+    assert await _code("echo a; echo b") == 127
+    out, err = capfd.readouterr()
+    assert not out
+    assert err.endswith("No shell is used; for one, write: -- sh -c 'echo a; echo b'\n")
+
+
 async def test_no_shell_reads_the_arguments(capfd: pytest.CaptureFixture[str]) -> None:
     """Quotes, dollars and semicolons arrive as they are."""
     text = "$(echo no); `ls` \"'"
