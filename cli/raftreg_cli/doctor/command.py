@@ -128,7 +128,8 @@ async def _check_services(call: Call, service: str) -> int:
     """Show the findings about all services, or about one."""
     every = service == services.ALL_SERVICES
     found = await call.get("/v1/mesh/findings", **({} if every else {"service": service}))
-    return _show(call, Unknown(""), services.results(found, of_all=every))
+    names = await call.client.catalog.services()
+    return _show(call, Unknown(""), services.results(found, service, names))
 
 
 def _show(call: Call, process: Process | Unknown, results: Sequence[Result]) -> int:
@@ -136,6 +137,7 @@ def _show(call: Call, process: Process | Unknown, results: Sequence[Result]) -> 
     code = report.exit_code(results)
     verdict, *rest = (printable(line) for line in report.lines(process, results))
     if coloured():
-        verdict = click.style(verdict, fg="red" if code else "green", bold=True)
+        colour = "yellow" if any(each.findings for each in results) else "green"
+        verdict = click.style(verdict, fg="red" if code else colour, bold=True)
     call.show(report.shape(process, results), "\n".join((verdict, *rest)))
     return code

@@ -36,7 +36,8 @@ class Check(msgspec.Struct, frozen=True):
     Attributes:
         name: Short name, which scripts can rely on.
         passed: Sentence that holds if there are no findings.
-        find: Yields the findings. Raises `Skip` if the check can't be made.
+        find: Yields the findings. Raises `Skip` unless it has seen that `passed` holds, also if the
+            feature in question is off.
     """
 
     name: str
@@ -56,9 +57,13 @@ def diagnose(facts: Facts, checks: Iterable[Check]) -> list[Result]:
     """Run the checks; those that do not apply to the host are left out."""
     results = []
     for check in checks:
+        findings: list[Finding] = []
         try:
-            results.append(Result(check, findings=tuple(check.find(facts))))
+            for finding in check.find(facts):
+                findings.append(finding)  # noqa: PERF402  # those before a `Skip` count
         except Skip as skip:
-            if skip.reason:
-                results.append(Result(check, skipped=skip.reason))
+            if not findings:
+                results += [Result(check, skipped=skip.reason)] if skip.reason else []
+                continue
+        results.append(Result(check, findings=tuple(findings)))
     return results

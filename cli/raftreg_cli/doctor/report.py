@@ -80,4 +80,7 @@ def _verdict(results: Sequence[Result]) -> str:
     if severities:
         return ", ".join(counted(count, noun) for count, noun in counts if count)
     made = [each for each in results if not each.skipped]
-    return f"{counted(len(made), 'check')} passed." if made else "nothing could be checked."
+    if not made:
+        return "nothing could be checked."
+    others = f", {len(results) - len(made)} not made" if len(made) < len(results) else ""
+    return f"{counted(len(made), 'check')} passed{others}."

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
+from raftreg.model import SERVER_SERVICE
 from raftreg_cli.doctor.diagnosis import Check, Finding, Result, Severity
 from raftreg_cli.doctor.facts import Facts
 
@@ -14,27 +15,34 @@ ALL_SERVICES: Final = "*"
 #: Kinds of findings that are not about services.
 ROOT_ENDS: Final = "root-ends"
 OLD_KEY: Final = "old-key"
-#: Kinds of findings, each with the sentence that holds without any.
+#: Kinds of findings, each with the sentence that holds without any; {} names the services.
 _PASSED: Final[Mapping[str, str]] = {
-    "long-critical": "No instance has been critical for a week.",
-    "no-checks": "All services have health checks.",
-    "one-instance": "All services have several healthy instances.",
-    "call-settings": "Calls to all services of the mesh have a timeout, retries and an objective.",
-    "empty-schedule": "All schedules of random kills have instances.",
+    "long-critical": "{} has no instance that has been critical for a week.",
+    "no-checks": "{} has health checks.",
+    "one-instance": "{} has several healthy instances.",
+    "call-settings": "{} has a timeout, retries and an objective, or is not in the mesh.",
+    "empty-schedule": "{} has no schedule of random kills without instances.",
     ROOT_ENDS: "The root certificate of the mesh does not end soon.",
     OLD_KEY: "All keys without a TTL were written in the last 90 days.",
 }
 
 
-def results(found: Mapping[str, Any], *, of_all: bool) -> list[Result]:
+def results(found: Mapping[str, Any], service: str, registered: Collection[str]) -> list[Result]:
     """Return the findings of `/v1/mesh/findings` as results of checks.
 
     Kinds that only a newer server knows are included.
 
     Args:
         found: The response.
-        of_all: The servers also looked at keys and certificates, not only at one service.
+        service: The service in question, or `ALL_SERVICES`: then keys and certificates, too.
+        registered: Names of the services that the token may read.
     """
+    of_all, unknown = service == ALL_SERVICES, dict(found["Unknown"])
+    names = {name.lower() for name in registered}
+    if not (names - {SERVER_SERVICE} if of_all else service.lower() in names):
+        what = "no service" if of_all else f"no service {service!r}"
+        reason = f"{what} is registered that the token may read"
+        unknown |= dict.fromkeys(_PASSED.keys() - {ROOT_ENDS, OLD_KEY}, reason)
     by_kind: dict[str, list[Finding]] = {
         kind: [] for kind in _PASSED if of_all or kind not in (ROOT_ENDS, OLD_KEY)
     }
@@ -43,13 +51,17 @@ def results(found: Mapping[str, Any], *, of_all: bool) -> list[Result]:
             Finding(each["What"], each["Why"], each["Fix"], Severity.WARNING)
         )
     return [
-        Result(_check(kind), tuple(findings), found["Unknown"].get(kind, ""))
+        Result(
+            _check(kind, "Each service" if of_all else service),
+            tuple(findings),
+            "" if findings else unknown.get(kind, ""),
+        )
         for kind, findings in by_kind.items()
     ]
 
 
-def _check(kind: str) -> Check:
-    return Check(kind, _PASSED.get(kind, ""), _found_by_servers)
+def _check(kind: str, subject: str) -> Check:
+    return Check(kind, _PASSED.get(kind, "").format(subject), _found_by_servers)
 
 
 def _found_by_servers(facts: Facts) -> Iterator[Finding]:

@@ -393,6 +393,38 @@ def test_each_mistake_is_found_by_its_check_alone(
         assert sentence.endswith((".", "'joni'", "no effect."))
 
 
+@pytest.mark.parametrize(
+    ("facts", "untrue"),
+    [
+        (_asked(http=(Listener("http", "127.0.0.1", 8500),)), "api-tls"),
+        (_with(access=Access(mode="off")), "api-access acl-default acl-anonymous agents-version"),
+        (_with(access=Access(mode="audit")), "api-access acl-anonymous"),
+        (_with(access=Access(mode="enforce", allows_by_default=True)), "api-access acl-anonymous"),
+        (_with(access=Access(mode="enforce", anonymous_writes=("key",))), "api-access"),
+        (
+            _with(
+                settings=SettingsFile(
+                    path="f", settings=ServerSettings(data_dir="/data", bind="127.0.0.1")
+                ),
+                access=Access(mode="off"),
+            ),
+            "raft-access api-access",  # the process still listens as it did at its start
+        ),
+        (_with(settings=SettingsFile(path="f", settings=None, error="x")), "secret-files"),
+        (_with(servers=(_member(1, voter=False),)), "servers-number servers-hosts"),
+        (_with(others=(_process("s2", ""), _process("s3", ""))), "servers-zones"),
+        (
+            _with(servers=(*_MEMBERS[:2], _member(3, alive=False)), others=(_process("s2", "b"),)),
+            "servers-load servers-zones versions",
+        ),
+    ],
+)
+def test_no_check_passes_for_something_that_is_off_or_unseen(facts: Facts, untrue: str) -> None:
+    results = diagnose(facts, ALL)
+    assert set(untrue.split()) <= {each.check.name for each in results}
+    assert set(untrue.split()).isdisjoint(shape(facts.process, results)["passed"])
+
+
 def test_each_check_is_in_the_hardening_list() -> None:
     """docs/security.md says what to do, and names the checks of it."""
     page = (Path(__file__).parents[3] / "docs" / "security.md").read_text()

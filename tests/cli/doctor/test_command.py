@@ -44,6 +44,7 @@ def test_a_running_server_is_checked_without_its_settings(
     assert found["node"] == "dev-1"
     assert [each["check"] for each in found["findings"]] == ["servers-number"]
     assert {"api-access", "disk-space", "data-files", "open-files"} <= set(found["passed"])
+    assert {"api-tls", "agents-version"} <= set(found["skipped"])
     assert "--config" in found["skipped"]["settings"]
     assert no_resolver == [(dev.address, 8600)]
     text = raftreg_here("doctor").out
@@ -75,4 +76,6 @@ def test_findings_about_services_are_warnings(raftreg_here: Callable[..., Ran], 
     text = raftreg_here("doctor", "--services", "lonely").out
     assert text.startswith("2 warnings\n")
     assert "raftreg services register FILE" in text
-    assert raftreg_here("doctor", "--services", "other").out.startswith("4 checks passed.")
+    ran = raftreg_here("doctor", "--services", "other")
+    assert (ran.code, "no service 'other' is registered" in ran.out) == (1, True)
+    assert "Passed" not in ran.out

@@ -6,9 +6,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftreg.config import ServerSettings, is_loopback
-from raftreg.http.exposure import is_open_to_everyone
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
-from raftreg_cli.doctor.facts import Facts, Listener, SettingsFile, Skip, known
+from raftreg_cli.doctor.facts import Access, Facts, Listener, SettingsFile, Skip, known
 from raftreg_cli.output import counted
 
 _NAMES_SHOWN_MAX: Final = 20
@@ -18,18 +17,30 @@ def _open_listeners(facts: Facts) -> list[Listener]:
     return [each for each in known(facts.process).http if each.is_open]
 
 
+def _enforced(facts: Facts) -> Access:
+    """Return the state of access control. Raises `Skip` unless it refuses what no rule allows."""
+    access = known(facts.access)
+    if access.mode != "enforce":
+        raise Skip(f"access control is {'off' if access.mode == 'off' else 'in audit mode'}")
+    if access.allows_by_default:
+        raise Skip("the default policy is `allow`")
+    return access
+
+
 def _open_api(facts: Facts) -> Iterator[Finding]:
     """Look for a listener that other hosts can use without a token."""
     listeners = _open_listeners(facts)
     settings = facts.settings.settings if isinstance(facts.settings, SettingsFile) else None
     if settings is not None and settings.acl.open:
         raise Skip("`open = true` in the table [acl] accepts it")
-    if settings is not None and not is_open_to_everyone(settings, checks_permissions=False):
-        return  # clients need a certificate
-    mode = known(facts.access).mode if listeners else ""
-    if mode == "audit":
-        raise Skip("access control is in audit mode")
-    if mode == "off":
+    if settings is not None and settings.tls.verify_client:
+        listeners = [each for each in listeners if each.scheme == "http"]
+    if not listeners:
+        return
+    if known(facts.access).mode != "off":
+        if known(_enforced(facts).anonymous_writes):
+            raise Skip("the anonymous token may change data")
+    else:
         yield Finding(
             what=f"{_list(listeners)} accepts requests from other hosts, and access control is "
             "off.",
@@ -42,8 +53,10 @@ def _open_api(facts: Facts) -> Iterator[Finding]:
 
 def _plain_http(facts: Facts) -> Iterator[Finding]:
     """Look for a listener that other hosts use without TLS."""
-    plain = [each for each in _open_listeners(facts) if each.scheme == "http"]
-    if plain:
+    listeners = _open_listeners(facts)
+    if not listeners:
+        raise Skip("the API listens on this host only")
+    if plain := [each for each in listeners if each.scheme == "http"]:
         yield Finding(
             what=f"{_list(plain)} accepts requests from other hosts without TLS.",
             why="Hosts on the way can read tokens and private keys, and change requests.",
@@ -104,6 +117,7 @@ def _anonymous(facts: Facts) -> Iterator[Finding]:
             fix="Remove `write` from the policies of the anonymous token: `raftreg acl token read "
             "00000000-0000-0000-0000-000000000002` lists them.",
         )
+    _enforced(facts)
 
 
 def _old_agents(facts: Facts) -> Iterator[Finding]:
@@ -118,6 +132,8 @@ def _old_agents(facts: Facts) -> Iterator[Finding]:
             fix="Upgrade them.",
             severity=Severity.WARNING if access.mode == "off" else Severity.PROBLEM,
         )
+    if access.mode == "off":
+        raise Skip("access control is off")
 
 
 def _raft_port(facts: Facts) -> Iterator[Finding]:
@@ -127,8 +143,10 @@ def _raft_port(facts: Facts) -> Iterator[Finding]:
     settings = known(facts.settings).settings
     if not isinstance(settings, ServerSettings):
         raise Skip("the settings can't be used")
-    if is_loopback(settings.bind) or settings.raft_is_protected:
+    if settings.raft_is_protected:
         return
+    if is_loopback(settings.bind):
+        raise Skip("the Raft port has no key, and listens on this host only")
     yield Finding(
         what=f"The Raft port {settings.raft_port} on {settings.bind} accepts any peer.",
         why="Every host that can connect may become a member of the cluster, and then read and "
@@ -142,11 +160,15 @@ def _list(listeners: list[Listener]) -> str:
 
 
 CHECKS: Final = (
-    Check("api-access", "Other hosts can't use the API without a token.", _open_api),
+    Check(
+        "api-access", "Other hosts can't change anything without a token or certificate.", _open_api
+    ),
     Check("api-tls", "Requests of other hosts are encrypted.", _plain_http),
     Check("acl-enforced", "Access control is enforced.", _audit_mode),
     Check("acl-default", "The default policy is `deny`.", _default_policy),
     Check("acl-anonymous", "Requests without a token change nothing.", _anonymous),
-    Check("agents-version", "All agents check permissions.", _old_agents),
-    Check("raft-access", "Only servers with the cluster's key can join.", _raft_port),
+    Check("agents-version", "All agents have a version that checks permissions.", _old_agents),
+    Check(
+        "raft-access", "Only servers with the cluster's key or certificate can join.", _raft_port
+    ),
 )

@@ -33,10 +33,15 @@ from raftreg_cli.status.report import (
 #: Uptime after which servers should have been asked for a backup.
 BACKUP_AFTER_S: Final = 2 * 86_400.0
 _WHY_BACKUPS: Final = "After the loss of most disks, or a mistaken deletion, only a backup helps."
+_ALONE: Final = "there is no other server to compare with"
 
 
 def _voters(facts: Facts) -> list[Member]:
-    return [server for server in known(facts.servers) if server.voter]
+    """Return the servers that vote. Raises `Skip` if there are none."""
+    voters = [server for server in known(facts.servers) if server.voter]
+    if not voters:
+        raise Skip("the servers have not formed a cluster")
+    return voters
 
 
 def _number(facts: Facts) -> Iterator[Finding]:
@@ -49,7 +54,7 @@ def _number(facts: Facts) -> Iterator[Finding]:
             fix="Add two servers, started with --join and without --bootstrap-expect.",
             severity=Severity.WARNING,
         )
-    elif count and count % 2 == 0:
+    elif count % 2 == 0:
         tolerated = (count - 1) // 2
         yield Finding(
             what=f"The cluster has {count} servers, an even number.",
@@ -107,6 +112,7 @@ def _load(facts: Facts) -> Iterator[Finding]:
                 why="It answers late or refuses requests, and may miss renewals of leases.",
                 fix=OVERLOAD_REMEDY,
             )
+    _require_alive(facts)
 
 
 def _same_host(facts: Facts) -> Iterator[Finding]:
@@ -123,6 +129,10 @@ def _same_host(facts: Facts) -> Iterator[Finding]:
                 why="They fail together when this host fails.",
                 fix="Run each server on a host of its own.",
             )
+    if len(_voters(facts)) == 1:
+        raise Skip(_ALONE)
+    if "" in by_host:
+        raise Skip("the address of a server is unknown")
 
 
 def _same_zone(facts: Facts) -> Iterator[Finding]:
@@ -142,8 +152,8 @@ def _same_zone(facts: Facts) -> Iterator[Finding]:
             )
             return
     _require_all(facts)
-    if not zones:
-        raise Skip("no server has a `zone` in its node_meta")
+    if zones.total() < len(voters):
+        raise Skip(f"{'not every' if zones else 'no'} server has a `zone` in its node_meta")
 
 
 def _clocks(facts: Facts) -> Iterator[Finding]:
@@ -151,7 +161,7 @@ def _clocks(facts: Facts) -> Iterator[Finding]:
     clocks = known(facts.clocks)
     if len(clocks) < 2:
         _require_all(facts)
-        raise Skip("there is no other server to compare with")
+        raise Skip(_ALONE)
     usual_s = median_low([clock.ahead_s for clock in clocks])
     for clock in clocks:
         off_s = clock.ahead_s - usual_s
@@ -279,6 +289,13 @@ def _require_all(facts: Facts) -> None:
     """Raise `Skip` if another server did not answer: a check of the others tells nothing then."""
     for each in facts.others:
         known(each)
+    _require_alive(facts)
+
+
+def _require_alive(facts: Facts) -> None:
+    """Raise `Skip` if a server is missing, or the servers are unknown."""
+    if missing := [server.name for server in known(facts.servers) if not server.alive]:
+        raise Skip(f"no answer from {_and(missing)}")
 
 
 def _and(names: list[str]) -> str:
@@ -292,9 +309,11 @@ CHECKS: Final = (
     Check("servers-number", "The number of servers is odd, and more than one.", _number),
     Check("servers-hosts", "Each server has a host of its own.", _same_host),
     Check("servers-zones", "No zone holds most of the servers.", _same_zone),
-    Check("clocks", "The clocks agree.", _clocks),
+    Check("clocks", "The clocks of the servers that answer agree.", _clocks),
     Check("feature-level", "All features of this version are on.", _level),
     Check("versions", "All servers have the same version.", _versions),
     Check("quota", "The store is well below its quota.", _quota),
-    Check("backups", "Snapshots are taken.", _backups),
+    Check(
+        "backups", "Backups are scheduled, or one was saved since the servers started.", _backups
+    ),
 )

@@ -171,7 +171,9 @@ def _disk_kind(facts: Facts) -> Iterator[Finding]:
 
 def _secrets(facts: Facts) -> Iterator[Finding]:
     """Look for keys, tokens and settings that any user of this host can read."""
-    return _exposed(known(facts.named_files))
+    yield from _exposed(known(facts.named_files))
+    if known(facts.settings).error:
+        raise Skip("the settings can't be used")
 
 
 def _data(facts: Facts) -> Iterator[Finding]:
@@ -285,9 +287,13 @@ CHECKS: Final = (
     Check("process", "The process reports no other fault.", _process),
     Check("disk-space", "The disk has room.", _disk_space),
     Check("disk-kind", "The data directory is on a local disk.", _disk_kind),
-    Check("secret-files", "Other users of this host can't read keys and settings.", _secrets),
+    Check("secret-files", "Other users of this host can't read keys or change settings.", _secrets),
     Check("data-files", "Other users of this host can't read the data directory.", _data),
-    Check("certificates", "The certificates are valid and have the right names.", _certificates),
+    Check(
+        "certificates",
+        "The certificates last 30 more days, and have the right names.",
+        _certificates,
+    ),
     Check("open-files", "The process may open enough files.", _open_files),
     Check("names", "Programs of this host can resolve the names of services.", _names),
 )
