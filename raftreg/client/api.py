@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from random import Random, SystemRandom
 from ssl import SSLContext
 from types import TracebackType
-from typing import Any, Self
-
-import aiohttp
+from typing import TYPE_CHECKING, Any, Self
 
 from raftreg.client.acl import AclAPI
+from raftreg.client.addresses import address_list
 from raftreg.client.agent import AgentAPI
 from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
 from raftreg.client.http import TOKEN_HEADER, Dial, HttpTransport, Tunnel
 from raftreg.client.kv import KVAPI
 from raftreg.client.lock import Lock, LockOptions
+from raftreg.client.own_health import Health
 from raftreg.client.prepared_queries import QueryAPI
 from raftreg.client.registration import registered
 from raftreg.client.requester import Requester
@@ -27,15 +27,19 @@ from raftreg.client.sessions import SessionAPI
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
 from raftreg.client.tokens import token_from_environment
 from raftreg.clock import Clock, SystemClock
-from raftreg.model import Status
+
+if TYPE_CHECKING:
+    import aiohttp
 
 
 class RegistryClient(Requester):
     """A client of servers or agents; an async context manager.
 
     Args:
-        addresses: "host:port", "http(s)://host:port" or "unix:///path", 1 to 64. The port is 8500
-            when left out. It is 8501 if `tls` is a `TlsOptions`, or if the environment sets TLS.
+        addresses: "host:port", "http(s)://host:port" or "unix:///path"; a list of 1 to 64, or a
+            text with commas between them. None: those in RAFTREG_HTTP_ADDR or CONSUL_HTTP_ADDR, or
+            else 127.0.0.1. The port is 8500 when left out. It is 8501 if `tls` is a `TlsOptions`,
+            or if the environment sets TLS.
         token: Sent as `X-Consul-Token`; "" for none. None: as set by the environment, see
             `token_from_environment`.
         timeout_s: Deadline of a call that names none, in seconds, for all its attempts together.
@@ -61,7 +65,7 @@ class RegistryClient(Requester):
 
     def __init__(  # noqa: PLR0913 (settings with defaults, by name)
         self,
-        addresses: Sequence[str],
+        addresses: str | Sequence[str] | None = None,
         *,
         token: str | None = None,
         timeout_s: float = 10.0,
@@ -79,6 +83,7 @@ class RegistryClient(Requester):
     ) -> None:
         rng = rng or SystemRandom()
         token = token_from_environment() if token is None else token
+        self._addresses = addresses = address_list(addresses)
         secured = client_tls(tls)
         https = secured.enabled and not isinstance(tls, SSLContext)
         super().__init__(
@@ -147,17 +152,19 @@ class RegistryClient(Requester):
         return Semaphore(self, prefix, limit, options or LockOptions())
 
     def registered(
-        self, definition: Mapping[str, Any], *, health: Callable[[], Status] | None = None
+        self, definition: Mapping[str, Any], *, health: Health | None = None
     ) -> AbstractAsyncContextManager[str]:
         """Register a service with the agent while a block runs, and deregister it afterwards.
 
-        TTL checks in the definition are updated three times per TTL.
+        TTL checks in the definition are updated three times per TTL. The service is registered
+        again if the agent loses it. If several processes of this host and user register the same
+        id, as the workers of a server do, only the last of them deregisters it.
 
         Args:
             definition: Consul's JSON object of a service (Name, ID, Port, Check, …).
-            health: Returns the status to report for TTL checks; None: always passing.
+            health: Returns the status of the TTL checks, see `Health`; None: always passing.
 
         Returns:
             A context manager that gives the id of the instance.
         """
-        return registered(self, definition, health=health)
+        return registered(self, definition, health=health, agent_name=" ".join(self._addresses))

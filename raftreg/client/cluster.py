@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from raftreg.client import records
-from raftreg.client.options import DEFAULT_READ, Read, flag
+from raftreg.client.options import DEFAULT_READ, Read, Value, flag, value_bytes
 from raftreg.client.records import TxnOutcome
 from raftreg.client.requester import Requester
 from raftreg.client.stream import Stream
@@ -33,7 +33,7 @@ class TxnAPI:
 def kv_op(
     verb: str,
     key: str,
-    value: bytes | None = None,
+    value: Value | None = None,
     *,
     index: int | None = None,
     session: str = "",
@@ -46,7 +46,7 @@ def kv_op(
     """
     fields: dict[str, Any] = {"Verb": verb, "Key": key}
     if value is not None:
-        fields["Value"] = base64.b64encode(value).decode()
+        fields["Value"] = base64.b64encode(value_bytes(value)).decode()
     if index is not None:
         fields["Index"] = index
     if session:

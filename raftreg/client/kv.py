@@ -7,7 +7,15 @@ from collections.abc import AsyncGenerator
 from raftreg.client import records
 from raftreg.client.deltas import Delta, Table, deltas
 from raftreg.client.http import Response
-from raftreg.client.options import DEFAULT_READ, ParamValue, Read, key_path
+from raftreg.client.options import (
+    DEFAULT_READ,
+    ParamValue,
+    Read,
+    Value,
+    key_path,
+    typed,
+    value_bytes,
+)
 from raftreg.client.requester import Requester
 from raftreg.client.watch import Change
 from raftreg.errors import NotFound
@@ -62,31 +70,31 @@ class KVAPI:
         return [] if response.status == 404 else _texts(response)
 
     async def put(
-        self, key: str, value: bytes, *, flags: int = 0, ttl_s: float | None = None
+        self, key: str, value: Value, *, flags: int = 0, ttl_s: float | None = None
     ) -> bool:
         """Set a value unconditionally. The result is True.
 
         Args:
             key: The key.
-            value: The value, at most 512 KiB.
+            value: Bytes, or text that is stored as UTF-8; at most 512 KiB.
             flags: Number that is stored with the value and has no meaning for the registry.
             ttl_s: Seconds (1 to a year) after which the key is deleted unless it is renewed. None:
                 never; a TTL from an earlier write is removed. Also in `cas` and `acquire`.
         """
-        return await self._write("PUT", key, value, flags=flags or None, ttl=_ttl(ttl_s))
+        return await self._set(key, value, flags, ttl_s)
 
     async def cas(
-        self, key: str, value: bytes, index: int, *, flags: int = 0, ttl_s: float | None = None
+        self, key: str, value: Value, index: int, *, flags: int = 0, ttl_s: float | None = None
     ) -> bool:
         """Set a value if the key's ModifyIndex is still `index` (0: if there is no such key).
 
         Returns:
             False when the index differs; then nothing is changed.
         """
-        return await self._write("PUT", key, value, cas=index, flags=flags or None, ttl=_ttl(ttl_s))
+        return await self._set(key, value, flags, ttl_s, cas=typed("index", index, int))
 
     async def acquire(
-        self, key: str, value: bytes, session: str, *, flags: int = 0, ttl_s: float | None = None
+        self, key: str, value: Value, session: str, *, flags: int = 0, ttl_s: float | None = None
     ) -> bool:
         """Lock a key for a session and set its value; False when it can't be locked now.
 
@@ -95,9 +103,7 @@ class KVAPI:
         Raises:
             Rejected: The session does not exist.
         """
-        return await self._write(
-            "PUT", key, value, acquire=session, flags=flags or None, ttl=_ttl(ttl_s)
-        )
+        return await self._set(key, value, flags, ttl_s, acquire=typed("session", session, str))
 
     async def renew(
         self, key: str, *, ttl_s: float | None = None, index: int | None = None
@@ -117,9 +123,9 @@ class KVAPI:
         """
         return await self._write("PUT", key, None, renew="", cas=index, ttl=_ttl(ttl_s))
 
-    async def release(self, key: str, value: bytes, session: str, *, flags: int = 0) -> bool:
+    async def release(self, key: str, value: Value, session: str, *, flags: int = 0) -> bool:
         """Unlock a key and set its value; False when the session does not hold it."""
-        return await self._write("PUT", key, value, release=session, flags=flags or None)
+        return await self._set(key, value, flags, None, release=typed("session", session, str))
 
     async def delete(self, key: str, *, cas: int | None = None) -> bool:
         """Delete a key. Returns False only if its ModifyIndex differs from `cas`."""
@@ -128,6 +134,14 @@ class KVAPI:
     async def delete_tree(self, prefix: str) -> bool:
         """Delete all keys under a prefix. The result is True, also if there are none."""
         return await self._write("DELETE", prefix, None, recurse="")
+
+    async def _set(
+        self, key: str, value: Value, flags: int, ttl_s: float | None, **condition: ParamValue
+    ) -> bool:
+        body = value_bytes(value)
+        return await self._write(
+            "PUT", key, body, flags=flags or None, ttl=_ttl(ttl_s), **condition
+        )
 
     async def _write(self, method: str, key: str, value: bytes | None, **query: ParamValue) -> bool:
         response = await self._client.request(method, key_path(key), params=query, data=value)

@@ -1,15 +1,21 @@
-"""Options that all reads share, and the encoding of paths and queries."""
+"""Options that all reads share, and the encoding of paths, queries and values."""
 
 from __future__ import annotations
 
 import enum
 from collections.abc import Mapping, Sequence
+from typing import TypeVar
 from urllib.parse import quote, urlencode
 
 import msgspec
 
+from raftreg.errors import InvalidRequest
+
 ParamValue = str | int | Sequence[str] | None
 Params = Mapping[str, ParamValue]
+#: Value of a key; text is stored as UTF-8.
+Value = bytes | bytearray | memoryview | str
+_T = TypeVar("_T")
 
 
 class Consistency(enum.Enum):
@@ -56,6 +62,26 @@ class Read(msgspec.Struct, frozen=True, kw_only=True):
 DEFAULT_READ = Read()
 
 
+def typed(name: str, value: _T, kind: type[_T]) -> _T:
+    """Return an argument. Raises `InvalidRequest` if it has another type.
+
+    None would leave a condition out of the query, and so make a write unconditional.
+    """
+    if not isinstance(value, kind):
+        raise InvalidRequest(f"{name} must be {kind.__name__}, not {type(value).__name__}")
+    return value
+
+
+def value_bytes(value: Value) -> bytes:
+    """Return the bytes to store for a value. Raises `InvalidRequest` if it has another type."""
+    if not isinstance(value, Value):
+        raise InvalidRequest(
+            f"a value must be bytes or str, not {type(value).__name__}: "
+            "encode it first, such as by json.dumps(value)"
+        )
+    return value.encode() if isinstance(value, str) else bytes(value)
+
+
 def flag(on: bool) -> str | None:
     """Return the value of a parameter without a value, such as `?stale`; None leaves it out."""
     return "" if on else None
@@ -83,7 +109,7 @@ def key_path(key: str) -> str:
     Slashes stay, except in a key with an empty, "." or ".." segment: servers would take its path
     for a relative one and shorten it.
     """
-    *folders, last = key.split("/")
+    *folders, last = typed("key", key, str).split("/")
     plain = not {"", ".", ".."}.intersection(folders) and last not in {".", ".."}
     path = quote(key, safe="/" if plain else "")
     if key in {".", ".."}:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
-from contextlib import asynccontextmanager
+import logging
+from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from raftreg.client.agent import AgentAPI
 from raftreg.client.failures import BadAnswer
+from raftreg.client.holders import Holder
 from raftreg.client.options import segment
+from raftreg.client.own_health import Health, ask
 from raftreg.client.records import seconds
 from raftreg.client.requester import Requester
 from raftreg.errors import InvalidRequest, NotFound, RaftregError, Rejected
@@ -17,10 +20,10 @@ from raftreg.model import Status
 
 _DEREGISTER_TIMEOUT_S = 5.0
 _UPDATES_PER_TTL = 3
-
-
-def _always_passing() -> Status:
-    return Status.PASSING
+_OUTPUT_MAX = 500  # characters; the output travels in a URL
+#: Interval at which a registration is looked up: an agent that was installed anew has lost it.
+CONFIRM_EVERY_S = 5.0
+_log = logging.getLogger(__name__)
 
 
 @asynccontextmanager
@@ -28,9 +31,10 @@ async def registered(
     client: Requester,
     definition: Mapping[str, Any],
     *,
-    health: Callable[[], Status] | None = None,
+    health: Health | None = None,
+    agent_name: str = "",
 ) -> AsyncIterator[str]:
-    """Implement `RegistryClient.registered`.
+    """Implement `RegistryClient.registered`. `agent_name` tells the agents of one host apart.
 
     Raises:
         InvalidRequest: The definition has no name, or the TTL of a check is invalid.
@@ -43,24 +47,26 @@ async def registered(
     service_id = str(_field(body, "id") or name)
     ttl_checks = _ttl_checks(body, service_id)
     agent = AgentAPI(client)
-    try:
-        await agent.register_service(body)
-    except BaseException as error:
-        if not isinstance(error, RaftregError) or error.may_have_taken_effect:
-            await _deregister(client, service_id, error)
-        raise
+    holder = Holder(f"{agent_name} {service_id}")
+    await holder.join()
     failure: BaseException | None = None
+    may_exist = True
     try:
-        updates = [
-            _keep_updating(agent, body, *check, health or _always_passing) for check in ttl_checks
-        ]
-        async with _running(updates):
+        try:
+            await agent.register_service(body)
+        except RaftregError as error:
+            may_exist = error.may_have_taken_effect
+            raise
+        updates = [_keep_updating(agent, body, *check, health) for check in ttl_checks]
+        async with _running(updates or [_keep_registered(agent, body, service_id)]):
             yield service_id
     except BaseException as error:
         failure = error
         raise
     finally:
-        await _deregister(client, service_id, failure)
+        with holder.leaving() as is_last:
+            if is_last and may_exist:
+                await _deregister(client, service_id, failure)
 
 
 @asynccontextmanager
@@ -102,30 +108,45 @@ async def _deregister(client: Requester, service_id: str, failure: BaseException
         failure.add_note(f"and service {service_id!r} stays registered: {error.message}")
 
 
+async def _keep_registered(agent: AgentAPI, definition: dict[str, Any], service_id: str) -> None:
+    """Register the service again whenever the agent has lost it."""
+    while True:
+        await asyncio.sleep(CONFIRM_EVERY_S)
+        with suppress(RaftregError):  # the agent is away; the next round tries again
+            if await agent.service(service_id) is None:
+                await agent.register_service(definition)
+
+
 async def _keep_updating(
     agent: AgentAPI,
     definition: dict[str, Any],
     check_id: str,
     ttl_s: float,
-    health: Callable[[], Status],
+    health: Health | None,
 ) -> None:
     """Update a TTL check for ever, and register the service again when the agent has lost it."""
+    output = ""
     while True:
-        try:
-            await agent.set_check(check_id, health())
-        except (NotFound, Rejected):
-            await _register_again(agent, definition)
-        except RaftregError:
-            pass  # the agent is away; the next update tries again
-        await asyncio.sleep(ttl_s / _UPDATES_PER_TTL)
+        status, output = await _report(health, output)
+        with suppress(RaftregError):  # the agent is away; the next update tries again
+            try:
+                await agent.set_check(check_id, status, note=output)
+            except (NotFound, Rejected):
+                await agent.register_service(definition)
+                await agent.set_check(check_id, status, note=output)
+        await asyncio.sleep(min(ttl_s / _UPDATES_PER_TTL, CONFIRM_EVERY_S))
 
 
-async def _register_again(agent: AgentAPI, definition: dict[str, Any]) -> None:
-    """Register the service again; a failure is ignored."""
+async def _report(health: Health | None, last_output: str) -> tuple[Status, str]:
+    """Return status and output of a TTL check; log an exception that differs from the last one."""
     try:
-        await agent.register_service(definition)
-    except RaftregError:
-        return  # the next update tries again
+        return Status.PASSING if health is None else await ask(health), ""
+    except Exception as error:  # noqa: BLE001 (reported as the output)
+        text = f"{type(error).__name__}: {error}"[:_OUTPUT_MAX]
+        output = text.encode(errors="replace").decode()
+        if output != last_output:
+            _log.exception("the health function failed, so the check is critical")
+        return Status.CRITICAL, output
 
 
 def _ttl_checks(definition: Mapping[str, Any], service_id: str) -> list[tuple[str, float]]:

@@ -13,8 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import threading
-import weakref
 from collections.abc import (
     AsyncIterator,
     Callable,
@@ -24,18 +22,19 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from concurrent.futures import CancelledError, Future
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import contextmanager
 from ssl import SSLContext
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
+from raftreg.client import own_health
 from raftreg.client.acl import AclAPI
 from raftreg.client.agent import AgentAPI
 from raftreg.client.api import RegistryClient as AsyncClient
+from raftreg.client.blocking import BackgroundLoop, in_thread
 from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
-from raftreg.client.forks import forks
+from raftreg.client.forks import forks as forks  # noqa: PLC0414 (offered by release 0.2)
 from raftreg.client.kv import KVAPI
 from raftreg.client.lock import Lock, LockOptions
 from raftreg.client.options import DEFAULT_READ, Read
@@ -44,173 +43,17 @@ from raftreg.client.retry import Backoff
 from raftreg.client.semaphore import Semaphore
 from raftreg.client.sessions import SessionAPI
 from raftreg.client.tls import TlsOptions
-from raftreg.model import Status
+from raftreg.model import Status as Status  # noqa: PLC0414 (likewise)
 
 _API = TypeVar("_API")
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
-_END = object()
-_CLOSED = "this client is closed"
-
-
-class _Thread:
-    """An event loop in a background thread.
-
-    Args:
-        client: Closed at the end of the thread.
-    """
-
-    def __init__(self, client: AsyncClient) -> None:
-        self._client = client
-        self._loop = asyncio.new_event_loop()
-        self._submitting = threading.Lock()
-        self._open = True
-        self._thread = threading.Thread(target=self._run, name="raftreg-client", daemon=True)
-
-    def start(self) -> None:
-        """Start the thread."""
-        self._thread.start()
-
-    def submit(self, coroutine: Coroutine[Any, Any, _T]) -> Future[_T] | None:
-        """Start a coroutine on the loop; return None after `close`."""
-        with self._submitting:
-            if not self._open:
-                return None
-            return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
-
-    def close(self) -> None:
-        """Cancel all calls, close the client, and wait for the thread."""
-        with self._submitting:
-            if self._open:
-                self._open = False
-                self._loop.call_soon_threadsafe(self._loop.stop)
-        if threading.current_thread() is not self._thread:  # where garbage may be collected
-            self._thread.join()
-
-    def _run(self) -> None:
-        loop = self._loop
-        loop.run_forever()
-        loop.run_until_complete(self._end())
-        loop.run_until_complete(loop.shutdown_asyncgens())
-        loop.close()
-
-    async def _end(self) -> None:
-        calls = asyncio.all_tasks() - {asyncio.current_task()}
-        for call in calls:
-            call.cancel()
-        await asyncio.gather(*calls, return_exceptions=True)
-        await self._client.close()
-
-
-class _Loop:
-    """The event loop of a client. A forked process gets its own one at its first call.
-
-    Args:
-        client: The client whose calls run there.
-    """
-
-    def __init__(self, client: AsyncClient) -> None:
-        self._client = client
-        self._threads: dict[int, _Thread] = {}
-        self._closed = False
-        self._present()
-
-    def _present(self) -> _Thread:
-        """Return the thread of this process."""
-        number = forks()
-        found = self._threads.get(number)
-        if found is None:
-            new = _Thread(self._client)
-            found = self._threads.setdefault(number, new)  # another thread may have been faster
-            if found is new:
-                new.start()
-        return found
-
-    def run(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
-        """Run a coroutine on the loop and return its result. An interrupt (Ctrl-C) cancels it.
-
-        Raises:
-            RuntimeError: The client is closed, or was closed meanwhile.
-        """
-        future = None if self._closed else self._present().submit(coroutine)
-        if future is None:
-            coroutine.close()
-            raise RuntimeError(_CLOSED)
-        try:
-            return future.result()
-        except CancelledError:
-            if self._closed:
-                raise RuntimeError(_CLOSED) from None
-            raise
-        except BaseException:
-            future.cancel()
-            raise
-
-    def iterate(self, values: AsyncIterator[_T]) -> Generator[_T, None, None]:
-        """Yield the values of an async iterator; close it when the caller stops."""
-        try:
-            while (value := self.run(_next(values))) is not _END:
-                yield value
-        finally:
-            close = getattr(values, "aclose", None)
-            if close is not None and not self._closed:
-                self.run(close())
-
-    @contextmanager
-    def enter(
-        self, manager: AbstractAsyncContextManager[_T]
-    ) -> Generator[tuple[_T, asyncio.Task[None]], None, None]:
-        """Enter an async context manager while the caller's block runs.
-
-        Gives the manager's value and the task in which it is entered. The task ends early if the
-        manager cancels it, as a lock does when it is lost. The manager's error is raised at the
-        end of the block.
-        """
-        leave = asyncio.Event()
-
-        async def hold(entered: asyncio.Future[_T]) -> None:
-            async with manager as value:
-                entered.set_result(value)
-                await leave.wait()
-
-        async def begin() -> tuple[asyncio.Task[None], _T]:
-            loop = asyncio.get_running_loop()
-            entered: asyncio.Future[_T] = loop.create_future()
-            task = loop.create_task(hold(entered))
-            try:
-                await asyncio.wait((task, entered), return_when=asyncio.FIRST_COMPLETED)
-            except asyncio.CancelledError:
-                task.cancel()
-                raise
-            if not entered.done():
-                await task  # raises the manager's error
-            return task, entered.result()
-
-        async def end(task: asyncio.Task[None]) -> None:
-            leave.set()
-            await task
-
-        task, value = self.run(begin())
-        try:
-            yield value, task
-        finally:
-            self.run(end(task))
-
-    def close(self) -> None:
-        """Cancel all calls and close the client. Does nothing in a forked process without calls."""
-        self._closed = True
-        if (thread := self._threads.get(forks())) is not None:
-            thread.close()
-
-
-async def _next(values: AsyncIterator[Any]) -> Any:
-    return await anext(values, _END)
 
 
 class _BlockingAPI(Generic[_API]):
     """Blocking version of an API class, such as `KVAPI`."""
 
-    def __init__(self, loop: _Loop, api: _API) -> None:
+    def __init__(self, loop: BackgroundLoop, api: _API) -> None:
         self._loop = loop
         self._api = api
 
@@ -429,7 +272,7 @@ class RegistryClient:
     Calls, arguments and errors are those of the async client.
 
     Args:
-        addresses: One address or several, as for the async client.
+        addresses: As for the async client.
         token: As for the async client.
         timeout_s: Deadline of a call that names none, in seconds.
         attempt_timeout_s: Time limit of one attempt before the next server is tried, in seconds.
@@ -444,7 +287,7 @@ class RegistryClient:
 
     def __init__(
         self,
-        addresses: str | Sequence[str] = "127.0.0.1",
+        addresses: str | Sequence[str] | None = None,
         *,
         token: str | None = None,
         timeout_s: float = 10.0,
@@ -455,7 +298,7 @@ class RegistryClient:
         tls: SSLContext | TlsOptions | None = None,
     ) -> None:
         client = self._client = AsyncClient(
-            [addresses] if isinstance(addresses, str) else addresses,
+            addresses,
             token=token,
             timeout_s=timeout_s,
             attempt_timeout_s=attempt_timeout_s,
@@ -464,9 +307,7 @@ class RegistryClient:
             backoff=backoff,
             tls=tls,
         )
-        loop = self._loop = _Loop(client)
-        # Closes a forgotten client when it is garbage collected, or when the program exits.
-        self._finalizer = weakref.finalize(self, loop.close)
+        loop = self._loop = BackgroundLoop(client.close)
         self.kv = KV(loop, client.kv)
         self.catalog = Catalog(loop, client.catalog)
         self.health = Health(loop, client.health)
@@ -496,7 +337,7 @@ class RegistryClient:
 
         Calls of other threads, and later ones, raise a RuntimeError.
         """
-        self._finalizer()
+        self._loop.close()
 
     @contextmanager
     def lock(self, key: str, options: LockOptions | None = None) -> Generator[Held, None, None]:
@@ -514,14 +355,14 @@ class RegistryClient:
 
     @contextmanager
     def registered(
-        self, definition: Mapping[str, Any], *, health: Callable[[], Status] | None = None
+        self, definition: Mapping[str, Any], *, health: own_health.Health | None = None
     ) -> Generator[str, None, None]:
         """Register a service with the agent while a block runs; give the id of the instance.
 
         Args:
             definition: Consul's JSON object of a service.
-            health: Returns the status to report for TTL checks, in the client's thread; None:
-                always passing.
+            health: As for the async client; it is called in another thread.
         """
-        with self._loop.enter(self._client.registered(definition, health=health)) as (found, _):
+        threaded = health and functools.partial(own_health.ask, lambda: in_thread(health))
+        with self._loop.enter(self._client.registered(definition, health=threaded)) as (found, _):
             yield found

@@ -253,6 +253,9 @@ class Registry:
             self.services[body.get("ID") or body.get("Name") or body["name"]] = body
         elif rest.startswith("service/deregister/"):
             self.services.pop(rest.rpartition("/")[2], None)
+        elif rest.startswith("service/"):
+            found = self.services.get(rest.rpartition("/")[2])
+            return web.json_response(found, status=200 if found else 404)
         else:
             self.beats.append(rest)
             if not self.services:

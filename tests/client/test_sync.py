@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
 import sys
 import threading
 
 import pytest
 
-from raftreg.client import LockLost, LockOptions, sync
+from raftreg.client import LockLost, LockOptions, kv_op, sync
 from raftreg.client import RegistryClient as AsyncClient
 from raftreg.clock import SystemClock
-from raftreg.errors import Conflict, Unreachable
+from raftreg.errors import Conflict, InvalidRequest, Unreachable
 from tests.client.test_with_server import NODE
 from tests.server.conftest import running
 
@@ -170,3 +171,52 @@ async def test_forked_processes_can_use_a_client():
         assert await program.wait() == 0
         written = [f"{kind}-{number}" for kind in ("async", "blocking") for number in (1, 2)]
         assert await client.kv.keys() == [*written, "parent", "parent-again"]
+
+
+def test_both_clients_take_the_same_arguments():
+    """Except for those that connect the async one to other parts of an event loop."""
+    blocking = inspect.signature(sync.RegistryClient).parameters
+    asynchronous = inspect.signature(AsyncClient).parameters
+    assert all(each.default == asynchronous[name].default for name, each in blocking.items())
+    own = {"clock", "rng", "session", "dial", "tunnel", "may_be_empty"}
+    assert asynchronous.keys() - own == blocking.keys()
+
+
+@pytest.mark.parametrize("variable", ["RAFTREG_HTTP_ADDR", "CONSUL_HTTP_ADDR"])
+async def test_both_clients_read_the_address_of_the_environment(variable, monkeypatch):
+    async with running(SystemClock()) as server:
+        monkeypatch.setenv(variable, f"127.0.0.1:1, {server.url}")
+        async with AsyncClient() as client, AsyncClient(server.url) as by_text:
+            await client.kv.put("a", "é")
+            assert await by_text.kv.value("a") == "é".encode()
+        assert await asyncio.to_thread(lambda: sync.RegistryClient().kv.value("a")) == "é".encode()
+
+
+@called
+def test_a_group_of_calls_keeps_its_client_open(url):
+    """The thread ends with the last reference."""
+    before = set(threading.enumerate())
+    kv = sync.RegistryClient(url).kv
+    gc.collect()
+    assert kv.get("a") is None
+    (thread,) = [each for each in {*threading.enumerate()} - before if "raftreg" in each.name]
+    del kv
+    gc.collect()
+    assert not thread.is_alive()
+
+
+@called
+def test_a_wrong_type_is_refused(url):
+    """Nothing is stored; None does not make a write unconditional."""
+    with sync.RegistryClient(url) as client:
+        for value in ({"limit": 5}, ["a"], 5, None):
+            with pytest.raises(InvalidRequest, match="must be bytes or str"):
+                client.kv.put("a", value)
+        for write in (client.kv.cas, client.kv.acquire, client.kv.release):
+            with pytest.raises(InvalidRequest, match="not NoneType"):
+                write("a", b"1", None)
+        with pytest.raises(InvalidRequest, match="key must be str"):
+            client.kv.put(b"a", b"1")
+        with pytest.raises(InvalidRequest, match="must be bytes or str"):
+            kv_op("set", "a", 5)
+        assert client.kv.keys() == []
