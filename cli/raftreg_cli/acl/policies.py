@@ -16,7 +16,7 @@ _datacenters = click.option(
     "datacenters",
     multiple=True,
     metavar="NAME",
-    help="Datacenter in which it is valid; default: all. Repeatable.",
+    help="Datacenter in which it is valid; a new policy is valid in all. Repeatable.",
 )
 _RULES = "Rules as text, @FILE, or - for stdin."
 

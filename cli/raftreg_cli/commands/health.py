@@ -52,8 +52,9 @@ def _path(node: str | None, service: str | None, state: str) -> str:
 
 
 def _row(check: dict[str, Any]) -> tuple[str, ...]:
-    """Return the cells of a check, with its output on one line and cut off."""
-    output = " ".join(check["Output"].split())
+    """Return the cells of a check, with its output or reason of maintenance on one short line."""
+    reason = check["Notes"] if check.get("Type") == "maintenance" else ""
+    output = " ".join((check["Output"] or reason).split())
     if len(output) > _OUTPUT_LENGTH_MAX:
         output = output[: _OUTPUT_LENGTH_MAX - 1] + "…"
     service = check["ServiceID"] or "-"

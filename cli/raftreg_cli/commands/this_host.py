@@ -121,8 +121,8 @@ async def reload(call: Call) -> int:
         await call.client.agent.reload()
     except InvalidRequest as error:
         raise ConfigurationError(
-            f"{error.message.rstrip('.')}. What the file defined before stays in force. Correct "
-            "it and reload again: the next start would fail with it"
+            f"{error.message}\nWhat the file defined before stays in force. Correct it and reload "
+            "again: the next start would fail with it."
         ) from None
     after = await _definitions(call)
     changes = {

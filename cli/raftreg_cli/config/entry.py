@@ -32,7 +32,7 @@ STDIN = Path("-")
     },
 )
 def config() -> None:
-    """Manage configuration entries: defaults, routes, splits, resolvers, gateways, intentions."""
+    """Manage configuration entries: defaults, routes, splits, resolvers, intentions."""
 
 
 @config.command("write")
@@ -123,7 +123,7 @@ async def read(call: Call, kind: str, name: str, read: Read) -> None:
 @reads
 @with_client
 async def list_(call: Call, kind: str, read: Read) -> None:
-    """List the entries of a kind."""
+    """List the entries of a KIND, such as service-defaults or service-splitter."""
     found = await call.get(f"/v1/config/{segment(kind)}", **read.params())
     rows = [(entry["Name"], str(entry["ModifyIndex"]), _summary(entry)) for entry in found]
     call.show(found, columns(("NAME", "INDEX", "FIELDS"), rows))

@@ -32,7 +32,7 @@ _directory_option = click.option(
     envvar=client_file.DIRECTORY_VARIABLE,
     show_envvar=True,
     metavar="DIR",
-    help="Keep all files in this directory, without root and systemd.",
+    help="Directory for all files of a host that runs without root and systemd.",
 )
 
 

@@ -73,6 +73,13 @@ async def template(
     only if its text differs, and keeps its mode and owner. Then the command runs, without a shell,
     until it succeeds. While the registry can't be reached, the files do not change.
 
+    \b
+    {% for s in service("web") %}
+    server {{ s.address }}:{{ s.port }};
+    {% endfor %}
+
+    An instance also has id, name, tags, meta, weight, status, node and node_address.
+
     SIGHUP reloads the templates and the TOML file.
     """  # noqa: D301  # click reads the \b
     if importlib.util.find_spec("jinja2") is None:

@@ -13,7 +13,7 @@ from tests.agent.registry import registry
 from tests.agent.test_reloading import agent
 from tests.cli.acl.test_commands import Shell
 from tests.server.access_rig import MANAGEMENT, token, turn_on
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, until
 
 ACL = {"enabled": True, "tokens": {"agent": MANAGEMENT}}
 WEB = {"name": "web", "id": "web-1", "port": 80, "token": MANAGEMENT}
@@ -38,6 +38,11 @@ async def test_maintenance_is_started_listed_and_ended(host):
     ran = await shell.run("maint", "--enable", "--reason", "new kernel")
     assert ran.out == "n1 is in maintenance: discovery leaves its instances out.\n"
     assert NODE_MAINTENANCE in app.local.state.checks
+
+    async def reason_is_shown() -> bool:
+        return "new kernel" in (await shell.run("health", "--node", "n1")).out
+
+    await until("the reason in `health`", reason_is_shown)
     assert "keeps its first reason" in (await shell.run("maint", "--enable", "--reason=b")).out
     await shell.row("maint", "--enable", "--service", "web-1")
     assert await shell.row("maint") == [
