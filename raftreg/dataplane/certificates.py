@@ -8,11 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import ssl
-import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from datetime import datetime
 from random import Random
 from typing import Any, Final
@@ -24,6 +21,7 @@ from raftreg.client.http import Response
 from raftreg.client.options import segment
 from raftreg.client.retry import Backoff
 from raftreg.clock import Clock, SystemClock
+from raftreg.config.certificates import in_memory
 from raftreg.core.changes import fold
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.clock_faults import clock_fault
@@ -318,7 +316,8 @@ def _contexts(leaf: LeafJson, roots: RootsJson) -> _Contexts:
     # Cross-signed roots are not loaded as trusted: each peer sends its own with its certificate.
     trusted = "\n".join(root["RootCert"] for root in roots["Roots"])
     contexts = []
-    with _in_memory(leaf["CertPEM"] + "\n" + leaf.get("PrivateKeyPEM", "")) as path:
+    own = leaf["CertPEM"] + "\n" + leaf.get("PrivateKeyPEM", "")
+    with in_memory(own.encode()) as path:
         for side in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT):
             context = ssl.SSLContext(side)
             context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -337,19 +336,3 @@ def _contexts(leaf: LeafJson, roots: RootsJson) -> _Contexts:
 def _unix_s(text: str) -> float:
     """Convert a time in RFC 3339 format to seconds since the Unix epoch."""
     return datetime.fromisoformat(text).timestamp()
-
-
-@contextmanager
-def _in_memory(text: str) -> Iterator[str]:
-    """Return the path of a file in memory: OpenSSL reads certificates and keys from files only."""
-    if hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("certificate", os.MFD_CLOEXEC)
-        with open(descriptor, "wb") as file:  # noqa: PTH123  # a descriptor
-            file.write(text.encode())
-            file.flush()
-            yield f"/proc/self/fd/{descriptor}"
-        return
-    with tempfile.NamedTemporaryFile("wb") as file:  # other systems: deleted after it was read
-        file.write(text.encode())
-        file.flush()
-        yield file.name

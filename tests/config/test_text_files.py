@@ -22,6 +22,7 @@ from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft.network.security import Security
 from raftreg.schema.config_files import read_entries
 from raftreg.schema.joining import Word
+from raftreg.server.acl import bootstrap_reset
 from raftreg.tls.authority import Role, Validity, make_authority, make_certificate
 from raftreg.tls.reloading import CertificateFiles
 from raftreg_cli.acl.rows import rules_of
@@ -144,6 +145,12 @@ def test_another_encoding_is_refused_with_file_and_line(kind: str, tmp_path: Pat
         (tmp_path / name).write_bytes(data)
         with pytest.raises(ConfigurationError, match=f"{name}: line 2 is not {encoding}: save"):
             read(tmp_path / name)
+
+
+def test_the_file_that_permits_a_bootstrap_is_read_in_every_form(tmp_path: Path) -> None:
+    for form, save in FORMS.items():
+        (tmp_path / bootstrap_reset.NAME).write_bytes(save("17\n"))
+        assert bootstrap_reset.BootstrapReset(str(tmp_path)).take(17) == 17, form
 
 
 def test_comments_of_certificates_may_have_any_encoding(tmp_path: Path) -> None:

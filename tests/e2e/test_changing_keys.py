@@ -124,6 +124,21 @@ async def test_the_key_changes_beside_a_server_of_version_0_2(api, new_cluster, 
     assert not any(key in server.log.read_bytes() for key in keys for server in new)
 
 
+async def test_a_key_with_a_byte_order_mark_fits_version_0_2(api, new_cluster, tmp_path):
+    """As in a rolling upgrade of hosts that all have such a file: no connection is refused."""
+    cluster = new_cluster(servers=3)
+    old = cluster.servers[1]
+    old.sources = unpack_released(tmp_path / "released", WITHOUT_LIMITS)
+    (tmp_path / "key").write_text("the key of the cluster\r\n", "utf-16")
+    for server in cluster.servers:
+        server.directory.mkdir()
+        _configure(server, "encrypt_key_file", tmp_path / "key")
+    cluster.start()
+    await api.leader(cluster)
+    await until("a write at the old server", lambda: api.kv_put(old, "key", b"value"))
+    assert not any("another shared key" in server.log.read_text() for server in cluster.servers)
+
+
 def _new_ca(directory: Path) -> Pair:
     """Make a CA by the command of the documentation."""
     directory.mkdir()

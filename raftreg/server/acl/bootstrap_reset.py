@@ -10,6 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from raftreg.decoding import file_text
 from raftreg.errors import RaftregError
 
 NAME: Final = "acl-bootstrap-reset"
@@ -41,11 +42,11 @@ class BootstrapReset:
         """
         try:
             with self._file.open("rb") as opened:
-                text = opened.read(_BYTES_MAX).decode("ascii", "replace").strip()
+                text = file_text(opened.read(_BYTES_MAX)).strip()
             if text not in (LAST, str(last_index)):
                 return 0
             self._file.unlink()
-        except FileNotFoundError:
+        except (FileNotFoundError, ValueError):
             return 0
         except OSError as problem:
             raise RaftregError(f"can't use {self._file}: {problem.strerror}") from None

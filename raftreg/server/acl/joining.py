@@ -11,7 +11,8 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from raftreg.config.authority import HTTPS_CA, read_authority, read_pem
+from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, HTTPS_CA, read_authority
+from raftreg.config.text_files import read_bytes
 from raftreg.core.access.commands import AclTokenDelete
 from raftreg.core.access.host_tokens import accessors_of, host_admit
 from raftreg.core.access.invitation_writes import admit_refusal, invitation_with, unknown_invitation
@@ -175,7 +176,7 @@ class Joining(AclEndpoints):
         if server and not body.dry_run:
             files |= read_authority(settings.authority_dir)
             if settings.encrypt_key_file:
-                key = read_pem(Path(settings.encrypt_key_file)) or b""
+                key = read_bytes(Path(settings.encrypt_key_file), AUTHORITY_FILE_BYTES_MAX)
         return Welcome(
             server=server,
             datacenter=settings.datacenter,
