@@ -16,7 +16,7 @@ from raftreg.http.operation import describe, operation_of
 from raftreg.http.params import Consistency, ReadOptions, read_options
 from raftreg.http.reads.delta_queries import can_follow, catalog_follower
 from raftreg.http.reads.delta_streams import DeltaStreams, Followed, wants_events
-from raftreg.http.reads.discovery import ReadHead, discovery_routes
+from raftreg.http.reads.discovery import LAST_CONTACT_NEVER_MS, ReadHead, discovery_routes
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_pages import service_pages_routes
 from raftreg.http.reads.watch import WatchHub
@@ -81,7 +81,7 @@ class ViewSource:
         age_s = self._view.age_s or 0.0
         return ReadHead(
             known_leader=self._view.leader_known,
-            last_contact_ms=int(age_s * 1000),
+            last_contact_ms=int(age_s * 1000) if self._view.is_age_known else LAST_CONTACT_NEVER_MS,
             effective="stale" if options.consistency is Consistency.STALE else "",
             cache_age_s=age_s if options.cached else None,
         )

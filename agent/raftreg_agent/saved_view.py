@@ -126,7 +126,7 @@ class SavedView:
 
     async def _save(self) -> None:
         view, age_s = self._view, self._view.age_s
-        if age_s is None:
+        if age_s is None or not view.is_age_known:
             return
         time = _time_field(int((self._clock.wall() - age_s) * 1000))
         version = view.version

@@ -76,7 +76,7 @@ class Frame(msgspec.Struct):
     entries: msgspec.Raw = msgspec.Raw(b"\x90")
     config: bool = False
     acl: bool = False
-    leader: bool = False
+    leader: bool = True
     last_contact_ms: int | None = None
     servers: tuple[ListedServer, ...] = ()
 
@@ -145,6 +145,9 @@ class CatalogView:
         self._building: _Content | None = None
         #: Monotonic time at which the content was last known to be current.
         self._fresh_at_s: float | None = None
+        #: False while all content is from servers that have had no leader since they started. Then
+        #: `age_s` counts from its arrival.
+        self.is_age_known = True
         #: Monotonic time at which a server was first refused for older content; None if none is.
         self._behind_since_s: float | None = None
         #: Monotonic time from which a server that lags may be compared with another one.
@@ -345,10 +348,12 @@ class CatalogView:
         if frame.servers:
             self.servers, self.servers_from = frame.servers, address
         self.catalog.index = max(self.catalog.index, frame.index)
-        self._leader_known = frame.last_contact_ms is not None
+        self._leader_known = frame.leader and frame.last_contact_ms is not None
         if frame.last_contact_ms is not None:
             self._fresh_at_s = self._clock.monotonic() - frame.last_contact_ms / 1000
+            self.is_age_known = True
         elif self._fresh_at_s is None:
+            self.is_age_known = False
             self._fresh_at_s = self._clock.monotonic()
         self.ready.set()
 
@@ -420,7 +425,7 @@ class CatalogView:
             ConnectionLost: Another server has newer contact with the leader. `run` then connects to
                 another server, as the client tries this one last for a while.
         """
-        lag_ms = _lag_ms(frame.last_contact_ms)
+        lag_ms = _lag_ms(frame.last_contact_ms if frame.leader else None)
         now_s = self._clock.monotonic()
         lagged, self._lags = self._lags, lag_ms > LAG_MAX_MS
         if self._lags and not lagged:

@@ -50,6 +50,7 @@ class Election:
         self._max_s = max_s
         self._rng = rng
         self._heard_at: float | None = None
+        self._contact_at: float | None = None
         self._granted: set[str] = set()
         self._round = 0
         self._asking_term: int | None = None
@@ -60,9 +61,13 @@ class Election:
 
     def leader_heard(self, now: float) -> None:
         """Restart the timer after an append of the current leader."""
-        self._heard_at = now
+        self._heard_at = self._contact_at = now
         self._asking_term = None
         self.deadline = now + self._timeout_s()
+
+    def follower_heard(self, now: float) -> None:
+        """Note a message that this server has got as the leader."""
+        self._contact_at = now
 
     def postpone(self, now: float) -> None:
         """Restart the timer, for example after a vote for another server."""
@@ -84,11 +89,11 @@ class Election:
         self.deadline = min(self.deadline, soon)
 
     def leader_contact_age_s(self, now: float) -> float | None:
-        """Return the seconds since the last append of the leader.
+        """Return the seconds since a leader was last heard, or since this server last led.
 
-        None if there was none since the start, or since the connection to the leader broke.
+        None if neither has happened since the start.
         """
-        return None if self._heard_at is None else now - self._heard_at
+        return None if self._contact_at is None else now - self._contact_at
 
     def leader_is_silent(self, now: float) -> bool:
         """Return True if the leader was lost, or not heard for the longest election timeout."""

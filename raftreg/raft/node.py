@@ -443,6 +443,8 @@ class RaftNode:
                 self._election.leader_heard(now)
         elif engine.voted_for == sender and voted_before != (engine.term, sender):
             self._election.postpone(now)
+        if engine.role is Role.LEADER:
+            self._election.follower_heard(now)
         self.configuration_tracker.refresh()
 
     # --- linearizable reads

@@ -20,7 +20,7 @@ from raftreg.core.changes import ALL, Topic
 from raftreg.core.state import State
 from raftreg.errors import NoLeader
 from raftreg.http.params import Consistency, ReadOptions
-from raftreg.http.reads.discovery import ReadHead
+from raftreg.http.reads.discovery import LAST_CONTACT_NEVER_MS, ReadHead
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.watch import Indexed, WatchHub, block
 from raftreg.raft.api import ReplicaAPI
@@ -32,7 +32,6 @@ _CONFIRMED_HEADS = {
     Consistency.DEFAULT: ReadHead(effective="leader"),
     Consistency.CONSISTENT: ReadHead(effective="consistent"),
 }
-LAST_CONTACT_NEVER_MS = 2**31 - 1
 STALE_HEAD_S = 0.005
 #: Topic of the settings of access control.
 ACCESS_SETTINGS = row_topic("settings", "")

@@ -256,3 +256,13 @@ async def test_dns_without_a_view_denies_no_name_and_resolves_other_domains(
             await server.start()
             await eventually(app.view.ready.is_set)
             assert await rcode("db.service.consul") == dns.rcode.NXDOMAIN
+
+
+async def test_a_server_that_never_had_a_leader_gives_no_age(eventually: Any) -> None:
+    async with servers(1) as (server,):
+        server.last_contact_ms = None
+        async with running(settings_for(server)) as app:
+            await app.view.ready.wait()
+            assert not app.view.is_age_known
+            server.last_contact_ms = 0
+            await eventually(lambda: app.view.is_age_known)

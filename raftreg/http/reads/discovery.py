@@ -64,6 +64,9 @@ from raftreg.slices import awaited, then
 
 INDEX_LINE: Final = b"X-Consul-Index: %d\r\n"
 
+#: `X-Consul-LastContact` for data of unknown age: more than any limit of a client.
+LAST_CONTACT_NEVER_MS = 2**31 - 1
+
 
 class ReadHead(msgspec.Struct, frozen=True):
     """Information about the source of a response, sent in its header fields.
