@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from random import Random
 from typing import Final, Protocol
+
+from msgspec.structs import replace
 
 from raftreg.clock import Clock, new_id
 from raftreg.dataplane.agent_client import AgentClient
@@ -16,6 +18,7 @@ from raftreg.errors import Forbidden, InvalidRequest, RaftregError, Unreachable
 from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.stats.breaker_rows import BreakerRow
 from raftreg.mesh.stats.report import REPORT_PATH, ReportBuffer, decode_plans
+from raftreg.mesh.stats.traffic import NAME_CHARS_MAX
 
 REPORT_EVERY_S: Final = 2.0
 LAST_S: Final = 2.0
@@ -50,6 +53,7 @@ class Reporter:
         rng: Source of jitter.
         service: Service of this process.
         admin: Address of the admin port, "host:port"; "" without one.
+        instance: Returns the id of the calling instance; "" while it is unknown.
     """
 
     def __init__(
@@ -61,6 +65,7 @@ class Reporter:
         *,
         service: str,
         admin: str = "",
+        instance: Callable[[], str] = str,
     ) -> None:
         self._agent = agent
         self._statistics = statistics
@@ -68,6 +73,7 @@ class Reporter:
         self._rng = rng
         self._service = service
         self._admin = admin
+        self._instance = instance
         self._unsent = ReportBuffer(new_id(rng), clock.monotonic())
         self._failing = False
 
@@ -116,4 +122,5 @@ class Reporter:
         """Add the calls since the last time to the next report. Return the breakers' states."""
         window = self._statistics.take()
         self._unsent.add(window.traffic, window.recoveries.items(), window.legs, window.instances)
-        return window.breakers
+        instance = self._instance()[:NAME_CHARS_MAX]
+        return tuple(replace(row, instance=instance) for row in window.breakers)

@@ -19,6 +19,7 @@ EXCEPTIONS = {
     "GET /v1/agent/problems": "raftreg's own",
     "GET /ui*": "a web page of its own",
     "GET /v1/health/services": "raftreg's own",
+    "GET /v1/internal/ui/caller": "raftreg's own",
     "PUT /v1/health/external/*": "raftreg's own",
     "GET /v1/agent/metrics/stream": "newer than Consul 1.8, and it does not end",
     "* /v1/acl/denials": "raftreg's own",

@@ -37,9 +37,13 @@ async def test_reports_are_shown_as_traffic(api: Running) -> None:
 
 async def test_breakers_of_readable_services_are_shown(api: Running) -> None:
     """Without names of nodes that the token may not read."""
-    told = [breaker(State.OPEN, ejected=2, ejected_keys=("n1/a", "n2/a")), breaker(service="db")]
+    told = [
+        breaker(State.OPEN, ejected=2, ejected_keys=("n1/a", "n2/a"), instance="web-1"),
+        breaker(service="db"),
+    ]
     await api.json("PUT", REPORT, data=Proxy().report(breakers=told).encode())
     found = await api.json("GET", "/v1/mesh/breakers")
+    assert found["Rows"][0]["SourceInstance"] == "web-1"
     assert [(row["Destination"], row["Node"]) for row in found["Rows"]] == [
         ("api", "s1"),
         ("db", "s1"),
@@ -51,6 +55,7 @@ async def test_breakers_of_readable_services_are_shown(api: Running) -> None:
     (edge,), (row,) = found["Edges"], found["Rows"]
     assert (edge["Destination"], edge["Open"]) == ("api", 1)
     assert (row["Node"], row["Ejected"], row["EjectedInstances"]) == ("", 2, ["n1/a"])
+    assert row["SourceInstance"] == ""
     assert answer.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
 
 

@@ -63,6 +63,7 @@ def inputs(size: Size) -> Iterator[Request]:
         yield from listing(f"GET /v1/internal/ui/{page}", field)
     yield Request("GET /v1/internal/ui/nodes", agent=True)
     yield Request("GET /v1/internal/ui/exported-services")
+    yield Request("GET /v1/internal/ui/caller")
     yield Request("GET /v1/internal/ui/metrics-proxy/x", expect=(404,))
     yield from _registrations()
     yield from _of_agents()

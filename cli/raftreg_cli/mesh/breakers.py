@@ -69,13 +69,19 @@ def _cells(row: BreakerJson) -> tuple[str, ...]:
     names = ", ".join([*row["EjectedInstances"], *([f"{more} more"] if more else [])])
     return (
         row["State"] or "off",
-        row["Source"] or "(unknown)",
+        _caller(row),
         row["Node"] or "(unknown)",
         _called(row),
         row["Since"],
         f"{row['InFlight']} of {row['Limit']}{waiting}",
         f"{row['Ejected']} of {row['Instances']}: {names}" if row["Ejected"] else "-",
     )
+
+
+def _caller(row: BreakerJson) -> str:
+    """Return the calling service, with the id of its instance if that tells more."""
+    service, instance = row["Source"] or "(unknown)", row.get("SourceInstance", "")
+    return service if instance in {"", service} else f"{service} ({instance})"
 
 
 def _called(row: BreakerJson) -> str:

@@ -106,7 +106,13 @@ class Sidecar:
         self._follower = ConfigFollower(self._agent, self._engine, request, rng, self._configured)
         self._registration = Registration(self._agent, settings, self._follower.registered)
         self._reporter = Reporter(
-            self._agent, self._telemetry, clock, rng, service=settings.service, admin=self.admin
+            self._agent,
+            self._telemetry,
+            clock,
+            rng,
+            service=settings.service,
+            admin=self.admin,
+            instance=lambda: self._registration.instance,
         )
         self._faults = FaultFollower(
             self._agent, self._engine, clock, lambda: self._registration.instance

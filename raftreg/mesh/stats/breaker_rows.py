@@ -46,6 +46,7 @@ class BreakerRow(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
         ejected: Number of instances that get no calls because outlier detection has ejected them
             or their own breakers are open.
         ejected_keys: Keys of these instances, at most `EJECTED_MAX`.
+        instance: Id of the calling instance; "": unknown.
     """
 
     caller: Name = ""
@@ -59,6 +60,7 @@ class BreakerRow(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
     instances: Count
     ejected: Count
     ejected_keys: Annotated[tuple[Name, ...], Limits(max_length=EJECTED_MAX)] = ()
+    instance: Name = ""
 
     @property
     def is_full(self) -> bool:

@@ -1,11 +1,9 @@
 """Breakers and bulkheads of all proxies, for `GET /v1/mesh/breakers`. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.stats.breaker_table import KnownRow, worst
@@ -31,7 +29,9 @@ class BreakerCountJson(TypedDict):
 class BreakerJson(TypedDict):
     """Breaker and bulkhead of one proxy for one target.
 
-    `Node` is the host of the proxy; "": unknown. `State` is "" if the breaker is off. `Since` is
+    `Node` is the host of the proxy, and `SourceInstance` the id of its instance; "": unknown.
+
+    `State` is "" if the breaker is off. `Since` is
     the time at which the breaker closed or, if it is not closed, stopped being closed. Of `Limit`
     places in the bulkhead `InFlight` are taken, and `Waiting` calls wait for one. Of `Instances`,
     `Ejected` get no calls from this proxy; `EjectedInstances` names at most ten of them.
@@ -39,6 +39,7 @@ class BreakerJson(TypedDict):
 
     Source: str
     Node: str
+    SourceInstance: NotRequired[str]
     Destination: str
     Target: str
     State: Literal["open", "half-open", "closed", ""]
@@ -78,6 +79,7 @@ def _row(known: KnownRow, unix_offset_s: float) -> BreakerJson:
     return BreakerJson(
         Source=row.caller,
         Node=known.node,
+        SourceInstance=row.instance,
         Destination=row.service,
         Target=row.target,
         State="" if row.state is None else row.state.value,

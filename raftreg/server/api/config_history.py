@@ -45,6 +45,7 @@ from raftreg.server.json.config_entry import (
     Change,
     EntryVersionJson,
     config_entry_json,
+    listed_version_json,
     version_json,
 )
 from raftreg.server.permissions import (
@@ -155,11 +156,12 @@ class ConfigHistory(Endpoints):
         topics = tuple(topic for kind in KINDS for topic in reads.topics_config(kind))
         found = await reading.find(topics, lambda state: _recent_versions(state, name))
         rows = [row for row in found.value if shows_entry(reading.access, row.kind, row.name)]
+        entries = self._context.reads.state.config
         newest = nlargest(limit, rows, key=lambda row: (row.revision, row.kind, row.name))
         return reading.reply(
             found.index,
             [
-                RecentVersionJson(**version_json(row), Kind=row.kind, Name=row.name)
+                RecentVersionJson(**listed_version_json(row, entries), Kind=row.kind, Name=row.name)
                 for row in newest
             ],
         )
@@ -181,7 +183,10 @@ class ConfigHistory(Endpoints):
         found = await reading.find(
             reads.topics_config(kind), lambda state: reads.config_versions(state, kind, name)
         )
-        return reading.reply(found.index, [version_json(one) for one in found.value])
+        entries = self._context.reads.state.config
+        return reading.reply(
+            found.index, [listed_version_json(one, entries) for one in found.value]
+        )
 
     @operation(
         "Reads a version of a configuration entry",

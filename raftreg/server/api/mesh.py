@@ -213,7 +213,7 @@ def _readable_breakers(access: Authorization, body: bytes) -> bytes:
     rows = _readable(access, found["Rows"])
     for row in rows:
         if row["Node"] and not access.shows(Resource.NODE, row["Node"]):
-            row["Node"] = ""
+            row["Node"] = row["SourceInstance"] = ""
         row["EjectedInstances"] = [
             key for key in row["EjectedInstances"] if _shows_node_of(access, key)
         ]

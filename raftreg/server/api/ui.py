@@ -21,7 +21,7 @@ from raftreg.core.frozen import frozen
 from raftreg.core.mesh_reads import GatewayService
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound
-from raftreg.http.access import BY_HANDLER
+from raftreg.http.access import BY_HANDLER, PUBLIC, AclNotFound
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Param, operation
 from raftreg.http.params import ReadOptions
@@ -32,6 +32,7 @@ from raftreg.http.request_options import options_of, query_of
 from raftreg.schema.catalog_json import node_json
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, NODE
+from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest
 from raftreg.server.api.gateway import shown_services
 from raftreg.server.json import overview
@@ -76,12 +77,28 @@ class TopologyJson(TypedDict):
     FilteredByACLs: bool
 
 
+class TokenNameJson(TypedDict):
+    """A token, with its description as its name."""
+
+    AccessorID: str
+    Name: str
+
+
+class CallerJson(TypedDict):
+    """The sender of a request. `Token` is null without access control or a known token."""
+
+    AccessControl: str
+    Token: TokenNameJson | None
+    IsTokenKnown: bool
+
+
 class UserInterface(Endpoints):
     """Endpoints of the web UI."""
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
         return [
+            web.get(f"{PREFIX}/caller", self.caller),
             web.get(f"{PREFIX}/nodes", self.nodes),
             web.get(f"{PREFIX}/node/{{name:(?s:.*)}}", self.node),
             web.get(f"{PREFIX}/services", self.services),
@@ -92,6 +109,28 @@ class UserInterface(Endpoints):
             web.get(f"{PREFIX}/gateway-intentions/{{name:(?s:.*)}}", self.gateway_intentions),
             web.get(f"{PREFIX}/metrics-proxy/{{path:(?s:.*)}}", self.metrics),
         ]
+
+    @operation(
+        "Tells whether access control is on, and which token the request has",
+        tag="internal",
+        needs=PUBLIC,
+        about="Not in Consul. `AccessControl` is `off`, `audit` or `enforce`.",
+        answer=CallerJson,
+    )
+    async def caller(self, request: web.Request) -> Reply:
+        """Describe the caller, without refusing any."""
+        authorizer = self._context.authorizer
+        found = CallerJson(AccessControl="off", Token=None, IsTokenKnown=True)
+        if authorizer.is_on:
+            found["AccessControl"] = authorizer.mode.value
+            try:
+                access = await authorizer.authorize(authorizer.token_of(request), strict=True)
+            except AclNotFound:
+                found["IsTokenKnown"] = False
+            else:
+                if (own := access.principal) is not None and not own.is_anonymous:
+                    found["Token"] = TokenNameJson(AccessorID=own.accessor, Name=own.description)
+        return Reply(dumps(found))
 
     @operation(
         "Lists the nodes with their services and checks",

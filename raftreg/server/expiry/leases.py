@@ -39,8 +39,10 @@ from raftreg.core.lease import (
     restart_lease_s,
     restart_output,
 )
+from raftreg.core.registration import SERF_FAILED_OUTPUT
 from raftreg.core.state import State
 from raftreg.core.twins import Twins, TwinWatch
+from raftreg.durations import timestamp
 from raftreg.errors import NoLeader, RaftregError, UnknownOutcome
 from raftreg.http.overload import OverloadSigns
 from raftreg.model import SERF_HEALTH, Node, Session, Status
@@ -108,6 +110,8 @@ class Leases:
         self._nodes = LeaseTable()
         self._sessions = LeaseTable()
         self._node_ttls_s: dict[str, float] = {}
+        #: Monotonic time of the last renewal that this leader has seen.
+        self._heard_s: dict[str, float] = {}
         #: Critical nodes, with the time of their removal.
         self._dead = LeaseTable()
         #: Nodes in a planned restart, with the term that the state records.
@@ -168,6 +172,7 @@ class Leases:
         dead: dict[str, float] = {}
         self._restarts_s.clear()
         self._ended.clear()
+        self._heard_s.clear()
         if self._term is not None:
             state = self._machine.state
             for name, node in state.catalog.nodes.items():
@@ -222,6 +227,7 @@ class Leases:
         if status is None or status is Status.CRITICAL:
             self._nodes.forget(name)
             self._ended.pop(name, None)
+            self._heard_s.pop(name, None)
         elif name not in self._nodes:
             self._nodes.renew(name, self._node_ttls_s.get(name, self._node_ttl_s), now)
             self.timer.wake()
@@ -308,6 +314,7 @@ class Leases:
                 else:
                     ttls_s[name] = ttl_s
                 leases.renew(name, ttl_s, now)
+                self._heard_s[name] = now
         self._extend_sessions(renewal.sessions, now)
 
     def _extend_sessions(self, session_ids: tuple[str, ...], now: float) -> None:
@@ -455,7 +462,12 @@ class Leases:
 
     async def _expire_node(self, name: str, term: int) -> None:
         """Set a node to critical. If that definitely failed, its lease starts again."""
-        if await self._propose_expiry(SetLiveness(node=name, alive=False), term, f"node/{name}"):
+        output = ""
+        if (heard_s := self._heard_s.get(name)) is not None:
+            unix_s = round(self._clock.wall() - (self._clock.monotonic() - heard_s))
+            output = f"{SERF_FAILED_OUTPUT}; last contact {timestamp(unix_s * 1000)}"
+        command = SetLiveness(node=name, alive=False, output=output)
+        if await self._propose_expiry(command, term, f"node/{name}"):
             self.expired_nodes += 1
             self._log_lost.add(name)
         # No effect after success: applying the expiry has removed the lease.

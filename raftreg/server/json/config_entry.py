@@ -4,15 +4,17 @@
 # look up the names in the module of the subclass.
 from typing import Any, Literal, NotRequired, TypedDict
 
-from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS
+from raftreg.core.config.entries import PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_SPLITTER
 from raftreg.core.config.entries.access import Permission
 from raftreg.core.config.entries.common import Pairs
-from raftreg.core.config.entry_history import SECRETS, Version
+from raftreg.core.config.entry_history import SECRETS, Version, body_of
+from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import Intention
 from raftreg.durations import timestamp
 from raftreg.model import ConfigEntry
 
 Json = dict[str, Any]
+_SHARES_MAX = 10
 _YEAR_10000_MS = 253_402_300_800_000
 #: Fields that Consul always includes in these kinds, even if empty.
 _ALWAYS = ("TransparentProxy", "MeshGateway", "Expose")
@@ -21,13 +23,21 @@ _ALWAYS = ("TransparentProxy", "MeshGateway", "Expose")
 Change = Literal["created", "changed", "deleted", "unchanged"]
 
 
+class ShareJson(TypedDict):
+    """The share of a split, in percent."""
+
+    Weight: float
+    Service: str
+    ServiceSubset: str
+
+
 class EntryVersionJson(TypedDict):
     """A version of an entry.
 
     `Author` and `Message` are from the writer, `Address` is the source of the request. They are not
     verified, and may be empty. `Time` is missing if unknown. `Fields` are the first fields that
     differ from the previous version. `RestoredFrom` is the revision that was restored; 0 if the
-    entry did not exist then.
+    entry did not exist then. In lists, `Splits` has the first shares of a service-splitter.
     """
 
     Revision: int
@@ -39,6 +49,7 @@ class EntryVersionJson(TypedDict):
     Message: str
     Time: NotRequired[str]
     RestoredFrom: NotRequired[int]
+    Splits: NotRequired[list[ShareJson]]
 
 
 class IntentionJson(TypedDict):
@@ -91,6 +102,27 @@ def version_json(version: Version) -> EntryVersionJson:
         out["Time"] = timestamp(stamp.written_ms)
     if version.restored is not None:
         out["RestoredFrom"] = version.restored
+    return out
+
+
+def listed_version_json(version: Version, entries: ConfigTable) -> EntryVersionJson:
+    """Return a version for a list: that of a splitter with its shares.
+
+    Args:
+        version: The version.
+        entries: The entries at the time when it was read.
+    """
+    out = version_json(version)
+    if version.kind == SERVICE_SPLITTER and not version.deleted:
+        body = body_of(version, entries.get((version.kind, version.name))) or {}
+        out["Splits"] = [
+            ShareJson(
+                Weight=each.get("Weight", 0),
+                Service=each.get("Service", ""),
+                ServiceSubset=each.get("ServiceSubset", ""),
+            )
+            for each in (body.get("Splits") or ())[:_SHARES_MAX]
+        ]
     return out
 
 
