@@ -1,64 +1,95 @@
-"""`python -m bench.rollouts` simulates how often and how soon the judge of rollouts is right.
+"""`python -m bench.rollouts` simulates whole rollouts: how often and how soon are they undone?
 
-Calls of a service are drawn at random for both versions, report by report, until there is a
-verdict. `RUNS` runs of each case take about five minutes on one core; a seed repeats a run.
+The leader's own code (`Progress`, with its `Judge`) gets the reports of callers, whose calls are
+drawn at random. A rollout ends when it is undone, pauses, or reaches 100 %. A seed repeats a run.
 """
 
 from __future__ import annotations
 
 import math
 import statistics
+from collections import Counter
 from collections.abc import Sequence
 from random import Random
 from typing import Final
 
 import click
 import msgspec
-from rich.console import Console
-from rich.table import Table
+from msgspec.structs import replace
 
-from raftreg.core.config.entries.rollout import RolloutLimits
-from raftreg.mesh.histogram import Histogram, upper_bound_s
-from raftreg.mesh.rollout.measure import Calls
-from raftreg.mesh.rollout.slow_calls import CALLS_MIN, ThresholdTable
-from raftreg.mesh.rollout.verdict import Result, StepSums, compare
+from raftreg.core.config.entries.rollout import STEPS, Rollout, RolloutLimits, RolloutState
+from raftreg.mesh.histogram import BUCKETS, GAMMA, GREATEST_S, LEAST_S, Histogram, upper_bound_s
+from raftreg.mesh.rollout.legs import Leg, LegRow
+from raftreg.mesh.rollout.machine import after
+from raftreg.mesh.rollout.progress import Progress
 
-RUNS: Final = 2000
-CALLS_A_REPORT: Final = 480  #: 240 calls a second, and a report every two seconds
+RUNS: Final = 1000
+REPORT_S: Final = 2.0
 MEDIAN_S: Final = 0.012
-#: Calls to the new version after which a step without a verdict ends.
-CALLS_MAX: Final = 50_000
+#: Errors in a row after which a caller ejects an instance. If the version has no other instance,
+#: its breaker opens instead, and refuses all calls for `OPEN_S`.
+EJECTED_AFTER: Final = 5
+OPEN_S: Final = 1.0
 _FEW: Final = 10
+_QUANTILES: Final = [statistics.NormalDist().inv_cdf((at + 0.5) / 256) for at in range(256)]
 
 
-class Service(msgspec.Struct, frozen=True, kw_only=True):
-    """How both versions of a service behave.
+class Version(msgspec.Struct, frozen=True, kw_only=True):
+    """Behaviour of a version.
 
     Attributes:
-        errors: Share of bad calls of the old version.
-        more_errors: Further share of bad calls of the new version.
-        longer: Relative increase of latency of the new version.
-        sigma: Spread of the logarithm of latency.
-        outages: A common outage begins in one of so many reports; 0: never.
+        instances: Number of its instances, which get equal shares of its calls.
+        errors: Share of calls that fail, each independently of the others.
+        burst_every_s: Mean time between the bursts of an instance; infinity: there are none.
+        burst_s: Length of a burst, in which all calls to the instance fail.
+        longer: Relative increase of latency.
     """
 
+    instances: int
     errors: float = 0.001
-    more_errors: float = 0.0
+    burst_every_s: float = math.inf
+    burst_s: float = 0.5
     longer: float = 0.0
+
+
+class Case(msgspec.Struct, frozen=True, kw_only=True):
+    """A service and its rollout.
+
+    Attributes:
+        old, new: Both versions.
+        hosts: Standard deviation of the logarithm of an instance's median latency.
+        sigma: Standard deviation of the logarithm of latency at one instance.
+        outage_every_s: Mean time between outages, in which 60 % of all calls fail for 15 s.
+        per_s: Calls a second.
+        callers: Hosts that call, and report at different times.
+        steps, limits: Settings of the rollout.
+    """
+
+    old: Version = Version(instances=8)
+    new: Version = Version(instances=2)
+    hosts: float = 0.0
     sigma: float = 0.5
-    outages: int = 0
+    outage_every_s: float = math.inf
+    per_s: float = 240.0
+    callers: int = 1
+    steps: tuple[float, ...] = STEPS
+    limits: RolloutLimits = RolloutLimits()
 
 
 class Run(msgspec.Struct, frozen=True):
-    """The end of a simulated step.
+    """The end of a simulated rollout.
 
     Attributes:
-        result: The last verdict.
-        calls: Calls to the new version until then.
+        state: Undone, paused, or watching at 100 %.
+        reason: Reason for this state.
+        calls: Calls to the new version that were judged until then.
+        seconds: Time until then.
     """
 
-    result: Result
+    state: RolloutState
+    reason: str
     calls: int
+    seconds: float
 
 
 def binomial(rng: Random, count: int, share: float) -> int:
@@ -92,140 +123,191 @@ def _few(rng: Random, count: int, share: float) -> int:
         found += 1
 
 
-class Simulation:
-    """One step of a rollout.
+class _Spells:
+    """Spells of a fixed length that begin at random times."""
 
-    Args:
-        service: Behaviour of both versions.
-        share: Share of calls to the new version.
-        limits: Limits of the rollout.
-        rng: Source of chance.
-    """
+    def __init__(self, every_s: float, length_s: float, rng: Random) -> None:
+        self._every_s, self._length_s, self._rng = every_s, length_s, rng
+        self._begins_s: list[float] = []
+        self._next_s = self._gap_s()
 
-    def __init__(self, service: Service, share: float, limits: RolloutLimits, rng: Random) -> None:
-        self._service = service
-        self._share = share
-        self._limits = limits
-        self._rng = rng
-        self._outage_left = 0
-        self.sums = StepSums()
-        first = Histogram()
-        for _ in range(CALLS_MIN):
-            first.observe(rng.lognormvariate(math.log(MEDIAN_S), service.sigma))
-        table = ThresholdTable()
-        table.learn("", first)
-        thresholds = table.get("")
-        assert thresholds is not None  # enough calls were learned
-        self._thresholds_s = [upper_bound_s(each) for each in (thresholds.p50, thresholds.p90)]
+    def _gap_s(self) -> float:
+        return self._every_s * self._rng.expovariate(1)
 
-    def run(self, calls_max: int, *, stops_at_alike: bool = True) -> Run:
-        """Draw reports until there is a verdict, or too many calls to the new version."""
-        result = Result.UNCLEAR
-        while self.sums.all_errors().new < calls_max:
-            self._report()
-            result = compare(self.sums).result
-            if result is Result.WORSE or (result is Result.ALIKE and stops_at_alike):
-                break
-        return Run(result, self.sums.all_errors().new)
+    def shares(self, until_s: float, longer_s: float = 0.0) -> dict[float, float]:
+        """Return the share of a report's time that each spell covers, by its beginning."""
+        while self._next_s < until_s:
+            self._begins_s = [*self._begins_s[-9:], self._next_s]
+            self._next_s += self._gap_s()
+        since_s, length_s = until_s - REPORT_S, self._length_s + longer_s
+        return {
+            begin_s: (min(begin_s + length_s, until_s) - max(begin_s, since_s)) / REPORT_S
+            for begin_s in self._begins_s
+            if since_s - length_s < begin_s < until_s
+        }
 
-    def _report(self) -> None:
-        """Draw the calls of one report."""
-        service, rng, sums = self._service, self._rng, self.sums
-        new = binomial(rng, CALLS_A_REPORT, self._share)
-        counts = CALLS_A_REPORT - new, new
-        if self._outage_left:
-            self._outage_left -= 1
-        elif service.outages and rng.randrange(service.outages) == 0:
-            self._outage_left = rng.randrange(1, 15)
-        outage = 0.6 if self._outage_left else 0.0
-        shares = service.errors, service.errors + service.more_errors
-        bad = [
-            binomial(rng, count, min(share + outage, 1.0))
-            for count, share in zip(counts, shares, strict=True)
-        ]
-        errors = sums.outage_errors if outage else sums.errors
-        errors.add(
-            *(
-                Calls(count, hits, hits + self._limits.errors * count)
-                for count, hits in zip(counts, bad, strict=True)
+
+class _Instances:
+    """The instances of a version, which answer calls."""
+
+    def __init__(self, leg: Leg, version: Version, case: Case, rng: Random) -> None:
+        self._leg, self._version, self._rng = leg, version, rng
+        self._bursts = _Spells(version.burst_every_s / version.instances, version.burst_s, rng)
+        #: Errors so far, by caller and beginning of the burst.
+        self._errors: Counter[tuple[str, float]] = Counter()
+        usual = math.log(MEDIAN_S * (1 + version.longer) / LEAST_S)
+        medians = [rng.gauss(usual, case.hosts) for _ in range(version.instances)]
+        logs = sorted(median + case.sigma * each for median in medians for each in _QUANTILES)
+        #: Turns a random byte into the bucket of a duration, which is far cheaper than a draw.
+        self._buckets = bytes(
+            min(math.ceil(each / math.log(GAMMA)), BUCKETS - 1)
+            for each in logs[version.instances // 2 :: version.instances]
+        )
+
+    def row(self, caller: str, calls: int, until_s: float, outage: float) -> LegRow:
+        """Draw the results of a caller's calls in the report that ends at `until_s`."""
+        bad = binomial(self._rng, calls, min(self._version.errors + outage, 1.0))
+        instances = self._version.instances
+        opens = instances == 1 and calls * self._version.burst_s / REPORT_S >= EJECTED_AFTER
+        for begin_s, share in self._bursts.shares(until_s, opens * OPEN_S).items():
+            errors = binomial(self._rng, calls - bad, min(share / instances, 1.0))
+            if instances > 1:
+                errors = min(errors, EJECTED_AFTER - self._errors[caller, begin_s])
+                self._errors[caller, begin_s] += errors
+            bad += errors
+        latency = Histogram()
+        latency.counts = Counter(self._rng.randbytes(calls - bad).translate(self._buckets))
+        if latency.counts:
+            longest_s = min(upper_bound_s(max(latency.counts)), GREATEST_S)
+            latency.sum_ns = latency.max_ns = int(longest_s * 1e9)
+        return LegRow(
+            caller=caller,
+            service="api",
+            route="/",
+            leg=self._leg,
+            calls=calls,
+            bad=bad,
+            refused=0,
+            client_errors=0,
+            latency=latency.to_wire(),
+        )
+
+
+def run(case: Case, rng: Random) -> Run:
+    """Simulate a rollout."""
+    old, new = _Instances(Leg.OLD, case.old, case, rng), _Instances(Leg.NEW, case.new, case, rng)
+    outages = _Spells(case.outage_every_s, 15.0, rng)
+    ages_s = {f"web-{number}": rng.uniform(0, REPORT_S) for number in range(case.callers)}
+    rollout = Rollout(
+        number=1, state=RolloutState.JUDGING, new="v2", steps=case.steps, limits=case.limits
+    )
+    now_s, judged = 0.0, 0
+    progress = Progress(rollout, None, now_s)
+    instances = frozenset(map(str, range(case.new.instances)))
+    progress.see_instances(instances, True, now_s, case.old.instances)
+    while rollout.state is RolloutState.JUDGING:
+        now_s += REPORT_S
+        for caller, age_s in ages_s.items():
+            until_s = now_s - age_s
+            calls = int(case.per_s * REPORT_S / case.callers + rng.random())
+            to_new = binomial(rng, calls, rollout.share / 100)
+            outage = 0.6 * min(sum(outages.shares(until_s).values()), 1.0)
+            rows = (
+                old.row(caller, calls - to_new, until_s, outage),
+                new.row(caller, to_new, until_s, outage),
             )
-        )
-        fine = [count - hits for count, hits in zip(counts, bad, strict=True)]
-        for measure, threshold_s in zip((sums.p50, sums.p90), self._thresholds_s, strict=True):
-            measure.add(self._slow(fine[0], threshold_s, 0), self._slow(fine[1], threshold_s, 1))
-
-    def _slow(self, count: int, threshold_s: float, version: int) -> Calls:
-        """Draw the slow calls of a version."""
-        median_s = MEDIAN_S * (1 + self._service.longer * version)
-        slow = binomial(self._rng, count, self._longer_than(threshold_s, median_s))
-        at_limit = self._longer_than(threshold_s, median_s * (1 + self._limits.latency))
-        return Calls(count, slow, count * at_limit)
-
-    def _longer_than(self, duration_s: float, median_s: float) -> float:
-        distance = math.log(duration_s / median_s) / self._service.sigma
-        return 0.5 * math.erfc(distance / math.sqrt(2))
+            progress.add(caller, rows, now_s)
+        if (decision := progress.decide(now_s)) is not None:
+            judged += progress.record.sums.all_errors().new
+            rollout = after(rollout, decision.event, decision.reason, 0)
+            progress.follow(rollout, now_s)
+    return Run(rollout.state, rollout.reason, judged, now_s)
 
 
-CASES: Final = {
-    "same": Service(),
-    "same, sigma 1": Service(sigma=1.0),
-    "same, common outages": Service(outages=60),
-    "+1 % errors": Service(more_errors=0.01),
-    "+1 % errors, 1 % before": Service(errors=0.01, more_errors=0.01),
-    "+20 % latency": Service(longer=0.2),
-    "+40 % latency": Service(longer=0.4),
-    "+20 % latency, sigma 1": Service(longer=0.2, sigma=1.0),
-    "5 % errors": Service(more_errors=0.049),
+def simulate(case: Case, runs: int, seed: int) -> list[Run]:
+    """Simulate rollouts."""
+    return [run(case, Random(f"{seed} {number}")) for number in range(runs)]
+
+
+def share_of(state: RolloutState, runs: Sequence[Run]) -> float:
+    """Return the share of the rollouts that have ended in a state."""
+    return sum(each.state is state for each in runs) / len(runs)
+
+
+def _bursts(new: int = 2, old: int = 8) -> Case:
+    """Return equal versions whose errors come in bursts: half a second in ten minutes."""
+    version = Version(instances=old, errors=0.0, burst_every_s=600.0)
+    return Case(old=version, new=replace(version, instances=new))
+
+
+def _worse(case: Case, **changed: float) -> Case:
+    """Return a case with a changed new version."""
+    return replace(case, new=replace(case.new, **changed))
+
+
+_HALF: Final = Case(steps=(50.0, 100.0))
+_QUIET: Final = replace(_bursts(), hosts=0.1, per_s=10.0, steps=(25.0, 50.0, 100.0))
+_PAIR: Final = replace(_bursts(1, 1), hosts=0.1)
+
+#: Both versions are the same.
+SAME: Final = {
+    "same: independent errors": Case(),
+    "same: outages of both versions": Case(outage_every_s=120.0),
+    "same: bursts": _bursts(),
+    "same: bursts, 6 callers": replace(_bursts(), callers=6),
+    "same: hosts 5 %": Case(hosts=0.05),
+    "same: hosts 10 %": Case(hosts=0.1),
+    "same: bursts, hosts 10 %, 6 callers": replace(_bursts(), hosts=0.1, callers=6),
+    "same: bursts, hosts 10 %, 1 + 3 instances": replace(_bursts(1, 3), hosts=0.1),
+    "same: bursts, hosts 10 %, 1 + 1 instances": _PAIR,
+    "same: bursts, hosts 10 %, 10 calls a second": _QUIET,
 }
+#: The new version is worse, though not always by more than the limits.
+WORSE: Final = {
+    "5 % errors": _worse(Case(), errors=0.05),
+    "5 % errors, first step 50 %": _worse(_HALF, errors=0.05),
+    "5 % errors, 10 calls a second": _worse(_QUIET, errors=0.05),
+    "5 % errors in bursts of 0.5 s": _worse(Case(), burst_every_s=10.0),
+    "5 % errors in bursts of 5 s": _worse(Case(), burst_every_s=100.0, burst_s=5.0),
+    "all calls fail": _worse(Case(), errors=1.0),
+    "2 % errors": _worse(Case(), errors=0.02),
+    "0.6 % errors": _worse(Case(), errors=0.006),
+    "10 % slower": _worse(Case(), longer=0.1),
+    "30 % slower": _worse(Case(), longer=0.3),
+    "50 % slower, hosts 10 %": _worse(Case(hosts=0.1), longer=0.5),
+    "50 % slower, hosts 10 %, 1 + 1 instances": _worse(_PAIR, longer=0.5),
+}
+COLUMNS: Final = ("case", "undone", "paused", "calls until undone", "seconds until 100 %")
 
 
-def limits_at(share: float) -> RolloutLimits:
-    """Return the default limits at a share of the new version."""
-    return RolloutLimits(latency=0.4 if share < 0.1 else 0.2)
+def cells(name: str, runs: Sequence[Run]) -> tuple[str, ...]:
+    """Return a row of the table; see `COLUMNS`."""
+    return (
+        name,
+        f"{100 * share_of(RolloutState.UNDONE, runs):.1f} %",
+        f"{100 * share_of(RolloutState.PAUSED, runs):.1f} %",
+        _median([each.calls for each in runs if each.state is RolloutState.UNDONE], len(runs)),
+        _median([each.seconds for each in runs if each.state is RolloutState.WATCHING], len(runs)),
+    )
 
 
-def simulate(service: Service, share: float, runs: int, seed: int, go_on: int = 0) -> list[Run]:
-    """Simulate steps until their first verdict; with `go_on`, until "worse" or so many calls."""
-    limits = limits_at(share)
-    return [
-        Simulation(service, share, limits, Random(f"{seed} {number}")).run(
-            go_on or CALLS_MAX, stops_at_alike=not go_on
-        )
-        for number in range(runs)
-    ]
-
-
-def summary(runs: Sequence[Run]) -> tuple[str, ...]:
-    """Return the shares of the verdicts, and the calls until "worse" and "alike"."""
-    cells = []
-    for result in Result:
-        calls = [run.calls for run in runs if run.result is result]
-        cells.append(f"{len(calls) / len(runs):.2%}")
-        if result is not Result.UNCLEAR:
-            cells.append(_median(calls))
-    return tuple(cells)
-
-
-def _median(calls: Sequence[int]) -> str:
-    """Return the median and the ninth decile."""
-    if len(calls) < 2:
-        return "-"
-    return f"{statistics.median(calls):,.0f} ({statistics.quantiles(calls, n=10)[-1]:,.0f})"
+def _median(values: Sequence[float], runs: int) -> str:
+    """Return the median and the ninth decile; "" if less than a tenth of the runs have a value."""
+    if len(values) < max(runs / 10, 2):
+        return ""
+    return f"{statistics.median(values):,.0f} ({statistics.quantiles(values, n=10)[-1]:,.0f})"
 
 
 @click.command()
-@click.option("--runs", default=RUNS, show_default=True, help="Steps of each case.")
+@click.option("--runs", default=RUNS, show_default=True, help="Rollouts of each case.")
 @click.option("--seed", default=1, show_default=True, help="Repeats the same runs.")
-@click.option("--go-on", default=0, metavar="CALLS", help='Go on after "alike" for so many calls.')
-def main(runs: int, seed: int, go_on: int) -> None:
-    """Simulate steps of rollouts, and print the verdicts of the judge."""
-    table = Table("new version", "at", "alike", "calls (90 %)", "worse", "calls (90 %)", "unclear")
-    for name, service in CASES.items():
-        for share in (0.01, 0.5):
-            table.add_row(
-                name, f"{share:.0%}", *summary(simulate(service, share, runs, seed, go_on))
-            )
-    Console().print(table)
+@click.option("--only", default="", metavar="TEXT", help="Only cases with this text in their name.")
+def main(runs: int, seed: int, only: str) -> None:
+    """Simulate rollouts, and print how they end, as a table in Markdown."""
+    click.echo(f"| {' | '.join(COLUMNS)} |\n|{'---|' * len(COLUMNS)}")
+    for name, case in (SAME | WORSE).items():
+        if only in name:
+            click.echo(f"| {' | '.join(cells(name, simulate(case, runs, seed)))} |")
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from bench.scenarios import (
     mesh_cost,
     mesh_proxy,
     rates,
+    rollouts,
     starts,
     ui,
 )
@@ -44,4 +45,5 @@ SCENARIOS: dict[str, Scenario] = {
     "mesh-proxy": mesh_proxy.run,
     "mesh-change": mesh_change.run,
     "mesh-cost": mesh_cost.run,
+    "rollouts": rollouts.run,
 }

@@ -11,8 +11,10 @@ from typing import Final, TypedDict
 from raftreg.core.changes import fold
 from raftreg.core.config.entries.rollout import Rollout
 from raftreg.mesh.rollout.measure import RATIOS
+from raftreg.mesh.rollout.moments import LEFT_OUT_MIN
 from raftreg.mesh.rollout.progress import effective_limits
 from raftreg.mesh.rollout.verdict import ALIKE_AT, CALLS_MIN, MEASURES, WORSE_AT
+from raftreg.mesh.stats.report_pace import REPORT_EVERY_S
 from raftreg.mesh.stats.traffic_json import TrafficJson
 
 #: Evidence that one ratio of one measure needs alone, since the mean counts.
@@ -20,6 +22,8 @@ _LOG_WORSE: Final = math.log(WORSE_AT * MEASURES * len(RATIOS))
 #: Distance of the 99th percentile from the median, in standard deviations.
 _P99_DEVIATIONS: Final = 2.326
 _SIGMA_MIN: Final = 0.1
+#: Shortest time in which a difference is more than a burst.
+_LASTING_S: Final = (LEFT_OUT_MIN + 1) * REPORT_EVERY_S
 
 
 class Traffic(TypedDict):
@@ -39,7 +43,7 @@ class StepForecast(TypedDict):
     """Expected seconds of a step; null without traffic.
 
     `Alike` is the duration with a version that is alike. `Errors` and `Latency` tell how long it
-    takes to find a version that is worse by the limit.
+    takes to find a version that is worse by twice the limit.
     """
 
     Share: float
@@ -88,18 +92,22 @@ def forecast(rollout: Rollout, traffic: Traffic) -> StepForecast:
     errors = min(max(traffic["ErrorShare"], 0.0005), 0.9)
     more = min(errors + limits.errors, 0.95)
     slow = _slow_share(traffic, limits.latency)
+    # The judge counts the calls that are slower by more than the rollout's own limit.
+    slower = _slow_share(traffic, (1 + 2 * limits.latency) / (1 + rollout.limits.latency) - 1)
     alike = max(CALLS_MIN, _calls_until_alike(errors, more), _calls_until_alike(0.5, slow))
     per_second = traffic["PerSecond"] * (1 - traffic["UnjudgedShare"]) * share
 
     def seconds(calls: float) -> float | None:
-        return round(calls / per_second + limits.warm_up_s, 1) if per_second else None
+        if not per_second:
+            return None
+        return round(max(calls / per_second, _LASTING_S) + limits.warm_up_s, 1)
 
     whole = seconds(alike)
     return StepForecast(
         Share=rollout.share,
         Alike=None if whole is None else max(whole, limits.step_min_s),
-        Errors=seconds(_calls_until_worse(errors, more, share)),
-        Latency=seconds(_calls_until_worse(0.5, slow, share)),
+        Errors=seconds(_calls_until_worse(errors, min(more + limits.errors, 0.95), share)),
+        Latency=seconds(_calls_until_worse(0.5, slower, share)),
     )
 
 

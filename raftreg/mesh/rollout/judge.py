@@ -11,12 +11,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from raftreg.core.config.entries.rollout import RolloutLimits
 from raftreg.mesh.histogram import Histogram, from_wire
 from raftreg.mesh.rollout.legs import Leg, LegRow
 from raftreg.mesh.rollout.measure import Calls
-from raftreg.mesh.rollout.slow_calls import ThresholdTable, slow_calls
+from raftreg.mesh.rollout.slow_calls import ThresholdTable, slow_beyond, slow_calls, slower_by_hosts
 from raftreg.mesh.rollout.sticky import SeenValues
 from raftreg.mesh.rollout.text import described_difference
 from raftreg.mesh.rollout.verdict import WORSE_AT, Result, StepSums, Verdict, compare
@@ -71,15 +72,25 @@ class Judge:
     Args:
         limits: Limits of the rollout. They apply to the calls that are added from now on.
         sums: Sums to continue; None at the beginning of a step.
+        latency: A wider limit of latency for this step. The calls must show that the rollout's
+            limit is exceeded, and the measured difference must be over this one.
+
+    Attributes:
+        instances: Number of instances of the old and of the new version.
     """
 
-    def __init__(self, limits: RolloutLimits, sums: StepSums | None = None) -> None:
-        self._limits = limits
+    def __init__(
+        self, limits: RolloutLimits, sums: StepSums | None = None, latency: float = 0.0
+    ) -> None:
+        self._latency_min = limits.latency
+        self._limits = replace(limits, latency=max(limits.latency, latency))
+        self.instances = (1, 1)
         self.sums = StepSums() if sums is None else sums
         self._thresholds = ThresholdTable()
         self._refusals = _Refusals()
         self._seen = SeenValues()
         self._part: _Part | None = None
+        self._moment_s: float | None = None
 
     def verdict(self) -> Verdict:
         """Compare the two versions by the calls so far."""
@@ -87,8 +98,7 @@ class Judge:
 
     def difference(self) -> str:
         """Describe how the new version is worse."""
-        verdict, sums = self._verdict()
-        return described_difference(sums, verdict.worse_by)
+        return described_difference(*self._verdict(), self._limits)
 
     def _verdict(self) -> tuple[Verdict, StepSums]:
         """Return the verdict, and the sums that it comes from."""
@@ -110,8 +120,14 @@ class Judge:
         Args:
             reporter: Name of the agent.
             rows: Rows of the service.
-            now_s: Monotonic time in seconds.
+            now_s: Monotonic time in seconds. Reports with the same time are one moment.
         """
+        is_sticky = any(row.values is not None for row in rows)
+        if is_sticky:  # most values can have their first call in the same moment
+            self.sums.worse_at, self.sums.moments = 2 * WORSE_AT, {}
+        elif now_s != self._moment_s and self._part is None:
+            self._moment_s = now_s
+            self.sums.begin_moment()
         for row in rows:
             if row.refused:
                 self._refusals.note(reporter, row, now_s)
@@ -119,8 +135,7 @@ class Judge:
         outage = _is_outage(rows)
         groups = _groups(map(self._seen.first_calls, rows), common)
         self._add(self.sums, groups, outage=outage)
-        if any(row.values is not None for row in rows):
-            self.sums.worse_at = 2 * WORSE_AT
+        if is_sticky:
             part = self._part_at(now_s)
             again = _groups(map(part.seen.first_calls, rows), common)
             self._add(part.sums, again, outage=outage)
@@ -154,8 +169,17 @@ class Judge:
         thresholds = self._thresholds.get(route)
         if thresholds is None:
             return
-        for measure, limit in ((sums.p50, thresholds.p50), (sums.p90, thresholds.p90)):
-            measure.add(*(slow_calls(each.latency, limit, limits.latency) for each in both))
+        wider = max(limits.latency, slower_by_hosts(self._latency_min, *self.instances))
+        for within, over, threshold in (
+            (sums.p50, sums.p50_over, thresholds.p50),
+            (sums.p90, sums.p90_over, thresholds.p90),
+        ):
+            usual = slow_calls(old.latency, threshold, limits.latency)
+            within.add(usual, slow_calls(new.latency, threshold, limits.latency))
+            over.add(
+                _share(usual.count, usual.hits, 0.0),
+                slow_beyond(new.latency, threshold, self._latency_min, wider),
+            )
 
 
 def _groups(rows: Iterable[LegRow], common: Collection[tuple[str, str, str, Leg]]) -> _Groups:
@@ -181,7 +205,7 @@ def _is_outage(rows: Sequence[LegRow]) -> bool:
     return calls >= TELLING_CALLS_MIN and 2 * sum(row.bad for row in old) > calls
 
 
-def _share(calls: int, hits: int, limit: float) -> Calls:
+def _share(calls: int, hits: float, limit: float) -> Calls:
     return Calls(calls, hits, hits + limit * calls)
 
 

@@ -4,7 +4,7 @@
 |---|---|---|---|---|
 | judging | alike | leader | judging, next step; at 100 %: watching | next step |
 | judging, paused | worse | leader | undone | 0 |
-| judging | unclear for too long | leader | paused | stays |
+| judging | unclear for too long, or slower by its hosts perhaps | leader | paused | stays |
 | judging, watching | pause | person | paused | stays |
 | paused | resume | person | judging; at 100 %: watching | stays |
 | judging, paused | promote | person | judging, next step; at 100 %: watching | next step |

@@ -17,7 +17,10 @@ differences.
 
 **Alike.** The same kind of test against the opposite assumption, that the share of the new version
 is greater by a limit: the likelihood of its calls with the old version's share, divided by their
-likelihood with the greater one.
+likelihood with the greater one. If the new version's own share is between the two, it takes the
+place of the old version's, so that a difference within the limit passes, too.
+
+All this takes calls as independent. `verdict` adds what bursts and slow hosts require.
 
 All products are kept as sums of logarithms.
 """
@@ -41,13 +44,16 @@ class Calls(msgspec.Struct, frozen=True):
 
     Attributes:
         count: Number of calls.
-        hits: Those that are bad or slow.
+        hits: Those that are bad or slow. A call whose duration is about the threshold is a part of
+            a hit.
         hits_at_limit: Hits that there would be if the version were worse by the limit.
+        excused: Hits of the new version that are evidence, but do not count towards the limit.
     """
 
     count: int
-    hits: int
+    hits: float
     hits_at_limit: float = 0.0
+    excused: float = 0.0
 
 
 NO_CALLS: Final = Calls(0, 0)
@@ -60,14 +66,17 @@ class Measure(msgspec.Struct):
         old, new: Number of calls to each version.
         old_hits, new_hits: Hits among them.
         hits_at_limit: Hits that the old version would have if it were worse by the limit.
+        excused: See `Calls`.
         log_products: Logarithm of the product for "worse", for each of `RATIOS`.
     """
 
     old: int = 0
     new: int = 0
-    old_hits: int = 0
-    new_hits: int = 0
+    # Whole numbers stay so in JSON, since servers of 0.2 read no others.
+    old_hits: int | float = 0
+    new_hits: int | float = 0
     hits_at_limit: float = 0.0
+    excused: float = 0.0
     log_products: list[float] = msgspec.field(default_factory=lambda: [0.0] * len(RATIOS))
 
     def add(self, old: Calls, new: Calls) -> None:
@@ -77,6 +86,7 @@ class Measure(msgspec.Struct):
         self.old_hits += old.hits
         self.new_hits += new.hits
         self.hits_at_limit += old.hits_at_limit
+        self.excused += new.excused
         calls, hits = old.count + new.count, old.hits + new.hits
         if not (old.count and new.count and hits):
             return  # this group can't tell a difference
@@ -96,7 +106,22 @@ class Measure(msgspec.Struct):
             old_hits=self.old_hits + other.old_hits,
             new_hits=self.new_hits + other.new_hits,
             hits_at_limit=self.hits_at_limit + other.hits_at_limit,
+            excused=self.excused + other.excused,
             log_products=[sum(pair) for pair in products],
+        )
+
+    def minus(self, part: Measure) -> Measure:
+        """Return the sums without some of the groups."""
+        old, new = max(self.old - part.old, 0), max(self.new - part.new, 0)
+        products = zip(self.log_products, part.log_products, strict=True)
+        return Measure(  # rounding errors must not leave the valid ranges
+            old=old,
+            new=new,
+            old_hits=min(max(self.old_hits - part.old_hits, 0), old),
+            new_hits=min(max(self.new_hits - part.new_hits, 0), new),
+            hits_at_limit=max(self.hits_at_limit - part.hits_at_limit, 0.0),
+            excused=max(self.excused - part.excused, 0.0),
+            log_products=[whole - other for whole, other in products],
         )
 
     @property
@@ -106,6 +131,7 @@ class Measure(msgspec.Struct):
             0 <= self.old_hits <= self.old <= COUNT_MAX
             and 0 <= self.new_hits <= self.new <= COUNT_MAX
             and 0 <= self.hits_at_limit <= 2 * self.old
+            and 0 <= self.excused <= COUNT_MAX
             and len(self.log_products) == len(RATIOS)
             and all(abs(each) <= COUNT_MAX for each in self.log_products)
         )
@@ -129,6 +155,11 @@ class Measure(msgspec.Struct):
         return (self.hits_at_limit - self.old_hits) / self.old if self.old else 0.0
 
     @property
+    def is_over_limit(self) -> bool:
+        """True if the new version's share exceeds the old one's by more than the limit."""
+        return self.new_hits - self.excused > self.new * (self.old_share + self.limit)
+
+    @property
     def log_worse(self) -> float:
         """Logarithm of the evidence that the new version is worse."""
         return log_sum(self.log_products) - math.log(len(RATIOS))
@@ -139,9 +170,10 @@ class Measure(msgspec.Struct):
         old, greater = self._shares()
         if greater <= old:
             return 0.0
+        within = self.new_share if old < self.new_share < greater else old
         missed = self.new - self.new_hits
-        return self.new_hits * math.log(old / greater) + missed * math.log(
-            (1 - old) / (1 - greater)
+        return self.new_hits * math.log(within / greater) + missed * math.log(
+            (1 - within) / (1 - greater)
         )
 
     def calls_until_alike(self, log_needed: float) -> float:

@@ -52,6 +52,8 @@ class Progress:
         self._rollout = rollout
         self.objective: ObjectiveSettings | None = None
         self._seen: frozenset[str] = frozenset()
+        #: Number of instances of the other versions, and of the new one.
+        self._instances = (1, 1)
         self._judged_from_s = now_s + rollout.limits.warm_up_s
         self._ticked_s = now_s
         self._watch = CallWatch()
@@ -62,7 +64,7 @@ class Progress:
             # Only the last leader knew which sticky values are in the sums.
             record.sums = StepSums()
         self.record = record
-        self._judge = Judge(effective_limits(rollout), record.sums)
+        self._judge = _judge(rollout, record.sums)
 
     def follow(self, rollout: Rollout, now_s: float) -> None:
         """Use the present entry. A new step and `resume` begin a new comparison."""
@@ -74,11 +76,13 @@ class Progress:
 
     def _compare_anew(self, now_s: float) -> None:
         self.record.sums = StepSums()
-        self._judge = Judge(effective_limits(self._rollout), self.record.sums)
+        self._judge = _judge(self._rollout, self.record.sums)
         self._judged_from_s = now_s + self._rollout.limits.warm_up_s
         self._watch = CallWatch()
 
-    def see_instances(self, instances: frozenset[str], healthy: bool, now_s: float) -> None:
+    def see_instances(
+        self, instances: frozenset[str], healthy: bool, now_s: float, others: int = 1
+    ) -> None:
         """Take the present instances of the new version.
 
         Calls count from the first healthy instance on. If most instances are new, the comparison
@@ -88,7 +92,9 @@ class Progress:
             instances: Identities of all registered instances.
             healthy: Whether any of them is healthy.
             now_s: Monotonic time in seconds.
+            others: Number of the instances of all other versions.
         """
+        self._instances = others, len(instances)
         if not instances:
             self.record.waiting = True
         elif self.record.waiting:
@@ -117,6 +123,7 @@ class Progress:
         if now_s < self._judged_from_s:
             self._judge.warm_up(rows)
             return
+        self._judge.instances = self._instances
         self._judge.add(reporter, rows, now_s)
         if self._rollout.is_last_step:
             self._watch.add(rows)
@@ -149,12 +156,25 @@ class Progress:
             return Decision(Event.WORSE, f"{new} is worse: {self._judge.difference()}")
         if self._rollout.state is not RolloutState.JUDGING:
             return None
-        if verdict.result is Result.ALIKE and self.record.lasted_s >= limits.step_min_s:
+        has_lasted = self.record.lasted_s >= limits.step_min_s
+        if has_lasted and verdict.result is Result.ALIKE:
             return Decision(Event.ALIKE, f"{new} is alike at {self._rollout.share:g} %")
+        # The doubled limit of small shares is about as wide as hosts differ.
+        if has_lasted and verdict.worse_by and self._rollout.share >= SMALL_SHARE:
+            return Decision(Event.UNCLEAR, self._perhaps_hosts())
         if self.record.lasted_s >= limits.unclear_max_s:
             calls = self.record.sums.all_errors().new
             return Decision(Event.UNCLEAR, f"no verdict after {calls:,} calls to {new}")
         return None
+
+    def _perhaps_hosts(self) -> str:
+        """Return the reason for a pause with a slower version that has too few instances."""
+        others, new = self._instances
+        return (
+            f"{self._rollout.new} is {self._judge.difference()}, but with {new} new and {others} "
+            "other instances the hosts may be the cause: add instances and resume, or promote, "
+            "or undo"
+        )
 
     def _limits_at_100(self) -> Limits:
         """Return what is allowed at 100 %.
@@ -176,6 +196,10 @@ class Progress:
         if self._rollout.state is RolloutState.WATCHING and self.record.lasted_s >= WATCH_S:
             return Decision(Event.WATCHED, f"{self._rollout.new} has all calls")
         return None
+
+
+def _judge(rollout: Rollout, sums: StepSums) -> Judge:
+    return Judge(rollout.limits, sums, effective_limits(rollout).latency)
 
 
 def effective_limits(rollout: Rollout) -> RolloutLimits:

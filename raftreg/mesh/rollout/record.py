@@ -54,11 +54,13 @@ def decode_record(data: bytes) -> StepRecord:
         raise InvalidRequest(f"record of a rollout: {error}") from error
     sums = record.sums
     numbers = (record.lasted_s, record.usual_errors, record.usual_p99_s, record.unjudged_share)
-    measures = (sums.errors, sums.outage_errors, sums.client_errors, sums.p50, sums.p90)
+    errors = (sums.errors, sums.outage_errors, sums.client_errors)
+    measures = (*errors, sums.p50, sums.p90, sums.p50_over, sums.p90_over)
     if not (
         all(0 <= number <= COUNT_MAX for number in numbers)
         and WORSE_AT <= sums.worse_at <= COUNT_MAX
         and all(measure.is_valid for measure in measures)
+        and all(moments.is_valid for moments in sums.moments.values())
         and all(window.is_valid for window in record.course)
     ):
         raise InvalidRequest("record of a rollout: a number is out of range")

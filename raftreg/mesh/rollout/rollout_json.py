@@ -206,7 +206,7 @@ def _comparison_json(record: StepRecord) -> ComparisonJson:
     )
 
 
-def _calls_json(calls: int, errors: int, others: int, latency: Histogram) -> VersionCallsJson:
+def _calls_json(calls: int, errors: float, others: float, latency: Histogram) -> VersionCallsJson:
     return VersionCallsJson(
         Calls=calls,
         ErrorShare=errors / calls if calls else 0.0,

@@ -2,6 +2,9 @@
 
 A call is slow if it takes longer than a threshold: the median, or the 90th percentile, of the old
 version's calls by the same route. Thresholds are fixed before the calls that they judge.
+
+Hosts differ in speed, and all calls to an instance share its host. So for that difference the
+evidence is the number of instances, not of calls: see `slower_by_hosts`.
 """
 
 from __future__ import annotations
@@ -18,6 +21,11 @@ from raftreg.mesh.rollout.measure import Calls
 CALLS_MIN: Final = 100
 #: Routes with thresholds of their own. Further routes share theirs.
 ROUTES_MAX: Final = 64
+#: Assumed standard deviation of the hosts' speeds. A limit below twice this value says that the
+#: hosts differ less: by half of the limit.
+HOST_SPREAD: Final = 0.1
+#: Standard deviations that the hosts of two versions differ by in 1 of 200 rollouts.
+HOST_DEVIATIONS: Final = 2.6
 _OTHERS: Final = "*"
 
 
@@ -70,6 +78,34 @@ def slow_calls(calls: Histogram, threshold: int, limit: float) -> Calls:
             # Durations are taken as evenly spread within a bucket.
             nearly_slow += count * min(bucket + longer - threshold, 1.0)
     return Calls(calls.count, slow, slow + nearly_slow)
+
+
+def slow_beyond(calls: Histogram, threshold: int, limit: float, wider: float) -> Calls:
+    """Count the calls that exceed a threshold by more than a relative limit.
+
+    Those within the `wider` limit are excused.
+    """
+    slow, slower = (_count_beyond(calls, threshold, each) for each in (limit, wider))
+    return Calls(calls.count, slow, excused=max(slow - slower, 0.0))
+
+
+def _count_beyond(calls: Histogram, threshold: int, limit: float) -> float:
+    edge = threshold + math.log1p(limit) / math.log(GAMMA)  # in buckets
+    return sum(
+        count * min(bucket - edge, 1.0) for bucket, count in calls.counts.items() if bucket > edge
+    )
+
+
+def slower_by_hosts(limit: float, old: int, new: int) -> float:
+    """Return the relative increase of latency that the hosts of a version can cause alone.
+
+    Args:
+        limit: Relative increase of latency that is too much.
+        old: Number of instances of the old version.
+        new: Number of instances of the new version.
+    """
+    spread = min(HOST_SPREAD, limit / 2) * math.sqrt(1 / max(old, 1) + 1 / max(new, 1))
+    return math.expm1(HOST_DEVIATIONS * spread)
 
 
 def _bucket_at(calls: Histogram, share: float) -> int:

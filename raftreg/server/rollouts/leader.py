@@ -208,7 +208,8 @@ class RolloutLeader:
                 progress = known[service] = Progress(seen.stored.rollout, record, now_s)
             progress.objective = seen.objective
             progress.follow(seen.stored.rollout, now_s)
-            progress.see_instances(seen.instances.new, seen.instances.healthy, now_s)
+            instances = seen.instances
+            progress.see_instances(instances.new, instances.healthy, now_s, instances.others)
         self._add_reports(known, now_s)
         decided = {service: progress.decide(now_s) for service, progress in known.items()}
         decisions = {service: each for service, each in decided.items() if each is not None}

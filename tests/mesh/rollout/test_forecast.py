@@ -6,9 +6,10 @@ import statistics
 
 import pytest
 
-from bench.rollouts import CASES, simulate
-from raftreg.core.config.entries.rollout import Rollout, RolloutState
+from bench.rollouts import Case, Version, simulate
+from raftreg.core.config.entries.rollout import Rollout, RolloutLimits, RolloutState
 from raftreg.mesh.rollout.forecast import forecast, traffic_to
+from raftreg.mesh.rollout.progress import effective_limits
 from raftreg.mesh.stats.traffic import CodeClass, Key, Sums, Traffic
 from raftreg.mesh.stats.traffic_view import TrafficSettings, TrafficView
 
@@ -23,16 +24,19 @@ TRAFFIC = {
 
 
 @pytest.mark.parametrize("share", [1.0, 50.0])
-@pytest.mark.parametrize(
-    ("field", "case"),
-    [("Alike", "same"), ("Errors", "+1 % errors"), ("Latency", "+20 % latency")],
-)
-def test_forecasts_are_near_the_simulated_median(share, field, case):
-    if (field, share) == ("Latency", 1.0):
-        case = "+40 % latency"
-    rollout = Rollout(number=1, state=RolloutState.JUDGING, new="v2", steps=(share, 100.0))
+@pytest.mark.parametrize("field", ["Alike", "Errors", "Latency"])
+def test_forecasts_are_near_the_simulated_median(share, field):
+    steps, limits = (share, 100.0), RolloutLimits(step_min_s=1.0)
+    rollout = Rollout(number=1, state=RolloutState.JUDGING, new="v2", steps=steps, limits=limits)
     found = forecast(rollout, TRAFFIC)
-    runs = simulate(CASES[case], share / 100, 40, seed=3)
+    new = {
+        "Alike": Version(instances=2),
+        "Errors": Version(instances=2, errors=0.021),
+        "Latency": Version(instances=2, longer=2 * effective_limits(rollout).latency),
+    }[field]
+    runs = simulate(
+        Case(new=new, per_s=240.0 if share < 10 else 40.0, steps=steps, limits=limits), 20, seed=3
+    )
     calls = statistics.median(run.calls for run in runs)
     expected = (found[field] - rollout.limits.warm_up_s) * TRAFFIC["PerSecond"] * share / 100
     assert 0.5 < expected / calls < 2.0

@@ -20,6 +20,7 @@ from raftreg.mesh.histogram import COUNT_MAX, from_wire
 from raftreg.mesh.resilience.fallback import FallbackSettings
 from raftreg.mesh.rollout.leg_counts import COUNTED_MAX, LegCounts
 from raftreg.mesh.rollout.legs import ROUTES_MAX, Leg, LegRow, check
+from raftreg.mesh.rollout.machine import Event, after
 from raftreg.mesh.route import compile_routes, direct_routes
 from raftreg.mesh.settings import ServiceSettings
 from raftreg.mesh.steps import Done, Refusal, Send, Wait
@@ -38,6 +39,7 @@ class Calls:
         old: Number of instances of the old version.
         new: Number of those of the new one.
         share: Percentage of the calls to the new version; None: there is no rollout.
+        undone: Whether the rollout was undone.
     """
 
     def __init__(
@@ -47,6 +49,7 @@ class Calls:
         old: int = 2,
         new: int = 2,
         share: float | None = 50.0,
+        undone: bool = False,
     ) -> None:
         registry = RolloutRegistry()
         if share is None:
@@ -54,6 +57,8 @@ class Calls:
             registry.put("service-splitter", Splits=[{"Weight": 100, "ServiceSubset": "v2"}])
         else:
             registry.start(steps=(share, 100.0))
+        if undone:
+            registry.write(after(registry.stored.rollout, Event.UNDO, "", 0), registry.stored)
         chain = compile_chain(registry.table, "api", datacenter="dc1", trust_domain="t.consul")
         routes = compile_routes(chain)
         self.events: list[VersionCalled] = []
@@ -160,6 +165,17 @@ def test_refusals_by_a_breaker_are_apart() -> None:
     assert rows[Leg.NEW].bad == rows[Leg.NEW].calls
     assert 0 < rows[Leg.NEW].refused < rows[Leg.NEW].bad
     assert rows[Leg.OLD].bad == 0
+
+
+def test_an_undone_version_only_gets_calls_that_the_others_can_not_take() -> None:
+    """`rollout undo` says so."""
+    calls = Calls(ServiceSettings(learn=None), undone=True)
+    assert {calls.call() for _ in range(200)} == {"others"}
+    for _ in range(20):
+        calls.call(old=BAD)
+    assert calls.call() == "v2"
+    later_s = 1.0 + BreakerSettings().open_s_max
+    assert {calls.call(now_s=later_s) for _ in range(200)} == {"others"}
 
 
 def test_breakers_of_instances_refuse_too() -> None:

@@ -11,12 +11,13 @@ from msgspec.structs import replace
 from raftreg.core.config.entries.chaos import ObjectiveSettings
 from raftreg.core.config.entries.rollout import Rollout, RolloutLimits, RolloutState
 from raftreg.errors import InvalidRequest
+from raftreg.mesh.rollout.legs import Leg
 from raftreg.mesh.rollout.machine import Event, after
 from raftreg.mesh.rollout.progress import WATCH_S, Progress, effective_limits
 from raftreg.mesh.rollout.record import StepRecord, decode_record
 from raftreg.mesh.rollout.verdict import compare
 from raftreg.mesh.rollout.watch import MISSED_S
-from tests.mesh.rollout.leg_rows import new, old
+from tests.mesh.rollout.leg_rows import new, old, spread
 
 FIRST = frozenset({"n1/api-v2"})
 
@@ -76,7 +77,25 @@ def test_a_step_lasts_at_least_its_time(leader):
 def test_a_worse_version_is_undone_also_while_paused(leader):
     leader.command(Event.PAUSE)
     assert leader.report(old(80), new(20, bad=2), reports=50) is Event.WORSE
-    assert leader.rollout.reason == "v2 is worse: 10 % errors, others 0 %"
+    assert leader.rollout.reason == "v2 is worse: 10 % errors, others 0 % (limit: 1 % more)"
+
+
+@pytest.mark.parametrize(
+    ("instances", "duration_s", "event", "reason"),
+    [
+        (4, 0.011, Event.ALIKE, "v2 is alike at 50 %"),
+        (4, 0.0135, Event.WORSE, "v2 is worse: over 20 % slower (p90 19 ms, others 14 ms)"),
+        (1, 0.0135, Event.UNCLEAR, "with 1 new and 1 other instances the hosts may be the cause"),
+        (1, 0.02, Event.WORSE, "v2 is worse: over 20 % slower (p90 29 ms, others 14 ms)"),
+    ],
+)
+def test_few_instances_must_be_slower_to_be_undone(instances, duration_s, event, reason):
+    leader = Leader(steps=(50.0, 100.0))
+    names = frozenset(map(str, range(instances)))
+    leader.progress.see_instances(names, True, leader.now_s, instances)
+    rows = spread(Leg.OLD, 0.01), spread(Leg.NEW, duration_s)
+    assert leader.report(*rows, reports=100) is event
+    assert reason in leader.rollout.reason
 
 
 def test_errors_in_the_warm_up_do_not_count(leader):
@@ -204,6 +223,42 @@ def test_a_new_leader_goes_on_at_the_same_step(leader):
     assert leader.progress.record.sums.errors.new == 0
 
 
+#: A record of release 0.2, at 40 s of the first step. It has evidence against v2, 9 % slower.
+RELEASED = b"""
+{"number": 1, "step": 0, "lasted_s": 40.0, "waiting": false, "usual_errors": 0.0, "usual_p99_s":
+0.0, "unjudged_share": 0.0, "sums": {"errors": {"old": 3200, "new": 3200, "old_hits": 0,
+"new_hits": 0, "hits_at_limit": 32.0, "log_products": [0.0, 0.0, 0.0, 0.0, 0.0, 0.0]},
+"outage_errors": {"old": 0, "new": 0, "old_hits": 0, "new_hits": 0, "hits_at_limit": 0.0,
+"log_products": [0.0, 0.0, 0.0, 0.0, 0.0, 0.0]}, "client_errors": {"old": 3200, "new": 3200,
+"old_hits": 0, "new_hits": 0, "hits_at_limit": 32.0, "log_products": [0.0, 0.0, 0.0, 0.0, 0.0,
+0.0]}, "p50": {"old": 3200, "new": 3200, "old_hits": 1184, "new_hits": 1552, "hits_at_limit":
+2510.0, "log_products": [24.1, 18.8, -33.6, -355.4, -1090.6, -2220.3]}, "p90": {"old": 3200,
+"new": 3200, "old_hits": 288, "new_hits": 480, "hits_at_limit": 1340.3, "log_products": [16.7,
+23.2, 21.3, -38.3, -204.0, -472.4]}, "old": [1, 33462127168, 23212600, [61, 16, 1, 16, 1, 32, 1,
+80, 1, 144, 1, 208, 1, 304, 1, 368, 1, 416, 1, 432, 1, 368, 1, 304, 1, 224, 1, 128, 1, 80, 1, 48,
+1, 16, 1, 16]], "new": [1, 36473718496, 25301734, [62, 16, 1, 16, 1, 48, 1, 80, 1, 160, 1, 224, 1,
+304, 1, 384, 1, 416, 1, 416, 1, 368, 1, 288, 1, 208, 1, 128, 1, 80, 1, 32, 1, 16, 1, 16]],
+"worse_at": 400}, "course": []}
+"""
+
+
+def test_a_step_that_release_0_2_has_begun_goes_on(leader):
+    record = decode_record(RELEASED)
+    calls = record.sums.errors.new
+    leader.progress = Progress(leader.rollout, record, leader.now_s)
+    leader.see()
+    assert leader.report(spread(Leg.OLD, 0.01), spread(Leg.NEW, 0.0109), reports=6) is None
+    assert record.sums.errors.new > calls > 0
+    assert leader.report(spread(Leg.OLD, 0.01), spread(Leg.NEW, 0.0109), reports=6) is Event.ALIKE
+
+
+def test_release_0_2_finds_whole_numbers_in_its_sums(leader):
+    leader.report(spread(Leg.OLD, 0.01), spread(Leg.NEW, 0.0109), old(9, bad=1), reports=10)
+    sums = msgspec.json.decode(decode_record(leader.progress.record.encode()).encode())["sums"]
+    for name in ("errors", "outage_errors", "client_errors", "p50", "p90"):
+        assert {type(sums[name][field]) for field in ("old_hits", "new_hits")} == {int}
+
+
 GOOD = msgspec.json.decode(StepRecord(number=1, step=0).encode())
 
 
@@ -229,6 +284,8 @@ def changed(**sums):
         changed(errors={"old": 5, "new": -7}),
         changed(p50={"old": 5, "hits_at_limit": 1e300}),
         changed(p50={"log_products": [1.0]}),
+        changed(p90_over={"log_products": [1.0]}),
+        changed(moments={"errors": {"before": {}, "worst": [{"log_products": []}]}}),
         changed(p50={"log_products": [1e308] * 6}),
     ],
 )
@@ -252,7 +309,8 @@ def test_damaged_records_are_refused(data):
 )
 def test_any_record_that_is_accepted_can_be_compared(measure):
     try:
-        record = decode_record(changed(errors=measure, p50=measure))
+        moments = {"errors": {"before": measure, "worst": [measure] * 2}}
+        record = decode_record(changed(errors=measure, p50=measure, moments=moments))
     except InvalidRequest:
         return
     compare(record.sums)

@@ -2,37 +2,47 @@
 
 from __future__ import annotations
 
+import statistics
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
-from bench.rollouts import CASES, binomial, simulate
-from raftreg.mesh.rollout.verdict import Result
-
-RUNS = 40
-
-
-def share_of(result, runs):
-    return sum(run.result is result for run in runs) / len(runs)
+from bench.measurement import RunSettings
+from bench.rollouts import SAME, WORSE, binomial, share_of, simulate
+from bench.scenarios import SCENARIOS
+from raftreg.core.config.entries.rollout import RolloutState
 
 
-@pytest.mark.parametrize("share", [0.01, 0.5])
+@pytest.mark.parametrize("name", SAME)
+def test_the_same_version_is_hardly_ever_undone(name):
+    """One step at 50 %, where bursts and hosts show most."""
+    runs = simulate(replace(SAME[name], steps=(50.0, 100.0)), 30, seed=1)
+    assert share_of(RolloutState.UNDONE, runs) <= 1 / 30
+    assert share_of(RolloutState.WATCHING, runs) >= 0.8
+
+
 @pytest.mark.parametrize(
-    ("case", "result"),
+    ("name", "calls_max"),
     [
-        ("same", Result.ALIKE),
-        ("same, common outages", Result.ALIKE),
-        ("+1 % errors", Result.WORSE),
-        ("+20 % latency", Result.WORSE),
-        ("5 % errors", Result.WORSE),
+        ("5 % errors", 160),
+        ("5 % errors, first step 50 %", 950),
+        ("5 % errors, 10 calls a second", 330),
+        ("5 % errors in bursts of 0.5 s", 180),
+        ("all calls fail", 10),
+        ("30 % slower", 6000),
     ],
 )
-def test_verdicts_are_nearly_always_right(case, result, share):
-    assert share_of(result, simulate(CASES[case], share, RUNS, seed=1)) >= 0.85
+def test_a_worse_version_is_undone_soon(name, calls_max):
+    runs = simulate(WORSE[name], 20, seed=1)
+    assert share_of(RolloutState.UNDONE, runs) == 1
+    assert statistics.median(run.calls for run in runs) <= calls_max
 
 
-def test_a_good_version_is_not_undone_by_looking_often():
-    assert share_of(Result.WORSE, simulate(CASES["same"], 0.5, RUNS, seed=2, go_on=20_000)) == 0
+async def test_the_benchmarks_show_all_cases():
+    rows = await SCENARIOS["rollouts"](RunSettings(directory=None, quick=True, say=print))
+    assert [cells[0] for cells in rows[0].details.rows] == [*SAME, *WORSE]
+    assert [row.unit for row in rows] == ["%", "calls", "calls"]
 
 
 @pytest.mark.parametrize(("count", "share"), [(5, 0.3), (480, 0.001), (480, 0.5), (3000, 0.97)])
