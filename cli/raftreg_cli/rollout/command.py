@@ -16,7 +16,14 @@ from raftreg_cli.durations import Duration
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.mesh.split import entry_of
 from raftreg_cli.output import columns
-from raftreg_cli.rollout.text import forecast_lines, headline, history_row, started, status_lines
+from raftreg_cli.rollout.text import (
+    forecast_lines,
+    headline,
+    history_row,
+    remaining_calls,
+    started,
+    status_lines,
+)
 
 PATH: Final = "/v1/mesh/rollouts"
 #: Longest wait of one request for a change.
@@ -72,12 +79,25 @@ class _Share(click.ParamType):  # type: ignore[type-arg]
 @click.argument("service")
 @click.argument("new", metavar="SUBSET")
 @click.option("--subset", metavar="NAME=FILTER", help="Define SUBSET by a filter, as `mesh split`.")
-@click.option("--steps", type=_Steps(), metavar="1/5/…", help="Shares.  [default: 1/5/25/50/100]")
-@click.option("--errors", type=_Share(), help="More errors that are too many.  [default: 1%]")
-@click.option("--latency", type=_Share(), help="Longer latency that is too long.  [default: 20%]")
+@click.option(
+    "--steps",
+    type=_Steps(),
+    metavar="1/5/…",
+    help="Percentages of the calls, step by step.  [default: 1/5/25/50/100]",
+)
+@click.option(
+    "--errors", type=_Share(), help="Largest allowed increase of the error rate.  [default: 1%]"
+)
+@click.option(
+    "--latency", type=_Share(), help="Largest allowed increase of the latency.  [default: 20%]"
+)
 @click.option("--step-min", type=Duration(), help="Shortest time of a step.  [default: 60s]")
 @click.option("--warm-up", type=Duration(), help="Time before calls are compared.  [default: 10s]")
-@click.option("--unclear-max", type=Duration(), help="Pause without a verdict.  [default: 1h]")
+@click.option(
+    "--unclear-max",
+    type=Duration(),
+    help="Pause if a step has no verdict after this time.  [default: 1h]",
+)
 @click.option("--dry-run", is_flag=True, help="Only tell how long the steps will take.")
 @with_author
 @with_client
@@ -170,6 +190,8 @@ async def status(call: Call, service: str, watch: bool, wait_s: float | None) ->
     except TimeoutError:
         click.echo(f"{service}: not finished after {wait_s:g} s", err=True)
         return TIME_IS_UP
+    for line in remaining_calls(found):
+        click.echo(line, err=True)
     return EXIT_CODES[found["State"]]
 
 
@@ -225,7 +247,10 @@ async def promote(call: Call, service: str, full: bool, author_headers: Mapping[
 async def undo(
     call: Call, service: str, revision: int | None, author_headers: Mapping[str, str]
 ) -> None:
-    """Take all calls from the new version at once."""
+    """Set the share of the new version to 0 at once.
+
+    It then only gets the calls that no other version can take. `abort` is the same command.
+    """
     params = {} if revision is None else {"revision": str(revision)}
     await _command(call, service, "undo", author_headers, **params)
 
@@ -240,4 +265,5 @@ async def _command(
     path = f"{PATH}/{segment(service)}/{action}"
     response = await call.client.request("PUT", path, params=params, headers=author_headers)
     found = response.json()
-    call.show(found, f"{headline(found)} (revision {found['Revision']})")
+    first = f"{headline(found)} (revision {found['Revision']})"
+    call.show(found, "\n".join((first, *remaining_calls(found))))

@@ -35,11 +35,25 @@ def _last_share(found: Json) -> str:
     return f"{found['Steps'][found['Step'] - 1]:g} %"
 
 
+def remaining_calls(found: Json) -> list[str]:
+    """Tell which calls an undone version still gets; empty if the rollout was not undone so."""
+    if found["State"] != "undone" or found["Reason"].endswith("was restored"):
+        return []
+    new = printable(found["New"])
+    return [
+        f"{new} still gets the calls that no other version can take: while their instances are "
+        "unhealthy,",
+        f"or their breaker is open (by default up to 60 s after they recover). Stop {new} to end "
+        "that.",
+        "Figures of calls cover the last 20 s, so they show its earlier calls for that long.",
+    ]
+
+
 def status_lines(found: Json) -> list[str]:
     """Return a rollout with its comparison."""
     lines, compared = [headline(found)], found["Comparison"]
     if compared is None:
-        return lines
+        return lines + remaining_calls(found)
     lines[0] += f", for {duration(found['StepSeconds'] * 1000)}"
     if compared["Waiting"]:
         return [*lines, f"waiting for healthy instances of {printable(found['New'])}"]
@@ -102,12 +116,11 @@ def forecast_lines(service: str, new: str, forecast: Json) -> list[str]:
         return [printable(f"{service} gets no calls at the moment, so nothing can be forecast.")]
     lines = [f"At {service}'s present traffic ({rate(traffic['PerSecond'])} calls a second):"]
     lines += [
-        f"{new} at {step['Share']:g} %: alike after {_time(step['Alike'])}, too many errors found "
-        f"after {_time(step['Errors'])}, too long latency after {_time(step['Latency'])}"
+        f"{new} at {step['Share']:g} %: alike after {_time(step['Alike'])}; undone at twice the "
+        f"limit after {_time(step['Errors'])} (errors) or {_time(step['Latency'])} (latency)"
         for step in forecast["Steps"]
     ]
-    lines += [*_notes(forecast), "A good version is undone in 1 of 400 steps at most."]
-    return [printable(line) for line in lines]
+    return [printable(line) for line in (*lines, *_notes(forecast))]
 
 
 def history_row(row: Json) -> tuple[object, ...]:

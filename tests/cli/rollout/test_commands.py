@@ -99,14 +99,20 @@ def test_a_rollout_by_hand(raftreg_here):
     assert "has 50 %" in raftreg_here("rollout", "promote", "rolled").out
     assert "done" in raftreg_here("rollout", "promote", "rolled", "--full").out
     assert raftreg_here("rollout", "status", "rolled").code == 0
-    assert "undone at 100 %" in raftreg_here("rollout", "abort", "rolled").out
-    assert raftreg_here("rollout", "status", "rolled").code == 5
+    ran, remaining = raftreg_here("rollout", "abort", "rolled"), "v2 still gets the calls that no"
+    assert "undone at 100 %" in ran.out
+    assert remaining in ran.out
+    assert remaining in raftreg_here("rollout", "status", "rolled", "--watch=false").out
+    ran = raftreg_here("rollout", "status", "rolled")
+    assert ran.code == 5
+    assert remaining in ran.err
     history = json.loads(raftreg_here("rollout", "history", "rolled", "--json").out)
     states = [row["State"] for row in history]
     assert states == ["undone", "done", "judging", "paused", "judging"]
     revision = str(history[2]["Revision"])
     ran = raftreg_here("rollout", "undo", "rolled", "--to-revision", revision)
     assert f"revision {revision} was restored" in ran.out
+    assert remaining not in ran.out
     assert raftreg_here("rollout", "status", "unknown").code == 4
 
 
