@@ -1,4 +1,4 @@
-"""The real client of an agent, with its retries and time limits, on wires instead of aiohttp."""
+"""The real client of an agent, with its retries and time limits, on cheaper connections."""
 
 from __future__ import annotations
 
@@ -11,12 +11,10 @@ from typing import cast
 from bench.fleet.network import CLOCK, Network
 from bench.fleet.wire import Wire, encode, headers_of, status_of
 from raftreg.client.api import RegistryClient
-from raftreg.client.http import HttpTransport, Request, Response
+from raftreg.client.http import IDLE_S, HttpTransport, Request, Response
 from raftreg.client.tls import ClientTls
 from raftreg.errors import ConnectionLost, Unreachable
 from raftreg_agent.links import CONNECT_S
-
-IDLE_S = 15.0  #: aiohttp closes a connection that is idle for this long
 
 
 class _Reply:

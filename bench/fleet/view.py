@@ -25,7 +25,7 @@ _GZIP_HEAD_BYTES = 10  #: RFC 1952, section 2.3
 
 
 class Feed:
-    """One view stream: a `Receiver`, and for `Stream` the response of aiohttp.
+    """One view stream: a `Receiver`, and for `Stream` the `Answer`.
 
     Args:
         chunks: Decodes the stream.
@@ -131,7 +131,7 @@ class FeedTransport(WireTransport):
         self.feed = Feed(chunks, lambda: None)
 
     @asynccontextmanager
-    async def open(self, base: str, request: Request, **_: object) -> AsyncIterator[Feed]:
+    async def open(self, base: str, request: Request) -> AsyncIterator[Feed]:
         """See `HttpTransport.open`."""
         wire, feed = await self.acquire(base), Feed(self._chunks, self.on_change)
         try:

@@ -1,9 +1,8 @@
-"""HTTP connections: sends one request to one server, with aiohttp.
+"""HTTP connections: sends one request to one server (docs/adr/0032).
 
-Writes are never repeated here. aiohttp itself sends a PUT or DELETE again when the connection
-breaks, and then reports only the second result: a definite failure could hide a first request that
-took effect. `SendOnce` forbids that. Requests that must not be sent twice get a new connection
-each, because a server may be about to close an idle one.
+Writes are never repeated here: a definite failure of the second request could hide a first one
+that took effect. Requests that must not be sent twice get a new connection each, because a server
+may be about to close an idle one.
 """
 
 from __future__ import annotations
@@ -12,28 +11,53 @@ import asyncio
 import io
 import os
 import socket
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+import string
+import sys
+from collections.abc import AsyncIterable, AsyncIterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
-from ssl import SSLContext
-from typing import Any, Protocol
+from ssl import SSLContext, SSLError
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
 
-import aiohttp
+import h11
 import msgspec
-from yarl import URL
 
+from raftreg.client.connection import Answer, Connection, MalformedHead
+from raftreg.client.connector import Connector, Dial, Tunnel, keepalive_socket
 from raftreg.client.failures import BadAnswer, repeatable
 from raftreg.client.forks import forks
 from raftreg.client.retry import socket_path
 from raftreg.client.tls import ClientTls, TlsOptions, tls_failure
 from raftreg.errors import ConnectionLost, InvalidRequest, RaftregError, TooLarge, Unreachable
 
+if TYPE_CHECKING:
+    import aiohttp
+
+__all__ = [
+    "FILTERED_HEADER",
+    "IDLE_S",
+    "INDEX_HEADER",
+    "SAFE_METHODS",
+    "TOKEN_HEADER",
+    "Body",
+    "Dial",
+    "HttpTransport",
+    "Request",
+    "Response",
+    "Tunnel",
+    "default_tls",
+    "failure_of",
+    "keepalive_socket",
+]
+
 #: A response has it if rows are left out that the token may not read.
 FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 INDEX_HEADER = "X-Consul-Index"
 TOKEN_HEADER = "X-Consul-Token"
 SAFE_METHODS = frozenset({"GET", "HEAD"})
-_READ_BYTES = 64 * 1024
+#: Seconds after which a connection without a request is closed.
+IDLE_S = 15.0
 
 Body = bytes | AsyncIterable[bytes] | None
 
@@ -99,27 +123,42 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
             return False  # part of the body was consumed
         return repeatable(error, idempotent=self.idempotent)
 
-    def url(self, base: str) -> URL:
-        """Return the URL at a server; for a Unix socket its host is a placeholder."""
-        host = base if socket_path(base) is None else "http://localhost"
-        target = f"{host}{self.path}"
-        return URL(f"{target}?{self.query}" if self.query else target, encoded=True)
+    @property
+    def target(self) -> str:
+        """Path and query, as in the request line."""
+        target = f"{self.path}?{self.query}" if self.query else self.path
+        if target.isascii():
+            return target
+        return quote(target, safe=string.punctuation, errors="surrogateescape")
 
+    def head(self, base: str) -> h11.Request:
+        """Return request line and headers for a server.
 
-def keepalive_socket(info: tuple[Any, ...]) -> socket.socket:
-    """Create a socket that detects a dead host within seconds, also while a query blocks."""
-    family, kind, protocol, *_ = info
-    sock = socket.socket(family, kind, protocol)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in (
-        ("TCP_KEEPIDLE", 5),
-        ("TCP_KEEPINTVL", 2),
-        ("TCP_KEEPCNT", 3),
-        ("TCP_USER_TIMEOUT", 10_000),
-    ):
-        if hasattr(socket, option):  # not every system has them
-            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
-    return sock
+        Raises:
+            InvalidRequest: They are not valid in HTTP.
+        """
+        host = "localhost" if socket_path(base) else base.partition("://")[2]
+        usual = {"Host": host, "Accept": "*/*", "Accept-Encoding": "gzip", "User-Agent": "raftreg"}
+        if not self.idempotent:
+            usual["Connection"] = "close"
+        if self.body is not None or self.method not in SAFE_METHODS:
+            usual["Content-Type"] = "application/octet-stream"
+        given = {name.title() for name in self.headers}
+        if not isinstance(self.body, AsyncIterable):
+            if self.body or self.method not in SAFE_METHODS:
+                usual["Content-Length"] = str(len(self.body or b""))
+        elif "Content-Length" not in given:
+            usual["Transfer-Encoding"] = "chunked"
+        headers = [pair for pair in usual.items() if pair[0] not in given]
+        try:
+            fields = [
+                (name.encode(), value.strip(" \t").encode(errors="surrogateescape"))
+                for name, value in (*headers, *self.headers.items())
+            ]
+            return h11.Request(method=self.method.upper(), target=self.target, headers=fields)
+        except (h11.LocalProtocolError, UnicodeError):  # their texts may quote the token
+            fault = "its path or a header has a forbidden character, such as a line break"
+            raise InvalidRequest(f"this request can't be sent: {fault}") from None
 
 
 def default_tls() -> SSLContext:
@@ -127,120 +166,75 @@ def default_tls() -> SSLContext:
     return TlsOptions().context()
 
 
-class SendOnce:
-    """aiohttp middleware for one request that prevents aiohttp from sending it again."""
-
-    def __init__(self) -> None:
-        self._failure: Exception | None = None
-
-    async def __call__(
-        self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
-    ) -> aiohttp.ClientResponse:
-        """Send the request; the second time, raise the error of the first time."""
-        if self._failure is not None:
-            raise self._failure
-        try:
-            return await send(request)
-        except Exception as error:
-            self._failure = error
-            raise
-
-
-#: Returns a connected socket, for a server in this process.
-Dial = Callable[[], Awaitable[socket.socket]]
-
-
-class DialConnector(aiohttp.BaseConnector):
-    """Connector of aiohttp that gets its sockets from a function, whatever the URL says.
+class _Pool:
+    """The open connections of one process.
 
     Args:
-        dial: The function.
-        options: Arguments of `aiohttp.BaseConnector`.
+        connector: Opens them.
+        connections_max: Limit of those in use; 0: none.
+
+    Attributes:
+        slots: Limits the requests, by whether they are idempotent.
     """
 
-    def __init__(self, dial: Dial, **options: Any) -> None:
-        super().__init__(**options)
-        self._dial = dial
+    def __init__(self, connector: Connector, connections_max: int) -> None:
+        limit = connections_max or sys.maxsize
+        self.slots = {kind: asyncio.Semaphore(limit) for kind in (False, True)}
+        self._connector = connector
+        self._busy: set[Connection] = set()
+        self._idle: dict[str, dict[Connection, asyncio.TimerHandle]] = {}
 
-    async def _create_connection(
-        self,
-        req: aiohttp.ClientRequest,
-        traces: list[Any],
-        timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109 - aiohttp's signature
-    ) -> Any:
-        try:
-            _, protocol = await self._loop.create_unix_connection(
-                self._factory, sock=await self._dial()
-            )
-        except OSError as error:
-            raise aiohttp.ClientConnectorError(req.connection_key, error) from error
-        return protocol
+    def idle(self, base: str) -> Connection | None:
+        """Take the connection to a server that was used last; None if there is none."""
+        while idle := self._idle.get(base):
+            connection = next(reversed(idle))
+            self._forget(base, connection)
+            if connection.is_open:
+                self._busy.add(connection)
+                return connection
+        return None
 
+    async def new(self, base: str) -> Connection:
+        """Open a connection; see `Connector.connect`."""
+        connection = await self._connector.connect(base)
+        self._busy.add(connection)
+        return connection
 
-class Tunnel(Protocol):
-    """Carries the connections of several clients over few TCP connections."""
+    def release(self, base: str, connection: Connection) -> None:
+        """Keep a connection for the next request if its response was read, or else close it."""
+        self._busy.discard(connection)
+        if connection.recycle():
+            timer = asyncio.get_running_loop().call_later(IDLE_S, self._expire, base, connection)
+            self._idle.setdefault(base, {})[connection] = timer
+        else:
+            connection.close()
 
-    async def open(
-        self, url: str, factory: Callable[[], asyncio.Protocol]
-    ) -> asyncio.Protocol | None:
-        """Open a connection to a server, and return its protocol.
+    def close(self) -> None:
+        """Close all connections; requests that use one fail."""
+        for base, idle in list(self._idle.items()):
+            for connection in list(idle):
+                self._expire(base, connection)
+        for connection in list(self._busy):
+            connection.close()
 
-        Returns:
-            None if the client has to connect to this server itself.
+    def _expire(self, base: str, connection: Connection) -> None:
+        self._forget(base, connection)
+        connection.close()
 
-        Raises:
-            OSError: The server can't be reached.
-        """
-        ...
-
-    def failed(self, url: str) -> None:
-        """Note that the client could not connect to a server itself."""
-        ...
-
-
-class _TunnelConnector(aiohttp.TCPConnector):
-    """Connector of aiohttp that prefers a tunnel.
-
-    Args:
-        tunnel: The tunnel.
-        options: Arguments of `aiohttp.TCPConnector`.
-    """
-
-    def __init__(self, tunnel: Tunnel, **options: Any) -> None:
-        super().__init__(**options)
-        self._tunnel = tunnel
-
-    async def _create_connection(
-        self,
-        req: aiohttp.ClientRequest,
-        traces: list[Any],
-        timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109 - aiohttp's signature
-    ) -> Any:
-        url = f"{req.url.scheme}://{req.url.raw_authority}"
-        try:
-            async with asyncio.timeout(timeout.sock_connect):
-                protocol = await self._tunnel.open(url, self._factory)
-        except TimeoutError:
-            raise
-        except OSError as error:
-            raise aiohttp.ClientConnectorError(req.connection_key, error) from error
-        if protocol is not None:
-            return protocol
-        try:
-            return await super()._create_connection(req, traces, timeout)
-        except OSError:
-            self._tunnel.failed(url)
-            raise
+    def _forget(self, base: str, connection: Connection) -> None:
+        self._idle[base].pop(connection).cancel()
+        if not self._idle[base]:
+            del self._idle[base]
 
 
 class HttpTransport:
     """Connections of a client to its servers.
 
     Args:
-        connect_timeout_s: Time limit for name look-up and connect, in seconds.
+        connect_timeout_s: Time limit for a connection, in seconds.
         connections_max: Connections in total; each blocking query occupies one.
         tls: Certificates for https addresses.
-        session: A session to use for TCP; `close` leaves it open. None: create sessions.
+        session: Sends the idempotent requests by TCP; `close` leaves it open.
         dial: Opens all connections; None: they go to the address in the URL.
         tunnel: Carries the TCP connections, where it can.
     """
@@ -256,15 +250,12 @@ class HttpTransport:
         tunnel: Tunnel | None = None,
     ) -> None:
         self._connect_timeout_s = connect_timeout_s
-        self._connections_max = connections_max
         self._tls = tls
-        self._given = session
-        self._dial = dial
-        self._tunnel = tunnel
-        #: By path of the Unix socket (None: TCP), and whether connections are reused.
-        self._sessions: dict[tuple[str | None, bool], aiohttp.ClientSession] = {}
-        self._forks = forks()
-        self._inherited: list[object] = []
+        self._session = session
+        self._connector = partial(Connector, connect_timeout_s, tls, dial, tunnel)
+        self._connections_max = connections_max
+        #: By `forks`. Those of parent processes stay: garbage collection would close them.
+        self._pools: dict[int, _Pool] = {}
         self._closed = False
         self._running = 0  # requests
 
@@ -275,60 +266,11 @@ class HttpTransport:
     async def close(self) -> None:
         """Close all connections. Later requests work, and the last one closes them again."""
         self._closed = True
-        self._leave_inherited()
-        sessions, self._sessions = self._sessions, {}
-        async with AsyncExitStack() as stack:  # closes all, also if this task is cancelled
-            for session in sessions.values():
-                stack.push_async_callback(session.close)
-
-    def _leave_inherited(self) -> None:
-        """After a fork, leave the parent's connections open and open new ones."""
-        if self._forks != forks():
-            self._inherited.append(self._sessions)  # garbage collection would close them
-            self._sessions, self._forks = {}, forks()
-
-    def _session(self, base: str, *, idempotent: bool) -> aiohttp.ClientSession:
-        """Return the session for a server. Requests that must not be sent twice get their own."""
-        self._leave_inherited()
-        path = socket_path(base)
-        if path is None and idempotent and self._given is not None:
-            return self._given
-        session = self._sessions.get((path, idempotent))
-        if session is None:
-            session = self._open(path, force_close=not idempotent)
-            self._sessions[path, idempotent] = session
-        return session
-
-    def _open(self, path: str | None, *, force_close: bool) -> aiohttp.ClientSession:
-        """Create a session.
-
-        Args:
-            path: Path of a Unix socket; None for TCP.
-            force_close: Use a new connection for each request.
-        """
-        connector: aiohttp.BaseConnector
-        if self._dial is not None:
-            connector = DialConnector(
-                self._dial, limit=self._connections_max, force_close=force_close
-            )
-        elif path is None:
-            tunnel = self._tunnel
-            new = aiohttp.TCPConnector if tunnel is None else partial(_TunnelConnector, tunnel)
-            connector = new(
-                limit=self._connections_max,
-                force_close=force_close,
-                socket_factory=keepalive_socket,
-            )
-        else:
-            connector = aiohttp.UnixConnector(
-                path, limit=self._connections_max, force_close=force_close
-            )
-        return aiohttp.ClientSession(
-            connector=connector,
-            auto_decompress=True,
-            cookie_jar=aiohttp.DummyCookieJar(),
-            timeout=aiohttp.ClientTimeout(total=None, sock_connect=self._connect_timeout_s),
-        )
+        if pool := self._pools.get(forks()):
+            pool.close()
+            if not self._running:
+                del self._pools[forks()]  # the next request may run on another event loop
+            await asyncio.sleep(0)  # transports close their sockets in the next turn of the loop
 
     async def send(self, base: str, request: Request) -> Response:
         """Send a request and read the whole response, with any status.
@@ -340,109 +282,107 @@ class HttpTransport:
             InvalidRequest: The request can't be sent (a line break in a header, for example).
             TooLarge: The response's body is over `body_bytes_max`.
         """
-        async with self.open(base, request, silence_s=None) as response:
+        async with self.open(base, request) as answer:
             try:
-                body = await _read(response, request.body_bytes_max)
-            except (aiohttp.ClientError, OSError) as error:
+                body = await _read(answer, request.body_bytes_max)
+            except OSError as error:
                 raise failure_of(error, base, self._tls) from error
-            return Response(
-                status=response.status, headers=response.headers, body=body, address=base
-            )
+            return Response(status=answer.status, headers=answer.headers, body=body, address=base)
+
+    def open(self, base: str, request: Request) -> AbstractAsyncContextManager[Answer]:
+        """Send a request and give the response with its body unread. Raises errors as `send`."""
+        if self._session is None or not request.idempotent or socket_path(base):
+            return self._open(base, request)
+        from raftreg.client.user_session import open_in  # noqa: PLC0415  # imports aiohttp
+
+        return open_in(self._session, base, request, self._tls, self._connect_timeout_s)
 
     @asynccontextmanager
-    async def open(
-        self, base: str, request: Request, *, silence_s: float | None
-    ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Send a request and give the response with its body unread. Raises errors as `send`.
-
-        Args:
-            base: URL of the server.
-            request: The request.
-            silence_s: Longest wait for the next bytes, in seconds; None: no limit.
-        """
+    async def _open(self, base: str, request: Request) -> AsyncIterator[Answer]:
+        """Send a request on a connection of the pool; see `open`."""
+        pool = self._pools.get(forks())
+        if pool is None:
+            pool = self._pools[forks()] = _Pool(self._connector(), self._connections_max)
         self._running += 1
         try:
-            # Closes the connection, unless the whole body was read: then it is in the pool again.
-            with closing(await self._request(base, request, silence_s)) as response:
-                yield response
+            async with pool.slots[request.idempotent]:
+                connection = await self._ask(pool, base, request)
+                try:
+                    yield connection
+                finally:
+                    pool.release(base, connection)
         finally:
             self._running -= 1
             if self._closed and not self._running:
                 await self.close()
 
-    async def _request(
-        self, base: str, request: Request, silence_s: float | None
-    ) -> aiohttp.ClientResponse:
-        """Send a request, and return when the head of its response has arrived; see `open`."""
-        session = self._session(base, idempotent=request.idempotent)
-        own = base.startswith("https:") and session is not self._given
-        timeout = aiohttp.ClientTimeout(
-            total=None, sock_connect=self._connect_timeout_s, sock_read=silence_s
-        )
-        try:
-            return await session.request(
-                request.method,
-                request.url(base),
-                headers=request.headers,
-                data=request.body,
-                allow_redirects=False,
-                timeout=timeout,
-                ssl=self._tls.context() if own else True,  # True: as the session has it
-                server_hostname=(self._tls.server_name or None) if own else None,
-                middlewares=() if request.method in SAFE_METHODS else (SendOnce(),),
-            )
-        except (aiohttp.ClientError, OSError, ValueError) as error:
-            raise failure_of(error, base, self._tls) from error
+    async def _ask(self, pool: _Pool, base: str, request: Request) -> Connection:
+        """Send a request, and return its connection when the head of the response has arrived.
+
+        A read is sent once more if an idle connection breaks: the server may just have closed it.
+        """
+        head = request.head(base)
+        idle = pool.idle(base) if request.idempotent else None
+        while True:
+            try:
+                connection = idle or await pool.new(base)
+            except (OSError, UnicodeError) as error:  # UnicodeError: not a host name
+                raise failure_of(error, base, self._tls, connected=False) from error
+            try:
+                await connection.ask(head, request.body or b"")
+                return connection
+            except BaseException as error:
+                pool.release(base, connection)
+                if not isinstance(error, OSError):
+                    raise
+                if not idle or connection.received or request.method not in SAFE_METHODS:
+                    raise failure_of(error, base, self._tls) from error
+            idle = None
 
 
-async def _read(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
+async def _read(answer: Answer, bytes_max: int) -> bytes:
     """Read a whole body. Raises `TooLarge` if it is over the limit."""
-    length = response.content_length or 0
-    if length > bytes_max:
-        raise TooLarge(f"the response has {length} bytes, the limit is {bytes_max}")
+    length = answer.headers.get("Content-Length", "")
+    if length.isdecimal() and int(length[:30]) > bytes_max:
+        raise TooLarge(f"the response has {length[:30]} bytes, the limit is {bytes_max}")
     body = io.BytesIO()  # returns its bytes without a copy
-    async for chunk in response.content.iter_chunked(_READ_BYTES):
+    while chunk := await answer.content.readany():
         body.write(chunk)
         if body.tell() > bytes_max:
             raise TooLarge(f"the response is over the limit of {bytes_max} bytes")
     return body.getvalue()
 
 
-def failure_of(error: Exception, base: str, tls: ClientTls | None = None) -> RaftregError:
-    """Convert an error of aiohttp. The class of the result says whether anything was sent.
+def failure_of(
+    error: Exception, base: str, tls: ClientTls | None = None, *, connected: bool = True
+) -> RaftregError:
+    """Convert the error of a connection. The class of the result says whether anything was sent.
 
     Args:
         error: The error.
         base: URL of the server.
         tls: TLS of the client, for errors of connections that it has opened.
+        connected: There was a connection, so the request may have been sent.
     """
     if tls is not None and base.startswith("https:"):
-        cause, connected = _cause(error)
-        if (failed := tls_failure(cause, base, tls, connected=connected)) is not None:
+        failed = tls_failure(error, base, tls, connected=connected)
+        if failed is not None:
             return failed
-    if isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
+    if not connected:
         return Unreachable(f"{base}: {_reason(error)}")
-    if isinstance(error, ValueError):
+    if isinstance(error, ValueError) and not isinstance(error, OSError):
         return InvalidRequest(f"this request can't be sent: {error}")
-    if isinstance(error, aiohttp.ClientResponseError):
-        return BadAnswer(f"{base}: this is not an HTTP server: {_reason(error)}")
+    if isinstance(error, MalformedHead):
+        return BadAnswer(f"{base}: this is not an HTTP server: {error}")
     return ConnectionLost(f"{base}: the connection broke: {_reason(error)}")
 
 
-def _cause(error: Exception) -> tuple[Exception, bool]:
-    """Return the error below one of aiohttp, and whether there was a connection."""
-    if isinstance(error, aiohttp.ClientConnectorCertificateError):
-        return error.certificate_error, False
-    if isinstance(error, aiohttp.ClientConnectorError):
-        return error.os_error, False
-    return error, True
-
-
 def _reason(error: Exception) -> str:
-    """Return the reason of a failed request as text for people."""
-    if isinstance(error, aiohttp.ClientConnectorError):
-        number = error.os_error.errno
-        return os.strerror(number).lower() if number else str(error.os_error)
-    if isinstance(error, asyncio.TimeoutError):
+    """Return the reason of a failed request as text for people, without asyncio's addresses."""
+    if isinstance(error, TimeoutError):
         return "no response in time"
+    if isinstance(error, socket.gaierror):
+        return (error.strerror or "unknown name").lower()
+    if isinstance(error, OSError) and error.errno and not isinstance(error, SSLError):
+        return os.strerror(error.errno).lower()
     return str(error) or type(error).__name__

@@ -10,9 +10,11 @@ definite failure of a repetition does not hide it.
 from __future__ import annotations
 
 import asyncio
+import io
 import itertools
 from collections.abc import (
     AsyncGenerator,
+    AsyncIterable,
     AsyncIterator,
     Awaitable,
     Callable,
@@ -36,6 +38,7 @@ from raftreg.client.http import (
     HttpTransport,
     Request,
     Response,
+    failure_of,
 )
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
@@ -43,7 +46,13 @@ from raftreg.client.retry import AddressPool, Backoff
 from raftreg.client.stream import Stream
 from raftreg.client.watch import Change, Cursor
 from raftreg.clock import Clock, new_id
-from raftreg.errors import DeadlineExceeded, RaftregError, UnknownOutcome, Unreachable
+from raftreg.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    RaftregError,
+    UnknownOutcome,
+    Unreachable,
+)
 
 T = TypeVar("T")
 REQUEST_ID_HEADER = "X-Raftreg-Request-Id"
@@ -304,14 +313,14 @@ class Requester:
             RaftregError: The error of the response (see `failures.classify`), or of the connection.
         """
         reads = method in SAFE_METHODS
-        streamed = data is not None and not isinstance(data, bytes)
-        repeat = (not streamed) if idempotent is None else idempotent
+        body = _body(data) if json is None else msgspec.json.encode(json)
+        repeat = (not isinstance(body, AsyncIterable)) if idempotent is None else idempotent
         request = Request(
             method=method,
             path=path,
             query=encode_params(params),
             headers={**self._headers, **(headers or {})},
-            body=msgspec.json.encode(json) if json is not None else data,
+            body=body,
             idempotent=repeat,
             body_bytes_max=body_bytes_max,
         )
@@ -509,8 +518,12 @@ class Requester:
         )
 
         async def connect(server: str) -> Stream:
-            opened = self._transport.open(server, request, silence_s=silence_s)
-            stream = Stream(await stack.enter_async_context(opened), server, silence_s)
+            try:
+                async with asyncio.timeout(silence_s):
+                    answer = await stack.enter_async_context(self._transport.open(server, request))
+            except TimeoutError as error:
+                raise failure_of(error, server) from error
+            stream = Stream(answer, server, silence_s)
             if stream.status not in _SUCCESS:
                 body = await stream.head(_ERROR_BODY_BYTES_MAX)
                 raise classify(stream.status, body, stream.headers)
@@ -543,6 +556,23 @@ async def _within(limit_s: float | None, server: str, result: Awaitable[T]) -> T
         if not scope.expired():
             raise  # the deadline of the whole request
         raise DeadlineExceeded(f"{server}: no answer within {limit_s:g} s") from error
+
+
+def _body(data: object) -> Body:
+    """Return the body of a request; text, a buffer or a file is converted to bytes.
+
+    Raises:
+        InvalidRequest: It has another type.
+    """
+    if isinstance(data, io.IOBase):
+        data = data.read()
+    if isinstance(data, str):
+        return data.encode()
+    if isinstance(data, bytearray | memoryview):
+        return bytes(data)
+    if data is None or isinstance(data, bytes | AsyncIterable):
+        return data
+    raise InvalidRequest(f"a body must be bytes, not {type(data).__name__}; send JSON with `json`")
 
 
 def _now() -> float:

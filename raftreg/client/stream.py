@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 
-import aiohttp
-
+from raftreg.client.connection import Answer
 from raftreg.client.failures import BadAnswer
 from raftreg.client.http import failure_of
 from raftreg.errors import ConnectionLost
 
 FRAME_BYTES_MAX = 16 * 1024 * 1024
 _LENGTH_BYTES = 4
-_CHUNK_BYTES = 64 * 1024
 
 
 class Stream:
@@ -30,9 +28,7 @@ class Stream:
         headers: Headers of the response.
     """
 
-    def __init__(
-        self, answer: aiohttp.ClientResponse, address: str, silence_s: float | None = None
-    ) -> None:
+    def __init__(self, answer: Answer, address: str, silence_s: float | None = None) -> None:
         self._answer = answer
         self._silence_s = silence_s
         self.address = address
@@ -51,11 +47,9 @@ class Stream:
     async def _next_chunk(self) -> bytes:
         """Return the bytes that have arrived; b"" at the end of the body."""
         try:
-            # aiohttp's own read timeout is not enough: a malformed chunk stops its parser, and then
-            # nothing wakes the reader, not even the end of the connection.
             async with asyncio.timeout(self._silence_s):
                 return await self._answer.content.readany()
-        except (aiohttp.ClientError, OSError) as error:
+        except OSError as error:
             raise failure_of(error, self.address) from error
 
     async def head(self, bytes_max: int) -> bytes:

@@ -372,9 +372,7 @@ async def test_an_error_of_the_caller_passes_a_stream_unchanged() -> None:
 
 
 async def test_stream_that_turns_into_nonsense() -> None:
-    """Bytes that are no chunk end a stream, too: aiohttp by itself would wait for ever, its
-    parser gone and its read timeout with it.
-    """
+    """Bytes that are no chunk end a stream, too."""
     read = asyncio.Event()
 
     async def second_answer(request: web.Request) -> web.StreamResponse:

@@ -29,7 +29,6 @@ async def test_a_request_that_is_repeated_after_close_ends_its_connection() -> N
             request = tasks.create_task(client.request("GET", "/v1/status/leader"))
             await asked.wait()
         assert (await request).status == 200
-        assert not client._transport._sessions
         await ended.wait()
 
 

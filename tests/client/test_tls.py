@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-import aiohttp
 import pytest
 from aiohttp import web
 
@@ -194,5 +193,5 @@ async def test_a_client_reads_its_files_again(files: Authority) -> None:
 )
 def test_only_a_refused_handshake_is_certain_to_have_no_effect(text: str, kind: type) -> None:
     """Any other error of TLS may come after the server has carried out the request."""
-    error = aiohttp.ClientOSError(1, text)
+    error = OSError(1, text)
     assert type(failure_of(error, "https://a:8501", client_tls(TlsOptions()))) is kind

@@ -15,10 +15,8 @@ from typing import TYPE_CHECKING, Any
 from unittest import mock
 
 import aiohappyeyeballs
-import aiohttp.connector
 import structlog
 
-from raftreg.client import http as client_http
 from raftreg.config import HTTP_PORT_DEFAULT
 from raftreg.dns import datagram
 from raftreg.http.fastpath import listener as http_listener
@@ -56,15 +54,6 @@ def installed(world: WholeWorld) -> Iterator[None]:
     def open_disk(_: object, __: object) -> Any:
         return world.process().open_disk()
 
-    real_session = client_http.HttpTransport._open
-
-    def open_session(
-        wire: client_http.HttpTransport, path: str | None, *, force_close: bool
-    ) -> aiohttp.ClientSession:
-        session = real_session(wire, path, force_close=force_close)
-        world.sessions.append(session)
-        return session
-
     real_renew = LeaseKeeper.renew
 
     async def renew(keeper: LeaseKeeper, *, revives: bool = True) -> str:
@@ -85,9 +74,6 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (http_listener, "listening_sockets", _listening_sockets),
             (datagram, "listen", udp.listen),
             (aiohappyeyeballs, "start_connection", _start_connection),
-            (aiohttp.connector, "monotonic", lambda: world.timeline.now),
-            (aiohttp.connector, "Connection", _QuietConnection),
-            (client_http.HttpTransport, "_open", open_session),
             (LeaseKeeper, "renew", renew),
             (server_process._OwnServer, "connect", _connect_to_own_server),
         ):
@@ -95,13 +81,6 @@ def installed(world: WholeWorld) -> Iterator[None]:
         stack.enter_context(_logging_to(world.logged))
         stack.enter_context(_framework_watched(world))
         yield
-
-
-class _QuietConnection(aiohttp.connector.Connection):
-    """Connection without a warning at garbage collection: killed processes close nothing."""
-
-    def __del__(self, _warnings: Any = None) -> None:
-        """Do nothing."""
 
 
 async def _bind(bind: Any) -> Any:

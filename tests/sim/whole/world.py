@@ -8,8 +8,6 @@ from collections.abc import Callable, Coroutine, Mapping
 from random import Random
 from typing import Any
 
-import aiohttp
-
 from tests.sim.scheduler import Violation
 from tests.sim.whole.loop import ProcessLoop
 from tests.sim.whole.net import Network
@@ -90,7 +88,6 @@ class WholeWorld:
         self.timeline = Timeline()
         self.began = self.timeline.now
         self.notes: list[str] = []
-        self.sessions: list[aiohttp.ClientSession] = []
         self._spawned: dict[asyncio.Task[Any], None] = {}
         self.network = Network(self.timeline, seed)
         self.witness = Witness(self.timeline, self.note)
@@ -229,15 +226,10 @@ class WholeWorld:
         return result
 
     def close(self) -> None:
-        """End all processes without warnings at garbage collection."""
+        """End all processes."""
         self.restart_mean_s = None
         for process in [*self.servers.values(), *self.agents.values(), self.clients]:
             process.kill()
-        for session in self.sessions:
-            connector = session.connector
-            session.detach()
-            if connector is not None:
-                connector._closed = True
 
     # --- looking
 

@@ -1,0 +1,139 @@
+"""Opens the connections of a client: by TCP, TLS, a Unix socket, a function or a tunnel."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, Protocol, cast
+from urllib.parse import urlsplit
+
+import aiohappyeyeballs
+
+from raftreg.client.connection import Connection
+from raftreg.client.retry import socket_path
+from raftreg.client.tls import ClientTls
+
+_NEXT_ADDRESS_S: Final = 0.25  #: RFC 8305, section 5
+_NAME_TTL_S: Final = 10.0
+
+#: Returns a connected socket, for a server in this process.
+Dial = Callable[[], Awaitable[socket.socket]]
+
+
+class Tunnel(Protocol):
+    """Carries the connections of several clients over few TCP connections."""
+
+    async def open(
+        self, url: str, factory: Callable[[], asyncio.Protocol]
+    ) -> asyncio.Protocol | None:
+        """Open a connection to a server, and return its protocol.
+
+        Returns:
+            None if the client has to connect to this server itself.
+
+        Raises:
+            OSError: The server can't be reached.
+        """
+        ...
+
+    def failed(self, url: str) -> None:
+        """Note that the client could not connect to a server itself."""
+        ...
+
+
+def keepalive_socket(info: tuple[Any, ...]) -> socket.socket:
+    """Create a socket that detects a dead host within seconds, also while a query blocks."""
+    family, kind, protocol, *_ = info
+    sock = socket.socket(family, kind, protocol)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for option, value in (
+        ("TCP_KEEPIDLE", 5),
+        ("TCP_KEEPINTVL", 2),
+        ("TCP_KEEPCNT", 3),
+        ("TCP_USER_TIMEOUT", 10_000),
+    ):
+        if hasattr(socket, option):  # not every system has them
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+    return sock
+
+
+class Connector:
+    """Opens connections to servers.
+
+    Args:
+        limit_s: Time limit for a TCP connection, and again for its TLS handshake, in seconds.
+        tls: Certificates for https addresses.
+        dial: Opens all connections; None: they go to the address in the URL.
+        tunnel: Carries the TCP connections, where it can.
+    """
+
+    def __init__(
+        self, limit_s: float, tls: ClientTls, dial: Dial | None, tunnel: Tunnel | None
+    ) -> None:
+        self._limit_s = limit_s
+        self._tls = tls
+        self._dial = dial
+        self._tunnel = tunnel
+        #: Look-ups of names that run, or have succeeded within `_NAME_TTL_S`.
+        self._lookups: dict[tuple[str, int], asyncio.Future[Any]] = {}
+
+    async def connect(self, base: str) -> Connection:
+        """Connect to the URL of a server.
+
+        Raises:
+            OSError: There is no connection.
+            ConfigurationError: A file for TLS can't be used.
+        """
+        loop = asyncio.get_running_loop()
+        if self._dial is not None:
+            return (await loop.create_unix_connection(Connection, sock=await self._dial()))[1]
+        if (path := socket_path(base)) is not None:
+            async with asyncio.timeout(self._limit_s):
+                return (await loop.create_unix_connection(Connection, path))[1]
+        if self._tunnel is None:
+            return await self._by_tcp(base)
+        async with asyncio.timeout(self._limit_s):
+            if (stream := await self._tunnel.open(base, Connection)) is not None:
+                return cast(Connection, stream)
+        try:
+            return await self._by_tcp(base)
+        except OSError:
+            self._tunnel.failed(base)
+            raise
+
+    async def _by_tcp(self, base: str) -> Connection:
+        url, loop = urlsplit(base), asyncio.get_running_loop()
+        host = url.hostname or ""
+        context = self._tls.context() if url.scheme == "https" else None
+        name = (self._tls.server_name or host).rstrip(".") if context else None
+        found = await self._addresses(host, url.port or 0)
+        async with asyncio.timeout(self._limit_s):
+            sock = await aiohappyeyeballs.start_connection(
+                found, happy_eyeballs_delay=_NEXT_ADDRESS_S, socket_factory=keepalive_socket
+            )
+        async with asyncio.timeout(self._limit_s):
+            opening = loop.create_connection(
+                Connection, sock=sock, ssl=context, server_hostname=name
+            )
+            return (await opening)[1]
+
+    async def _addresses(self, host: str, port: int) -> Any:
+        """Look a host up. Connections share a look-up: one that hangs occupies a thread."""
+        look_up = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
+        try:
+            return look_up(flags=socket.AI_NUMERICHOST)
+        except socket.gaierror:
+            pass
+        if (host, port) not in self._lookups:
+            lookup = asyncio.get_running_loop().run_in_executor(None, look_up)
+            lookup.add_done_callback(partial(self._looked_up, (host, port)))
+            self._lookups[host, port] = lookup
+        return await asyncio.shield(self._lookups[host, port])
+
+    def _looked_up(self, key: tuple[str, int], lookup: asyncio.Future[Any]) -> None:
+        if lookup.cancelled() or lookup.exception():
+            del self._lookups[key]
+        else:
+            lookup.get_loop().call_later(_NAME_TTL_S, self._lookups.pop, key)
