@@ -9,7 +9,6 @@ from typing import Final
 import msgspec
 
 from raftreg.config import token_in
-from raftreg.config.files import decoded_file
 from raftreg.errors import ConfigurationError
 
 NAME: Final = "client.toml"
@@ -42,6 +41,8 @@ def read_client_file(directory: Path | None = None) -> ClientFile:
     path = Path(directory or os.environ.get(DIRECTORY_VARIABLE) or DIRECTORY, NAME)
     if not os.access(path, os.R_OK):
         return ClientFile()
+    from raftreg.config.files import decoded_file  # noqa: PLC0415  # heavy; only for a file
+
     try:
         return msgspec.convert(decoded_file(path, toml=True), ClientFile)
     except msgspec.ValidationError as error:

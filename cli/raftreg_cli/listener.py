@@ -14,8 +14,7 @@ from urllib.parse import urlsplit
 
 from raftreg.client.retry import base_url, socket_path
 from raftreg.client.tls import ClientTls, TlsFailed, client_tls, tls_failure
-from raftreg.config import DNS_PORT_DEFAULT, RAFT_PORT_DEFAULT
-from raftreg.config.processes import HTTPS_PORT_DEFAULT
+from raftreg.config.addresses import DNS_PORT_DEFAULT, HTTPS_PORT_DEFAULT, RAFT_PORT_DEFAULT
 from raftreg.errors import NotHttp, Unreachable
 
 #: Default ports that users confuse with the HTTP port.

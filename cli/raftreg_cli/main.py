@@ -8,7 +8,6 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from importlib.metadata import version
 from typing import Any
 
 import click
@@ -23,6 +22,7 @@ from raftreg.errors import (
     UnknownOutcome,
     Unreachable,
 )
+from raftreg_cli import imports
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.suggestions import COMMAND_OPTIONS, advice_on
 
@@ -203,7 +203,7 @@ class Commands(LazyGroup):
     epilog=epilog(),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
-@click.version_option(version("raftreg"), prog_name="raftreg")
+@click.version_option(package_name="raftreg", prog_name="raftreg")
 @click.option("--debug", is_flag=True, envvar="RAFTREG_DEBUG", help="Show tracebacks of errors.")
 @click.pass_context
 def cli(ctx: click.Context, debug: bool) -> None:
@@ -221,6 +221,7 @@ def cli(ctx: click.Context, debug: bool) -> None:
 
 def main() -> None:
     """Run the console script. Tracebacks are shown only with --debug."""
+    imports.begin()
     _open_missing_streams()
     try:
         cli.main(prog_name="raftreg")

@@ -8,14 +8,13 @@ import sys
 import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
-from rich.console import Console
-from rich.progress import BarColumn, DownloadColumn, MofNCompleteColumn, Progress, TextColumn
-from rich.table import Table
-from rich.text import Text
+
+if TYPE_CHECKING:
+    from rich.table import Table
 
 _STYLES = {
     "passing": "green",
@@ -123,25 +122,49 @@ def show_columns(table: Columns) -> None:
     """Print columns: a styled table on a terminal, aligned plain text anywhere else."""
     if not table.rows:
         click.echo(table.empty, err=True)
-    elif coloured():
+        return
+    lines = list(plain_lines(table))
+    if not coloured():
+        click.echo("\n".join(lines))
+    elif all(map(str.isascii, lines)) and max(map(len, lines)) <= _terminal_columns():
+        click.echo("\n".join(plain_lines(table, styled=True)))
+    else:  # cells must be folded, or have characters of other widths
+        from rich.console import Console  # noqa: PLC0415  # heavy
+
         Console().print(rich_table(table))
-    else:
-        for line in plain_lines(table):
-            click.echo(line)
 
 
-def plain_lines(table: Columns) -> Iterator[str]:
+def _terminal_columns() -> int:
+    try:
+        return os.get_terminal_size(sys.stdout.fileno()).columns or 80
+    except (OSError, ValueError):
+        return 80
+
+
+def plain_lines(table: Columns, *, styled: bool = False) -> Iterator[str]:
     """Yield the lines of a table with aligned columns; cells are never cut off."""
     widths = [
         max(len(row[i]) for row in (table.headers, *table.rows)) for i in range(len(table.headers))
     ]
     for row in (table.headers, *table.rows):
-        cells = (cell.ljust(width) for cell, width in zip(row, widths, strict=True))
-        yield "  ".join(cells).rstrip()
+        shown = [_styled(cell, is_header=row is table.headers) for cell in row] if styled else row
+        padding = (" " * (width - len(cell)) for cell, width in zip(row, widths, strict=True))
+        yield "  ".join(map(str.__add__, shown, padding)).rstrip()
+
+
+def _styled(cell: str, *, is_header: bool) -> str:
+    """Return a cell with the escape sequences of its style."""
+    if is_header:
+        return click.style(cell, bold=True)
+    weight, _, colour = _STYLES.get(cell, "").rpartition(" ")
+    return click.style(cell, fg=colour, bold=bool(weight) or None) if colour else cell
 
 
 def rich_table(table: Columns, title: str | None = None) -> Table:
     """Convert a table for rich; words such as "critical" are coloured."""
+    from rich.table import Table  # noqa: PLC0415  # heavy
+    from rich.text import Text  # noqa: PLC0415
+
     result = Table(box=None, title=title, title_justify="left", header_style="bold", pad_edge=False)
     for header in table.headers:
         result.add_column(header, overflow="fold")
@@ -162,10 +185,13 @@ def progress(what: str, total: int | None, *, in_bytes: bool = False) -> Iterato
     if not sys.stderr.isatty():  # older versions of rich print an empty line for a disabled bar
         yield lambda _: None
         return
-    counter = DownloadColumn() if in_bytes else MofNCompleteColumn()
-    bar = Progress(
-        TextColumn("{task.description}"),
-        BarColumn(),
+    from rich import progress as bars  # noqa: PLC0415  # heavy
+    from rich.console import Console  # noqa: PLC0415
+
+    counter = bars.DownloadColumn() if in_bytes else bars.MofNCompleteColumn()
+    bar = bars.Progress(
+        bars.TextColumn("{task.description}"),
+        bars.BarColumn(),
         counter,
         console=Console(stderr=True),
         transient=True,

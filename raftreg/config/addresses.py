@@ -8,6 +8,11 @@ import re
 
 from raftreg.errors import ConfigurationError
 
+HTTP_PORT_DEFAULT = 8500
+HTTPS_PORT_DEFAULT = 8501  #: by custom; there is no HTTPS listener by default
+RAFT_PORT_DEFAULT = 8300
+DNS_PORT_DEFAULT = 8600
+
 
 def is_address(host: str) -> bool:
     """Return whether a host is an IP address, not a name."""

@@ -10,8 +10,6 @@ from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-import psutil
-
 from raftreg.config.addresses import is_address, is_loopback
 
 #: Time limit for resolving all names of servers. The agent may be the resolver of its own host.
@@ -54,6 +52,8 @@ class InterfaceAddress(NamedTuple):
 
 def addresses() -> list[InterfaceAddress]:
     """List the IP addresses of this host."""
+    import psutil  # noqa: PLC0415  # heavy; most settings name their addresses
+
     default, flags = _default_interface(), {}
     with suppress(OSError):  # a sandbox may hide the flags; all interfaces count as up then
         flags = {name: frozenset(s.flags.split(",")) for name, s in psutil.net_if_stats().items()}

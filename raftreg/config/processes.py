@@ -9,7 +9,16 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from raftreg.config.acl import AccessSettings
-from raftreg.config.addresses import covers, is_address, is_loopback, is_wildcard, join_host_port
+from raftreg.config.addresses import (
+    DNS_PORT_DEFAULT,
+    HTTP_PORT_DEFAULT,
+    RAFT_PORT_DEFAULT,
+    covers,
+    is_address,
+    is_loopback,
+    is_wildcard,
+    join_host_port,
+)
 from raftreg.config.authority import HTTPS_CA, OWN_HTTPS, OWN_RAFT, RAFT_CA
 from raftreg.config.backup import BackupSettings
 from raftreg.config.chaos import ChaosDevSettings, ChaosHostSettings
@@ -19,11 +28,6 @@ from raftreg.config.http import HttpLimits
 from raftreg.config.interfaces import is_local_only
 from raftreg.config.tls import TlsSettings
 from raftreg.quota import QUOTA_BYTES_DEFAULT
-
-HTTP_PORT_DEFAULT = 8500
-HTTPS_PORT_DEFAULT = 8501  #: by custom; there is no HTTPS listener by default
-RAFT_PORT_DEFAULT = 8300
-DNS_PORT_DEFAULT = 8600
 
 LogFormat = Annotated[Literal["text", "json"], Flag(help="Format of log lines.")]
 LogLevel = Annotated[

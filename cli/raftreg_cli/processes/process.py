@@ -10,6 +10,8 @@ import signal
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
+from raftreg_cli import imports
+
 #: With Python's default of 700 the collector runs every few hundred requests, and every few seconds
 #: over all modules, which takes 0.1 s: as long as some heartbeats. It does not track msgspec's
 #: structs, of which the registry's rows consist.
@@ -23,23 +25,19 @@ AFTER_DRAIN_S = 13.0
 _T = TypeVar("_T")
 
 
-def collect_rarely() -> None:
-    """Let the garbage collector run less often; call it before the heavy imports."""
-    gc.set_threshold(*_GC_THRESHOLDS)
-
-
 def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | None = None) -> _T:
     """Run a coroutine on uvloop if that is installed, else on asyncio's own loop.
 
     Args:
         main: The coroutine.
-        stays: The process is long-running. The garbage collector then ignores the objects that
-            exist now (modules, classes, functions).
+        stays: The process is long-running. The garbage collector then runs less often, and ignores
+            the objects that exist now (modules, classes, functions), as after `imports.begin`.
         stop_s: Time limit for the stop, from SIGTERM, SIGINT or the end of the coroutine; the
             process then exits with code 1. None: there is no limit.
     """
-    if stays:
-        gc.freeze()
+    if stays or imports.are_running():
+        gc.freeze()  # also saves the collections at the exit
+        gc.set_threshold(*_GC_THRESHOLDS)
     runner = asyncio.Runner(loop_factory=_loop_factory())
     if stop_s is None:
         with runner:

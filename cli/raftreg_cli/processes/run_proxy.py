@@ -49,7 +49,6 @@ def proxy(settings: SidecarSettings, command: tuple[str, ...]) -> None:
     """  # noqa: D301  # click reads the \b
     if not settings.service:
         raise click.UsageError("--service is missing: write the name of the service")
-    process.collect_rarely()
     if not command:  # the program would inherit the limit
         raise_descriptor_limit()
     logs.configure(settings.log_format, settings.log_level)

@@ -25,7 +25,6 @@ def server(settings: ServerSettings, read_settings: Callable[[], ServerSettings]
     SIGTERM transfers leadership and keeps the host registered, so that a quick restart ends no
     lock. SIGHUP reloads settings, definitions and certificates.
     """
-    process.collect_rarely()
     raise_descriptor_limit()
     from raftreg_cli.processes.run_server import run_server  # noqa: PLC0415  # heavy; not for --help
 
@@ -40,7 +39,6 @@ def agent(settings: AgentSettings, read_settings: Callable[[], AgentSettings]) -
 
     SIGTERM removes the host from the registry. SIGHUP reloads settings and definitions.
     """
-    process.collect_rarely()
     raise_descriptor_limit()
     from raftreg_agent.main import run_agent  # noqa: PLC0415  # heavy; not for --help
 
@@ -57,7 +55,6 @@ def agent(settings: AgentSettings, read_settings: Callable[[], AgentSettings]) -
 @settings_options(DevSettings, reloads=True)
 def dev(settings: DevSettings, read_settings: Callable[[], DevSettings]) -> None:
     """Run one in-memory server with an agent, for development. No data is kept."""
-    process.collect_rarely()
     raise_descriptor_limit()
     from raftreg_cli.processes.run_dev import run_dev  # noqa: PLC0415  # heavy; not for --help
 

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings, join_host_port
+from raftreg.config.addresses import RAFT_PORT_DEFAULT
 from raftreg.config.interfaces import own_address
-from raftreg.config.processes import RAFT_PORT_DEFAULT
 from raftreg.core import levels
 from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete, AclTokenSet
 from raftreg.core.access.host_tokens import accessors_of, host_admit

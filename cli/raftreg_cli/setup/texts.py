@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Final
 
 from raftreg.config import is_wildcard
+from raftreg.config.addresses import HTTPS_PORT_DEFAULT
 from raftreg.config.authority import HTTPS_CA
-from raftreg.config.processes import HTTPS_PORT_DEFAULT, ProcessSettings
+from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
 from raftreg.schema.joining import Welcome
 from raftreg_cli.setup.layout import KEY_FILE, LOOKUP_TOKEN, MARK, Layout, Role

@@ -9,7 +9,6 @@ from raftreg_cli.processes import process
 _PROGRAM = """
 import gc
 from raftreg_cli.processes import process
-process.collect_rarely()
 async def main():
     return gc.get_freeze_count(), gc.get_threshold()[0]
 frozen, threshold = process.run(main(), stays=True)
