@@ -31,7 +31,7 @@ IDLE_S: Final = 1.0
 #: Time after the wait of a request within which its sender asks again. Until then the leader counts
 #: on it: a renewal may fall between two requests.
 ABLE_S: Final = 3.0
-#: Time for which a kill that was carried out is reported: long enough for several renewals.
+#: Time for which a kill or a number of hits is reported: long enough for several renewals.
 KILLED_S: Final = 60.0
 
 _log = structlog.get_logger(__name__)
@@ -70,6 +70,8 @@ class HostChaos:
         self._given_kills: deque[str] = deque(maxlen=HOST_ROWS_MAX)
         #: Orders to kill that were carried out, each with the time until which it is reported.
         self._killed: dict[str, float] = {}
+        #: By instance: the end of the report, an experiment, and the calls that it has hit.
+        self._hits: dict[str, tuple[float, str, int]] = {}
         self._changed = asyncio.Event()
         self._waiting = 0
 
@@ -80,6 +82,7 @@ class HostChaos:
         now_s = self._clock.monotonic()
         self._able = {key: until_s for key, until_s in self._able.items() if now_s < until_s}
         self._killed = {key: until_s for key, until_s in self._killed.items() if now_s < until_s}
+        self._hits = {key: hits for key, hits in self._hits.items() if now_s < hits[0]}
         able: dict[str, set[str]] = {}
         for instance, kinds in self._able:
             if instance in self._state.services:
@@ -88,6 +91,7 @@ class HostChaos:
             faults=tuple(sorted(each.value for each in self._allowed)),
             able={instance: tuple(sorted(kinds)) for instance, kinds in able.items()},
             killed=tuple(self._killed),
+            hits={instance: hits[1:] for instance, hits in self._hits.items()},
         )
         found: dict[str, Any] = msgspec.to_builtins(report)
         return found
@@ -125,6 +129,11 @@ class HostChaos:
         """
         if order in self._given_kills:
             self._killed[order] = self._clock.monotonic() + KILLED_S
+
+    def note_hits(self, instance: str, experiment: str, calls: int) -> None:
+        """Report with the next renewals how many calls the sidecar of an instance has hit."""
+        if instance in self._state.services:
+            self._hits[instance] = (self._clock.monotonic() + KILLED_S, experiment, calls)
 
     async def wait(
         self, instance: str, able: tuple[str, ...], known: Iterable[str], wait_s: float

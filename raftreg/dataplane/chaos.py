@@ -51,6 +51,8 @@ class FaultFollower:
         self._clock = clock
         self._instance = instance
         self._orders = OrderTable(ABLE)
+        #: Calls that each experiment has hit, until the agent has got its last number.
+        self._hits: dict[str, int] = {}
 
     async def run(self) -> None:
         """Follow the orders until cancelled."""
@@ -64,8 +66,11 @@ class FaultFollower:
         if not instance:
             return RETRY_S
         before = self._orders.at(asked_s)
+        hits = self._engine.take_hits()
+        self._hits = {name: count + hits for name, count in self._hits.items()}
         try:
             self._orders.replace(await self._ask(instance, before), asked_s)
+            self._hits = {each.experiment: self._hits.get(each.experiment, 0) for each in before}
         except (Forbidden, NotFound):  # the host has not agreed, or its agent is too old
             self._orders.replace((), asked_s)
             wait_s = REFUSED_S
@@ -73,6 +78,7 @@ class FaultFollower:
             wait_s = RETRY_S
         now_s = self._clock.monotonic()
         present = self._orders.at(now_s)
+        self._hits |= {each.experiment: 0 for each in present if each.experiment not in self._hits}
         ends = [(now_s + each.for_ms / 1000, each) for each in present]
         self._engine.order_faults(
             [(end_s, _rule(each)) for end_s, each in ends if each.fault.kind not in _OUTAGES]
@@ -94,6 +100,8 @@ class FaultFollower:
             "able": ",".join(each.value for each in ABLE),
             "known": ",".join(each.experiment for each in known),
         }
+        if self._hits:
+            params["hits"] = "{}:{}".format(*next(reversed(self._hits.items())))
         response = await self._agent.ask("GET", ORDERS_PATH, params=params, wait_s=WAIT_S)
         return msgspec.json.decode(response.body, type=list[Order])
 

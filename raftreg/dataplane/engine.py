@@ -93,6 +93,14 @@ class MeshEngine:
         for upstream in self.outbound.upstreams.values():
             upstream.faults.order_outage(outages.get(fold(upstream.config.routes.service)))
 
+    def take_hits(self) -> int:
+        """Return the calls that chaos experiments have hit since the last call of this method."""
+        hits = 0
+        for upstream in (*self.inbound.upstreams.values(), *self.outbound.upstreams.values()):
+            hits += upstream.faults.hits
+            upstream.faults.hits = 0
+        return hits
+
     def sweep(self) -> None:
         """Do time-dependent work; to be called every `SWEEP_S`."""
         now_s = self.now_s()

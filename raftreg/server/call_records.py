@@ -98,7 +98,7 @@ class CallRecords:
         self._on_legs = listener
 
     def on_traffic(self, listener: TrafficListener) -> None:
-        """Set the listener for the traffic of each new report, likewise."""
+        """Set the listener for each new report, likewise."""
         self._on_traffic = listener
 
     # -- on any server ---------------------------------------------------------------------------
@@ -160,9 +160,7 @@ class CallRecords:
 
     async def _handle(self, request: _Request) -> bytes:
         """Handle a request on the leader, and return the JSON for its response."""
-        statistics, now_s = self._statistics, self._clock.monotonic()
-        if statistics is None:
-            raise NoLeader
+        statistics, now_s = self._leading(), self._clock.monotonic()
         match request.kind:
             case "report":
                 return await self.in_thread(
@@ -190,10 +188,26 @@ class CallRecords:
         Raises:
             NoLeader: This server does not lead.
         """
-        statistics = self._statistics
-        if statistics is None:
-            raise NoLeader
+        statistics = self._leading()
         return await self.in_thread(lambda: statistics.history.series(service, now_s))
+
+    async def instance_rates(self, service: str) -> dict[str, float]:
+        """Return the present calls a second to a service, by key of the instance.
+
+        Raises:
+            NoLeader: This server does not lead.
+        """
+        statistics, now_s = self._leading(), self._clock.monotonic()
+        rates: dict[str, float] = {}
+        traffic = await self.in_thread(lambda: statistics.traffic(now_s, service))
+        for row in traffic.get("Instances", []):
+            rates[row["Instance"]] = rates.get(row["Instance"], 0.0) + row["PerSecond"]
+        return rates
+
+    def _leading(self) -> CallStatistics:
+        if self._statistics is None:
+            raise NoLeader
+        return self._statistics
 
     async def in_thread(self, job: Callable[[], _T], size_bytes: int = 0) -> _T:
         """Run a job in the thread. Nothing else may use the statistics.

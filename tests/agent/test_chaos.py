@@ -182,6 +182,9 @@ async def test_an_order_to_kill_is_given_once_to_a_parent_process(eventually: An
         for order in ("7", "unknown"):
             await _ask(session, {"instance": "w1", "killed": order})
         assert app.local.chaos.report()["Killed"] == ("7",)
+        for instance in ("w1", "unknown"):
+            await _ask(session, {"instance": instance, "hits": "7:12"})
+        assert app.local.chaos.report()["Hits"] == {"w1": ("7", 12)}
 
 
 @pytest.mark.parametrize(

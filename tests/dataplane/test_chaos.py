@@ -30,11 +30,16 @@ class Stand:
         self.asked: dict[str, str] = {}
         self.outages: Any = {}
         engine: Any = SimpleNamespace(
+            take_hits=self._take_hits,
             order_faults=self.faults.order,
             order_outages=lambda outages: setattr(self, "outages", outages),
         )
         agent: Any = SimpleNamespace(ask=self._ask)
         self.follower = FaultFollower(agent, engine, self.clock, lambda: "api-1")
+
+    def _take_hits(self) -> int:
+        hits, self.faults.hits = self.faults.hits, 0
+        return hits
 
     async def _ask(self, method: str, path: str, *, params: Any, wait_s: float) -> Any:
         del method, path, wait_s
@@ -107,3 +112,16 @@ async def test_a_host_without_agreement_is_asked_seldom() -> None:
     stand.answer = Forbidden("this host has not agreed")
     assert await stand.follower._step() == REFUSED_S
     assert stand.injected() is None
+
+
+async def test_the_agent_gets_the_number_of_hits_also_after_the_end() -> None:
+    stand = Stand()
+    stand.order(kind=FaultKind.ERRORS, status=503)
+    told = []
+    for calls, is_ordered in ((0, True), (0, True), (2, True), (1, False), (1, False), (1, False)):
+        for _ in range(calls):
+            stand.injected()
+        stand.answer = stand.answer if is_ordered else []
+        await stand.follower._step()
+        told.append(stand.asked.get("hits"))
+    assert told == [None, "7:0", "7:2", "7:3", "7:3", None]

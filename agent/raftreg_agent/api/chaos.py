@@ -14,9 +14,10 @@ from raftreg.errors import Forbidden, InvalidRequest, NotFound
 from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Param, operation
-from raftreg.http.params import read_options
+from raftreg.http.params import parse_uint, read_options
 from raftreg.http.request_options import query_of
 from raftreg.mesh.chaos.orders import Order
+from raftreg.mesh.histogram import COUNT_MAX
 from raftreg.schema.fields import Duration
 from raftreg_agent.api.common import HandlerTable, json_response
 from raftreg_agent.local import LocalAgent
@@ -52,6 +53,7 @@ class ChaosRoutes:
             Param("able", "kinds of faults, separated by commas"),
             Param("known", "experiments that the caller knows, separated by commas"),
             Param("killed", "order to kill that the caller carries out now"),
+            Param("hits", "`EXPERIMENT:NUMBER` of the calls that its fault has hit so far"),
             Param("wait", "longest wait", Duration),
         ),
         answer=list[Order],
@@ -75,6 +77,10 @@ class ChaosRoutes:
         able = tuple(each for each in _words(query.get("able", "")) if each in kinds)
         if killed := query.get("killed"):
             self._local.chaos.note_kill(killed)
+        if hits := query.get("hits"):
+            number, _, count = hits.rpartition(":")
+            calls = min(parse_uint(count, "hits: must be EXPERIMENT:NUMBER"), COUNT_MAX)
+            self._local.chaos.note_hits(instance, number[:ID_CHARS_MAX], calls)
         wait_s = read_options(query).wait_s if "wait" in query else 0.0
         request[UNTIMED] = True
         found = await self._local.chaos.wait(

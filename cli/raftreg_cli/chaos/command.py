@@ -13,6 +13,7 @@ import click
 from raftreg.client.options import segment
 from raftreg.config.chaos import FaultName
 from raftreg.durations import format_duration
+from raftreg.errors import Conflict, NotFound
 from raftreg.mesh.chaos.picture import svg
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
@@ -28,8 +29,9 @@ _ID: Final = re.compile(r"[0-9]+(-[0-9a-f]{8})?")
 _EXAMPLES = """\b
 Examples:
   raftreg chaos on --for 8h
+  raftreg chaos allow api
   raftreg chaos start api maintenance --for 60s
-  raftreg chaos report 41
+  raftreg chaos report
 """
 
 
@@ -43,10 +45,10 @@ def chaos() -> None:
 
 @chaos.command("start")
 @click.argument("service")
-@click.argument("fault", type=click.Choice(get_args(FaultName)))
+@click.argument("fault", type=click.Choice(get_args(FaultName)), metavar="FAULT")
 @click.argument("value", required=False)
 @click.option("--percent", type=click.FloatRange(0, 100), help="Share of the calls that are hit.")
-@click.option("--instance", metavar="ID", help="Instance to hit.  [default: any healthy one]")
+@click.option("--instance", metavar="ID", help="Instance to hit.  [default: one that gets calls]")
 @click.option("--for", "for_s", type=Duration(), default="60s", show_default=True, help="Duration.")
 @click.option("--repeat", "repeat_s", type=Duration(), help="Kill the next instance after this.")
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
@@ -65,8 +67,9 @@ async def start(
 ) -> None:
     """Show what FAULT would do to an instance of SERVICE, ask, and start it.
 
-    VALUE is the time of a delay (300ms), or the status of errors (503). For reset and exhaust it is
-    the service whose calls from the instance fail.
+    FAULT is kill, pause, delay, errors, reset, exhaust or maintenance. VALUE is the time of a delay
+    (300ms), or the status of errors (503). For reset and exhaust it is the service whose calls from
+    the instance fail.
 
     It begins when the calls to SERVICE were measured for 30 seconds. It ends early if SERVICE
     misses its objective.
@@ -116,6 +119,30 @@ async def stop(call: Call, which: str | None, author_headers: Mapping[str, str])
         for row in rows
     )
     call.show(found, text or "No experiment runs.")
+
+
+@chaos.command("allow")
+@click.argument("service")
+@with_author
+@with_client
+async def allow(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
+    """Agree to experiments with SERVICE, as its owner.
+
+    This sets Raftreg.Chaos.Enabled in its service-defaults, and keeps their other fields.
+    """
+    path = f"/v1/config/service-defaults/{segment(service)}"
+    found = await call.client.request("GET", path, accept=(200, 404))
+    entry: dict[str, Any] = {"Kind": "service-defaults", "Name": service}
+    entry |= found.json() if found.status == 200 else {}
+    params = {"cas": entry.pop("ModifyIndex", 0)}
+    entry.pop("CreateIndex", None)
+    entry.setdefault("Raftreg", {}).setdefault("Chaos", {})["Enabled"] = True
+    written = await call.client.request(
+        "PUT", "/v1/config", params=params, json=entry, headers=author_headers
+    )
+    if written.json() is not True:
+        raise Conflict(f"the service-defaults of {service!r} were changed meanwhile: try again")
+    call.show(entry, _text([f"The owner of {service} agrees to experiments."]))
 
 
 @chaos.command("on")
@@ -181,7 +208,7 @@ async def list_(call: Call) -> None:
 
 
 @chaos.command("report")
-@click.argument("number", metavar="ID")
+@click.argument("number", metavar="[ID]", required=False)
 @click.option(
     "--svg",
     "file",
@@ -190,8 +217,16 @@ async def list_(call: Call) -> None:
     help="Write the picture to a file.",
 )
 @with_client
-async def report(call: Call, number: str, file: Path | None) -> None:
-    """Show what the callers of the service saw before, during and after the fault."""
+async def report(call: Call, number: str | None, file: Path | None) -> None:
+    """Show what the callers of the service saw before, during and after the fault.
+
+    Without ID it shows the last experiment.
+    """
+    if number is None:
+        rows = await call.get(PATH)
+        if not rows:
+            raise NotFound("there is no experiment yet: `raftreg chaos start` begins one")
+        number = rows[0]["ID"]
     found = await call.get(f"{PATH}/{segment(number)}")
     if file is not None:
         await asyncio.to_thread(file.write_text, svg(found))

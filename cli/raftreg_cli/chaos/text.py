@@ -17,6 +17,8 @@ def plan_lines(plan: Mapping[str, Any]) -> Iterator[str]:
         f"Would {_deed(plan['Fault'])} {plan['Instance']} on {plan['Node']} (1 of {count}, "
         f"{plan['Healthy']} healthy){to} for {plan['For']}."
     )
+    if plan.get("PerSecond") == 0:
+        yield f"Warning: {plan['Instance']} gets no calls now, so the fault may hit none."
     callers = ", ".join(f"{name or '?'} {rate:g}/s" for name, rate in plan["Callers"].items())
     goal, now = plan["Objective"], plan["Now"]
     yield (
@@ -45,9 +47,9 @@ def headline(found: Mapping[str, Any]) -> str:
 
 
 def verdict(found: Mapping[str, Any]) -> str:
-    """Return "held" for a fault that lasted its time, and else the state with its reason."""
+    """Return "passed" for a fault that had an effect and lasted, else the reason or state."""
     if found["State"] in ("after", "done") and not found["Reason"]:
-        return "held"
+        return "passed"
     return found["Reason"] or str(found["State"])
 
 
@@ -56,7 +58,22 @@ def report_lines(found: Mapping[str, Any]) -> Iterator[str]:
     yield headline(found)
     if found["Began"]:
         yield from lines(found)
+    if found["Began"] and found["State"] != "running":
+        yield from _reach(found)
     for name, each in found["Callers"].items():
         yield f"{name or '(unknown)'}: {each['Errors']:,} of {each['Calls']:,} calls failed."
     if found["State"] in ("running", "after"):
         yield f"The experiment is not over ({found['State']})."
+
+
+def _reach(found: Mapping[str, Any]) -> Iterator[str]:
+    """Yield how many calls a fault has hit."""
+    hit, before = found.get("Hit"), found.get("CallsBefore")
+    text = "How many calls the fault hit is not known."
+    if hit is not None:
+        text = f"The fault hit {counted(hit, 'call')}."
+    if before is not None:
+        text += f" Its target got {counted(before, 'call')} in the minute before."
+    yield text
+    if found.get("Verdict") == "no-effect" and before == 0:
+        yield f"Calls by instance: raftreg mesh top --instances --service {found['Service']}"

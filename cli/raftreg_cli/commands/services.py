@@ -180,6 +180,11 @@ def _check_name(check: Mapping[str, Any], instance: str) -> str:
     return f"{'sidecar: ' if of_sidecar else ''}{check['Name'] or check['CheckID']}"
 
 
+def _output(check: Mapping[str, Any]) -> str:
+    """Return the output of a check; of a maintenance check its reason."""
+    return str(check["Notes" if check.get("Type") == "maintenance" else "Output"])
+
+
 def _check_rows(entry: Mapping[str, Any]) -> list[tuple[str, ...]]:
     """Return a row for each check of an instance, or one row if it has no checks."""
     service, node = entry["Service"], entry["Node"]
@@ -196,7 +201,7 @@ def _check_rows(entry: Mapping[str, Any]) -> list[tuple[str, ...]]:
             *instance,
             _check_name(check, service["ID"]),
             check["Status"],
-            " ".join(check["Output"].split())[:80],
+            " ".join(_output(check).split())[:80],
         )
         for check in checks
     ]

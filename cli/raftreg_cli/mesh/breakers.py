@@ -25,7 +25,7 @@ _NO_PROXY = (
 async def breakers(call: Call, everything: bool, service: str) -> None:
     """Show open breakers, full bulkheads and ejected instances of all proxies, the worst first.
 
-    SINCE is the time since which a breaker is closed, or not closed any more. An ejected instance
+    SINCE is the time at which a breaker opened or, if it is closed, closed. An ejected instance
     gets no calls from this host for some time, as it failed too often.
     """
     found = chosen(await call.get(PATH), service)

@@ -30,7 +30,7 @@ Examples:
 
 @click.command("split", epilog=_EXAMPLES)
 @click.argument("service")
-@click.argument("shares", nargs=-1, metavar="SUBSET=PERCENT...")
+@click.argument("shares", nargs=-1, metavar="[SUBSET=PERCENT]...")
 @click.option(
     "--subset",
     "subsets",

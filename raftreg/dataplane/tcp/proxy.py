@@ -141,7 +141,7 @@ class TcpProxy:
             relay = connection.relay
             if relay is None:
                 continue
-            if relay.idle_s(now_s) >= self._limits.idle_s or connection.is_reset(now_s):
+            if relay.idle_s(now_s) >= self._limits.idle_s or connection.count_reset(now_s):
                 relay.abort()
 
     def resting(self, direction: str) -> int:
@@ -346,10 +346,13 @@ class _Connection:
         else:
             self.client.abort()
 
-    def is_reset(self, now_s: float) -> bool:
-        """Return whether a chaos experiment resets the connections to this service now."""
+    def count_reset(self, now_s: float) -> bool:
+        """Return whether a chaos experiment resets this connection now, and count that as a hit."""
         upstream = self.mesh.upstreams.get(self.upstream)
-        return upstream is not None and upstream.faults.outage(now_s) is Outage.RESET
+        if upstream is None or upstream.faults.outage(now_s) is not Outage.RESET:
+            return False
+        upstream.faults.hits += 1
+        return True
 
     def rests(self, now_s: float, silence_s: float = REST_S) -> bool:
         """Tell whether the last bytes were a response, and it ended `silence_s` ago or earlier."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Literal, Required, TypedDict, assert_never
+from typing import Annotated, Literal, NotRequired, Required, TypedDict, assert_never
 
 import msgspec
 from msgspec import Meta
@@ -23,6 +23,8 @@ from raftreg.core.config.entries.chaos import (
 from raftreg.core.config.entries.common import Duration, Name, Percent
 from raftreg.durations import format_duration, parse_duration, timestamp
 from raftreg.errors import InvalidRequest
+from raftreg.mesh.chaos.machine import Verdict, verdict
+from raftreg.mesh.chaos.measure import WINDOW_S
 
 
 class ExperimentStartJson(TypedDict, total=False):
@@ -66,7 +68,11 @@ class ObjectiveJson(TypedDict):
 
 
 class PlanJson(TypedDict):
-    """The effect that an experiment would have. `Callers` has the calls a second of each caller."""
+    """The effect that an experiment would have.
+
+    `Callers` has the calls a second of each caller, and `PerSecond` those to the instance; null if
+    no caller reports its instances.
+    """
 
     Service: str
     Node: str
@@ -77,6 +83,7 @@ class PlanJson(TypedDict):
     Value: str
     For: str
     Callers: dict[str, float]
+    PerSecond: NotRequired[float | None]
     Objective: ObjectiveJson
     Now: ObjectiveJson
 
@@ -84,7 +91,10 @@ class PlanJson(TypedDict):
 class ExperimentJson(TypedDict):
     """An experiment.
 
-    `Reason` tells why it was refused or ended early. `Began` is empty before the fault.
+    `Reason` tells why it was refused, ended early or had no effect. `Began` is empty before the
+    fault, and `Verdict` until its end. `Hit` counts the calls that a sidecar has delayed or let
+    fail; for other faults, those that have failed at the instance. `CallsBefore` counts the calls
+    to the instance in the minute before. Both are null if they are not known.
     """
 
     ID: str
@@ -102,6 +112,10 @@ class ExperimentJson(TypedDict):
     During: list[PointJson]
     After: list[PointJson]
     Callers: dict[str, CallsJson]
+    Verdict: Verdict
+    Hit: int | None
+    CallsBefore: int | None
+    StepSeconds: float
 
 
 class EndedJson(TypedDict):
@@ -186,6 +200,7 @@ def fault_value(fault: Fault) -> str:
 
 def experiment_json(number: str, found: Experiment) -> ExperimentJson:
     """Return the JSON of an experiment."""
+    result = verdict(found)
     return ExperimentJson(
         ID=number,
         Service=found.service,
@@ -195,7 +210,7 @@ def experiment_json(number: str, found: Experiment) -> ExperimentJson:
         Value=fault_value(found.fault),
         For=format_duration(found.for_s),
         State=found.state.value,
-        Reason=found.reason,
+        Reason=found.reason or ("hit no call" if result == "no-effect" else ""),
         Author=found.author,
         Began=timestamp(found.began_ms) if found.began_ms else "",
         Before=_points(found.before),
@@ -205,6 +220,10 @@ def experiment_json(number: str, found: Experiment) -> ExperimentJson:
             name: CallsJson(Calls=each.calls, Errors=each.errors)
             for name, each in found.callers.items()
         },
+        Verdict=result,
+        Hit=found.hit,
+        CallsBefore=found.calls_before,
+        StepSeconds=WINDOW_S,
     )
 
 

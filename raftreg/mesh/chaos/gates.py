@@ -5,6 +5,7 @@ A fault needs the agreement of three parties: the owner of the service, the host
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from datetime import datetime
 from typing import Any, Final, TypeVar
@@ -27,6 +28,7 @@ from raftreg.core.config.entries.settings import MeshConfigError, Settings
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.reads import ServiceEntry
 from raftreg.core.rows import mesh_service
+from raftreg.core.sidecars import paired
 from raftreg.core.state import State as Registry
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.chaos.hours import parse_hours, time_zone
@@ -138,6 +140,14 @@ def instances(registry: Registry, service: str) -> list[ServiceEntry]:
     return [each for each in (*found, *sidecars) if may_be_hit(each.service)]
 
 
+def call_keys(registry: Registry, service: str) -> dict[tuple[str, str], set[str]]:
+    """Return the keys under which callers report each instance, by its host and id."""
+    return {
+        (row.node, row.id): {f"{each.node}/{each.id}" for each in (row, *beside)}
+        for row, beside in paired(registry.catalog, service)
+    }
+
+
 def may_be_hit(row: ServiceInstance) -> bool:
     """Return whether a registration is that of a user's program, or stands for one."""
     if row.kind:
@@ -162,7 +172,7 @@ def missing_agreements(
     if not owner.enabled:
         yield (
             f'the owner of "{wanted.service}" has not agreed: set Raftreg.Chaos.Enabled in its '
-            "service-defaults"
+            f"service-defaults: raftreg chaos allow {shlex.quote(wanted.service)}"
         )
     elif kind not in owner.faults:
         yield (

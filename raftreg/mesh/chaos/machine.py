@@ -13,11 +13,12 @@ A person can end an experiment at any time by writing the state "after".
 
 from __future__ import annotations
 
-from typing import Final, assert_never
+from typing import Final, Literal, assert_never
 
 import msgspec
 
 from raftreg.core.config.entries.chaos import Experiment, State
+from raftreg.mesh.chaos.gates import OF_THE_SIDECAR
 
 SEEN_S_MIN: Final = 30.0
 CHECKING_S_MAX: Final = 120.0
@@ -25,6 +26,10 @@ SILENT_S_MAX: Final = 10.0
 #: Long enough for the restart of a sidecar.
 UNABLE_S_MAX: Final = 20.0
 AFTER_S: Final = 60.0
+NOT_CARRIED_OUT: Final = "not carried out"
+OBJECTIVE_MISSED: Final = "objective missed"
+
+Verdict = Literal["", "passed", "failed", "no-effect", "stopped", "refused"]
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,6 +77,31 @@ def step(experiment: Experiment, facts: Facts) -> Experiment | None:
             assert_never(experiment.state)
 
 
+def verdict(experiment: Experiment) -> Verdict:
+    """Return what an experiment has shown; "" while its fault is not over.
+
+    It has no effect if it has hit no call. But an instance that is killed, paused or taken out of
+    discovery only needs to have had calls before: that none fails is the best result.
+    """
+    if experiment.is_open:
+        return ""
+    if experiment.state is State.REFUSED:
+        return "refused"
+    if experiment.reason:
+        known: dict[str, Verdict] = {NOT_CARRIED_OUT: "no-effect", OBJECTIVE_MISSED: "failed"}
+        return known.get(experiment.reason, "stopped")
+    if experiment.fault.kind in OF_THE_SIDECAR:
+        is_idle = experiment.hit == 0 or (experiment.hit is None and _was_idle(experiment))
+    else:
+        is_idle = not experiment.hit and _was_idle(experiment)
+    return "no-effect" if is_idle else "passed"
+
+
+def _was_idle(experiment: Experiment) -> bool:
+    """Return whether a fault of the calls to an instance has met an instance without calls."""
+    return experiment.calls_before == 0 and not experiment.fault.upstream
+
+
 def _check(experiment: Experiment, facts: Facts) -> Experiment | None:
     if facts.refusal:
         return _with(experiment, State.REFUSED, facts.refusal)
@@ -89,13 +119,13 @@ def _end(experiment: Experiment, facts: Facts) -> str | None:
     if facts.withdrawn:
         return f"stopped: {facts.withdrawn}"
     if facts.in_state_s >= experiment.for_s:
-        return "not carried out" if facts.unable_s >= experiment.for_s else ""
+        return NOT_CARRIED_OUT if facts.unable_s >= experiment.for_s else ""
     if facts.gone:
         return "instance deregistered"
     if facts.unable_s > UNABLE_S_MAX:
-        return "not carried out"
+        return NOT_CARRIED_OUT
     if facts.misses_objective:
-        return "objective missed"
+        return OBJECTIVE_MISSED
     if facts.silent_s > SILENT_S_MAX:
         return "no measurements"
     return "too few instances" if facts.spare < 0 else None

@@ -8,22 +8,28 @@ the question of an experiment. Calls that an intention or a rate limit blocks do
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Collection
+from functools import reduce
 from typing import Final
 
 from raftreg.core.changes import fold
 from raftreg.core.config.entries.chaos import CallerPoint, ObjectiveSettings, Point
 from raftreg.mesh.histogram import Histogram
+from raftreg.mesh.stats.instance_calls import InstanceRow
 from raftreg.mesh.stats.traffic import Sums
 
 WINDOW_S: Final = 5.0
 #: For the longest experiment, with the minutes before and after it.
 WINDOWS_MAX: Final = 150
 CALLERS_MAX: Final = 100
+INSTANCES_MAX: Final = 200
 UPSTREAMS_MAX: Final = 1000
 #: Windows by which the objective is judged, and those that must miss it.
 JUDGED: Final = 3
 MISSED: Final = 2
 _OTHERS: Final = "*"
+#: Below 1, as an attempt is reported at the begin of its response, and a call at its end.
+_NAMED_SHARE: Final = 0.9
 
 
 class Window:
@@ -32,14 +38,16 @@ class Window:
     Attributes:
         number: Time of the window, in units of `WINDOW_S`.
         callers: Number of calls and of errors by caller.
+        instances: Number of attempts and of errors by key of the instance.
         latency: Durations of all calls.
     """
 
-    __slots__ = ("callers", "latency", "number")
+    __slots__ = ("callers", "instances", "latency", "number")
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.callers: dict[str, CallerPoint] = {}
+        self.instances: dict[str, CallerPoint] = {}
         self.latency = Histogram()
 
     def add(self, caller: str, sums: Sums) -> None:
@@ -73,12 +81,21 @@ class ServiceCalls:
 
     def add(self, caller: str, sums: Sums, now_s: float) -> None:
         """Add the calls of a caller, which have just arrived."""
+        self._present(now_s).add(caller, sums)
+        if sums.count > sums.blocked:
+            self.heard_s = now_s
+
+    def add_instance(self, row: InstanceRow, now_s: float) -> None:
+        """Add the attempts at an instance. Beyond `INSTANCES_MAX` they count under "*"."""
+        known = self._present(now_s).instances
+        key = row.instance if row.instance in known or len(known) < INSTANCES_MAX else _OTHERS
+        known[key] = _sum(known.get(key, CallerPoint(0, 0)), CallerPoint(row.calls, row.errors))
+
+    def _present(self, now_s: float) -> Window:
         number = int(now_s // WINDOW_S)
         if not self._windows or self._windows[-1].number != number:
             self._windows.append(Window(number))
-        self._windows[-1].add(caller, sums)
-        if sums.count > sums.blocked:
-            self.heard_s = now_s
+        return self._windows[-1]
 
     def add_upstream(self, name: str, now_s: float) -> None:
         """Note that the service has called another one. Beyond `UPSTREAMS_MAX` it is ignored."""
@@ -133,6 +150,23 @@ def callers(windows: list[Window]) -> dict[str, CallerPoint]:
     return {
         name: CallerPoint(max(each.calls, each.errors), each.errors) for name, each in found.items()
     }
+
+
+def attempts(windows: list[Window], keys: Collection[str] | None) -> CallerPoint | None:
+    """Add up the attempts at instances; None if there are none, and some may be missing.
+
+    Envoy and callers without a proxy do not report their instances.
+
+    Args:
+        windows: The time.
+        keys: Keys of the instances; None: all.
+    """
+    rows = [row for window in windows for row in window.instances.items()]
+    own = [point for key, point in rows if keys is None or key in keys]
+    named = sum(point.calls for key, point in rows if key != _OTHERS)
+    calls = sum(window.point().calls for window in windows)
+    is_complete = named >= _NAMED_SHARE * calls and all(key != _OTHERS for key, _ in rows)
+    return reduce(_sum, own, CallerPoint(0, 0)) if own or is_complete else None
 
 
 def _sum(one: CallerPoint, other: CallerPoint) -> CallerPoint:

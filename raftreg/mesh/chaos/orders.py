@@ -50,11 +50,13 @@ class HostReport(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
         able: Kinds that the sidecar or the parent process of an instance can carry out, by the
             instance's id.
         killed: Orders to kill that were carried out in the last minute.
+        hits: The last experiment of a sidecar and the calls that it has hit, by the instance's id.
     """
 
     faults: tuple[str, ...] = ()
     able: Mapping[str, tuple[str, ...]] = {}
     killed: tuple[str, ...] = ()
+    hits: Mapping[str, tuple[str, int]] = {}
 
 
 class OrderTable:

@@ -5,7 +5,7 @@ Three groups of twelve columns each; a column has the worst of its windows.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 COLUMNS: Final = 12
@@ -19,7 +19,7 @@ def columns(points: Sequence[Mapping[str, Any]], count: int = COLUMNS) -> list[t
 
     Fewer points than columns give fewer columns.
     """
-    size = max(-(-len(points) // count), 1)
+    size = _points_per_column(points, count)
     parts = [points[at : at + size] for at in range(0, len(points), size)]
     return [
         (
@@ -30,14 +30,37 @@ def columns(points: Sequence[Mapping[str, Any]], count: int = COLUMNS) -> list[t
     ]
 
 
+def _points_per_column(points: Sequence[object], count: int = COLUMNS) -> int:
+    return max(-(-len(points) // count), 1)
+
+
+def _scale(report: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return for each phase its begin, counted from that of the fault, and the time of a column."""
+    step_s = report.get("StepSeconds", 5)  # an earlier server does not send it
+    begins = (-len(report["Before"]), 0, len(report["During"]))
+    return [
+        (f"{begin * step_s:g} s", f"{_points_per_column(report[phase]) * step_s:g} s")
+        if report[phase]
+        else ("", "")
+        for begin, phase in zip(begins, PHASES, strict=True)
+    ]
+
+
+def _labelled(label: str, cells: Iterable[str]) -> str:
+    """Return a line with a text at the begin of each phase."""
+    return f"{label:<{_LABEL}}{' '.join(f'{each:<{COLUMNS}}' for each in cells)}".rstrip()
+
+
 def lines(report: Mapping[str, Any]) -> Iterator[str]:
     """Yield the lines of the text picture."""
     phases = [columns(report[phase]) for phase in PHASES]
-    titles = " ".join(f"{phase.lower():<{COLUMNS}}" for phase in PHASES)
-    yield f"{'':{_LABEL}}{titles}".rstrip()
+    yield _labelled("", map(str.lower, PHASES))
     for at, (name, unit) in enumerate((("errors", "%"), ("p99", "ms"))):
         values = [[column[at] for column in phase] for phase in phases]
         yield from _chart(name, unit, values)
+    begins, widths = zip(*_scale(report), strict=True)
+    yield _labelled("time", begins)
+    yield _labelled("one column", widths)
 
 
 def _chart(name: str, unit: str, phases: Sequence[Sequence[float]]) -> Iterator[str]:
@@ -72,14 +95,16 @@ def svg(report: Mapping[str, Any]) -> str:
     phases = [columns(report[phase]) for phase in PHASES]
     width = _LEFT + 3 * COLUMNS * _COLUMN_WIDTH + 10
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="250" '
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="265" '
         'font-family="sans-serif" font-size="12">',
         '<rect width="100%" height="100%" fill="white"/>',
     ]
-    for at, phase in enumerate(PHASES):
+    for at, (phase, (begin, column)) in enumerate(zip(PHASES, _scale(report), strict=True)):
         x = _LEFT + at * COLUMNS * _COLUMN_WIDTH
         parts.append(f'<text x="{x + 4}" y="16">{phase.lower()}</text>')
         parts.append(f'<line x1="{x}" y1="20" x2="{x}" y2="240" stroke="#bbb"/>')
+        if begin:
+            parts.append(f'<text x="{x}" y="255">{begin}, one bar: {column}</text>')
     for at, (name, unit) in enumerate((("errors", "%"), ("p99", "ms"))):
         parts += _plot(
             name, unit, [[each[at] for each in phase] for phase in phases], 25 + 110 * at

@@ -123,12 +123,13 @@ class Faults:
 
     Attributes:
         ends: All given rules with their ends in monotonic seconds.
+        hits: Calls that a fault of an experiment has hit. Its reader resets it.
 
     Raises:
         MeshConfigError: There are too many rules.
     """
 
-    __slots__ = ("_next_end_s", "_ordered", "_outage", "_rng", "_rules", "ends")
+    __slots__ = ("_next_end_s", "_ordered", "_outage", "_rng", "_rules", "ends", "hits")
 
     def __init__(
         self,
@@ -152,6 +153,7 @@ class Faults:
         self._ordered: tuple[tuple[float, FaultRule], ...] = ()
         self._outage: tuple[float, Outage] | None = None
         self._next_end_s = now_s
+        self.hits: int = before.hits if before is not None else 0
         self._drop_ended(now_s)
 
     def order(self, rules: Iterable[tuple[float, FaultRule]]) -> None:
@@ -179,6 +181,7 @@ class Faults:
     def inject(self, call: Call, now_s: float) -> Injection | None:
         """Choose the faults for a call; None if there are none. Fast if there are no rules."""
         if self._outage is not None and (outage := self.outage(now_s)) is not None:
+            self.hits += 1
             return Injection(outage=outage, begun=outage is Outage.RESET)
         if not self._rules and not self._ordered:
             return None
@@ -196,6 +199,7 @@ class Faults:
             names.append(rule.name)
             if isinstance(fault, Delay):
                 delay_s = fault.delay_s + fault.spread_s * self._rng.random()
+        self.hits += any(rule.name in names for rule in ordered)
         return _injection(acting, delay_s, tuple(names), begun=bool(ordered)) if acting else None
 
     def _drawn(self, percent: float) -> bool:

@@ -27,7 +27,6 @@ from raftreg.mesh.stats.report_pace import (
     URGENT_PER_S,
     ReportSchedule,
 )
-from raftreg.mesh.stats.traffic import Report
 from raftreg.mesh.stats.traffic_json import LearnedJson, TrafficJson
 from raftreg.mesh.stats.traffic_view import TrafficSettings, TrafficView
 
@@ -41,7 +40,7 @@ BREAKERS_MAX: Final = 20_000
 SHARED_S: Final = 0.5
 
 LegsListener = Callable[[str, Sequence[LegRow]], None]
-TrafficListener = Callable[[Report], bool]
+TrafficListener = Callable[[MeshReport], bool]
 
 
 _T = TypeVar("_T")
@@ -79,7 +78,7 @@ class CallStatistics:
         now_s: Monotonic time in seconds, as in all methods.
         on_legs: Called for each new report with its reporter and the calls to both versions of
             services in a rollout, if there are any. It must be quick.
-        on_traffic: Called for each new report with its traffic, likewise. It returns True if it
+        on_traffic: Called with each new report, likewise. It returns True if it
             needs the next report of this agent soon.
 
     Attributes:
@@ -127,7 +126,7 @@ class CallStatistics:
                 self._legs.add(report.legs, now_s)
                 if self._on_legs is not None:
                     self._on_legs(report.reporter, report.legs)
-            if self._on_traffic is not None and self._on_traffic(report.traffic):
+            if self._on_traffic is not None and self._on_traffic(report):
                 is_urgent = True
         pause_s = self._book(now_s, is_urgent=is_urgent)
         return MeshPlans(

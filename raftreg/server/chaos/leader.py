@@ -27,6 +27,8 @@ from raftreg.core.results import Outcome, Refused
 from raftreg.errors import Conflict, InvalidRequest, NoLeader, RaftregError
 from raftreg.mesh.chaos.chaos_json import ExperimentStartJson
 from raftreg.mesh.chaos.gates import (
+    OF_THE_SIDECAR,
+    call_keys,
     chaos_settings,
     closed_gates,
     cluster_agreement,
@@ -39,7 +41,7 @@ from raftreg.mesh.chaos.gates import (
     unfinished,
 )
 from raftreg.mesh.chaos.machine import Facts, step
-from raftreg.mesh.chaos.measure import ServiceCalls, callers
+from raftreg.mesh.chaos.measure import WINDOW_S, ServiceCalls, Window, attempts, callers
 from raftreg.mesh.chaos.orders import ORDER_S_MAX, Order
 from raftreg.mesh.chaos.schedule import (
     choose,
@@ -82,6 +84,8 @@ class _Run(msgspec.Struct):
         able_s: Monotonic time at which a process on the host could last carry out the fault. From
             the begin of a kill until `has_killed` it stays the same.
         pending: The end of the fault, until it was written. Orders stop before that.
+        keys: Keys under which callers report the instance; None: all instances may be hit.
+        hits: Calls that the sidecar has hit; None: it has reported no number.
     """
 
     state: State
@@ -96,6 +100,8 @@ class _Run(msgspec.Struct):
     has_killed: bool = False
     able_s: float = 0.0
     pending: Experiment | None = None
+    keys: set[str] | None = None
+    hits: int | None = None
 
 
 class ChaosLeader:
@@ -308,12 +314,14 @@ class ChaosLeader:
         return run
 
     def _facts(self, number: str, wanted: Experiment, run: _Run) -> Facts:
-        """Return the facts about an experiment. Also keeps `run.able_s`."""
+        """Return the facts about an experiment. Also keeps `run.able_s` and `run.hits`."""
         now_s, state = self._clock.monotonic(), self._machine.state
         calls, goal = self._seen.calls_to(wanted.service), objective(state.config, wanted.service)
         began_s, in_state_s = run.began_s, now_s - run.since_s
         checks, runs = wanted.state is State.CHECKING, wanted.state is State.RUNNING
         host = self._seen.host(wanted.node)
+        if host is not None and (hits := host.hits.get(wanted.instance)) and hits[0] == number:
+            run.hits = max(run.hits or 0, hits[1])  # a new sidecar begins at 0
         # A new leader has not heard the host yet.
         waits = checks and in_state_s <= HOST_S_MAX and host is None
         # A program that was killed may be deregistered until it has started again.
@@ -344,10 +352,11 @@ class ChaosLeader:
         """Write a new state. Orders begin only after it was written for certain."""
         now_s, calls = self._clock.monotonic(), self._seen.calls_to(new.service)
         if new.state is State.RUNNING:
-            before = tuple(each.point() for each in calls.between(now_s - MINUTE_S, now_s))
-            new = msgspec.structs.replace(new, began_ms=self._seen.now_ms(), before=before)
+            keys = call_keys(self._machine.state, new.service).get((new.node, new.instance))
+            run.keys = None if new.fault.repeat_s else keys
+            new = _begun(new, self._seen.now_ms(), calls.between(now_s - MINUTE_S, now_s), run)
         elif run.began_s is not None:
-            new = _with_points(new, run.began_s, run.ended_s or now_s, now_s, calls)
+            new = _with_points(new, run, run.began_s, now_s, calls)
         if new.state is State.AFTER:
             run.pending, run.target, run.ended_s = new, None, run.ended_s or now_s
         entry = self._machine.state.config.get((EXPERIMENT, number))
@@ -373,8 +382,9 @@ class ChaosLeader:
             raise NoLeader
         try:
             body = msgspec.json.decode(asked.body, type=ExperimentStartJson)
-            wanted = self._planner.wanted(body, asked.stamp.author)
-            plan = msgspec.json.encode(self._planner.plan(wanted))
+            rates = await self._seen.rates(body["Service"])
+            wanted = self._planner.wanted(body, asked.stamp.author, rates)
+            plan = msgspec.json.encode(self._planner.plan(wanted, rates))
             if asked.dry_run:
                 return Started(plan=plan)
             return Started(plan=plan, number=await self._create(wanted, asked.stamp, term))
@@ -420,13 +430,29 @@ def write_experiment(number: str, new: Experiment, index: int) -> ConfigSet:
     return ConfigSet(entry=ConfigEntry(kind=EXPERIMENT, name=number, body=body), cas=index)
 
 
+def _begun(new: Experiment, now_ms: int, before: list[Window], run: _Run) -> Experiment:
+    """Return an experiment with what callers saw before its begin."""
+    own = attempts(before, run.keys)
+    return msgspec.structs.replace(
+        new,
+        began_ms=now_ms,
+        before=tuple(each.point() for each in before),
+        calls_before=None if own is None else own.calls,
+    )
+
+
 def _with_points(
-    new: Experiment, began_s: float, ended_s: float, now_s: float, calls: ServiceCalls
+    new: Experiment, run: _Run, began_s: float, now_s: float, calls: ServiceCalls
 ) -> Experiment:
     """Return an experiment with what callers saw since its begin."""
+    ended_s, hit = run.ended_s or now_s, run.hits
+    if new.fault.kind not in OF_THE_SIDECAR:
+        # Also the windows in which the fault begins and ends: a kill breaks calls at once.
+        own = attempts(calls.between(began_s - WINDOW_S, ended_s + 2 * WINDOW_S), run.keys)
+        hit = None if own is None else own.errors
     during = calls.between(began_s, ended_s)
     seen: Mapping[str, tuple[object, ...]] = {
         "during": tuple(each.point() for each in during),
         "after": tuple(each.point() for each in calls.between(ended_s, now_s)),
     }
-    return msgspec.structs.replace(new, callers=callers(during), **seen)
+    return msgspec.structs.replace(new, callers=callers(during), hit=hit, **seen)

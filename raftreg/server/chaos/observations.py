@@ -13,6 +13,7 @@ from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_DEFAULTS
 from raftreg.core.config.entries.chaos import Experiment
 from raftreg.mesh.chaos.gates import (
+    call_keys,
     chaos_settings,
     instances,
     is_able,
@@ -22,6 +23,8 @@ from raftreg.mesh.chaos.gates import (
 )
 from raftreg.mesh.chaos.measure import ServiceCalls
 from raftreg.mesh.chaos.orders import HostReport
+from raftreg.mesh.stats.instance_calls import InstanceRow
+from raftreg.mesh.stats.report import MeshReport
 from raftreg.mesh.stats.traffic import Report
 from raftreg.model import Status
 from raftreg.server.call_records import CallRecords
@@ -58,11 +61,12 @@ class Observations:
 
     def __init__(self, machine: RegistryMachine, records: CallRecords, clock: Clock) -> None:
         self._machine = machine
+        self._records = records
         self._clock = clock
         self._hosts: dict[str, _Host] = {}
         self._calls: dict[str, ServiceCalls] = {}
         self.followed: frozenset[str] = frozenset()
-        self._reports: deque[Report] = deque(maxlen=REPORTS_MAX)
+        self._reports: deque[tuple[Report, list[InstanceRow]]] = deque(maxlen=REPORTS_MAX)
         records.on_traffic(self._heard)
 
     def clear(self) -> None:
@@ -113,18 +117,19 @@ class Observations:
             return []
         return sorted((each.node, each.instance) for each in victims)
 
-    def _heard(self, report: Report) -> bool:
+    def _heard(self, report: MeshReport) -> bool:
         """Keep the rows about followed services, and return whether there are any.
 
         Runs in the thread of `records`.
         """
         rows = tuple(
             row
-            for row in report.rows
+            for row in report.traffic.rows
             if fold(row.key.destination) in self.followed or fold(row.key.source) in self.followed
         )
-        if rows:
-            self._reports.append(msgspec.structs.replace(report, rows=rows))
+        called = [row for row in report.instances if fold(row.service) in self.followed]
+        if rows or called:
+            self._reports.append((msgspec.structs.replace(report.traffic, rows=rows), called))
         return bool(rows)
 
     def count_calls(self) -> None:
@@ -145,11 +150,26 @@ class Observations:
         for name in silent:
             del self._hosts[name]
         while self._reports:
-            for key, sums in self._reports.popleft().sums():
-                if (name := fold(key.destination)) in self.followed:
-                    self.calls_to(name).add(key.source, sums, now_s)
-                if fold(key.source) in self.followed:
-                    self.calls_to(key.source).add_upstream(key.destination, now_s)
+            self._count(*self._reports.popleft(), now_s)
+
+    def _count(self, traffic: Report, called: list[InstanceRow], now_s: float) -> None:
+        for key, sums in traffic.sums():
+            if fold(key.destination) in self.followed:
+                self.calls_to(key.destination).add(key.source, sums, now_s)
+            if fold(key.source) in self.followed:
+                self.calls_to(key.source).add_upstream(key.destination, now_s)
+        for row in called:
+            if fold(row.service) in self.followed:
+                self.calls_to(row.service).add_instance(row, now_s)
+
+    async def rates(self, service: str) -> dict[Place, float]:
+        """Return the calls a second to each instance; empty if no caller reports its instances.
+
+        Unlike `calls_to`, this knows the time before the owner of the service has agreed.
+        """
+        by_key = await self._records.instance_rates(service)
+        keys = call_keys(self._machine.state, service) if by_key else {}
+        return {place: sum(by_key.get(key, 0.0) for key in own) for place, own in keys.items()}
 
     def calls_to(self, service: str) -> ServiceCalls:
         """Return the calls to a service; none if it is not followed."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from random import Random
 from typing import Final
 
@@ -29,7 +30,7 @@ from raftreg.mesh.chaos.gates import (
     service_of,
 )
 from raftreg.model import Status
-from raftreg.server.chaos.observations import Observations
+from raftreg.server.chaos.observations import Observations, Place
 from raftreg.server.leader_channel import LeaderRequest
 from raftreg.server.machine import RegistryMachine
 
@@ -69,6 +70,8 @@ class Started(msgspec.Struct, frozen=True):
         return self
 
 
+#: Calls a second by instance; see `Observations.rates`.
+Rates = Mapping[Place, float]
 REFUSALS: Final = (InvalidRequest, Forbidden, NotFound, Conflict)
 START: Final = LeaderRequest(b"chaos\n", Start, Started)
 
@@ -91,7 +94,7 @@ class Planner:
         self._clock = clock
         self._rng = rng
 
-    def wanted(self, body: ExperimentStartJson, author: str) -> Experiment:
+    def wanted(self, body: ExperimentStartJson, author: str, rates: Rates) -> Experiment:
         """Return the experiment that a request asks for.
 
         Raises:
@@ -104,7 +107,7 @@ class Planner:
         wanted = Experiment(
             service=service, node="", instance="", fault=fault, for_s=for_s, author=author
         )
-        chosen = self._choose(wanted, body.get("Instance", "")).service
+        chosen = self._choose(wanted, body.get("Instance", ""), rates).service
         wanted = msgspec.structs.replace(wanted, node=chosen.node, instance=chosen.id)
         host, now_ms = self._seen.host(wanted.node), self._seen.now_ms()
         if missing := list(missing_agreements(state, wanted, host, now_ms)):
@@ -114,8 +117,8 @@ class Planner:
             raise Conflict("; ".join(closed))
         return wanted
 
-    def _choose(self, wanted: Experiment, instance: str) -> ServiceEntry:
-        """Return the named instance; without a name, one that the fault may hit.
+    def _choose(self, wanted: Experiment, instance: str, rates: Rates) -> ServiceEntry:
+        """Return the named instance; without a name, a busy one that the fault may hit.
 
         If there is none, return a healthy one on a host that agrees, or else any one.
 
@@ -134,7 +137,7 @@ class Planner:
             agreed = [each for each in healthy if self._seen.host(each.service.node) is not None]
             able = self._seen.places(wanted)
             best = [each for each in agreed if (each.service.node, each.service.id) in able]
-            return self._rng.choice(best or agreed or healthy)
+            return self._rng.choice(_busy(best or agreed or healthy, rates))
         # First NODE/ID: an id may contain a slash, too.
         named = [each for each in entries if instance == _place(each)] or [
             each for each in entries if instance == each.service.id
@@ -147,7 +150,7 @@ class Planner:
             raise InvalidRequest(f'several hosts have an instance "{instance}": write {places}')
         return named[0]
 
-    def plan(self, wanted: Experiment) -> PlanJson:
+    def plan(self, wanted: Experiment, rates: Rates) -> PlanJson:
         """Return what an experiment would do."""
         state, now_s = self._machine.state, self._clock.monotonic()
         calls, goal = self._seen.calls_to(wanted.service), objective(state.config, wanted.service)
@@ -162,9 +165,17 @@ class Planner:
             Value=fault_value(wanted.fault),
             For=f"{wanted.for_s:g}s",
             Callers=callers_per_second(calls.per_second(now_s)),
+            PerSecond=rates.get((wanted.node, wanted.instance)),
             Objective=ObjectiveJson(ErrorShare=goal.error_rate, P99Ms=goal.p99_s * 1000),
             Now=share(calls.last_minute(now_s)),
         )
+
+
+def _busy(entries: list[ServiceEntry], rates: Rates) -> list[ServiceEntry]:
+    """Return the instances with at least half the calls of the busiest one."""
+    each_rate = [rates.get((each.service.node, each.service.id), 0.0) for each in entries]
+    least = max(each_rate) / 2
+    return [each for each, rate in zip(entries, each_rate, strict=True) if rate >= least]
 
 
 def _place(entry: ServiceEntry) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 
 from raftreg_cli.chaos.text import report_lines
 from tests.cli.conftest import Ran
@@ -35,6 +36,23 @@ def test_nothing_starts_without_agreements(raftreg_here: Callable[..., Ran]) -> 
     assert raftreg_here("chaos", "start", "victim", "delay", "soon", "--yes").code == 2
     assert raftreg_here("chaos", "list", "--json").json() == []
     assert raftreg_here("chaos", "report", "7").code == 4
+    assert "there is no experiment yet" in raftreg_here("chaos", "report").err
+
+
+def test_the_refusal_names_the_command_of_the_owner(
+    raftreg_here: Callable[..., Ran], tmp_path: Path
+) -> None:
+    """It keeps the other fields of the service-defaults."""
+    file = tmp_path / "defaults.json"
+    file.write_text('{"Kind": "service-defaults", "Name": "owned", "Protocol": "http"}')
+    assert raftreg_here("config", "write", str(file)).code == 0
+    assert raftreg_here("services", "register", "--name", "owned", "--port", "80").code == 0
+    start = ("chaos", "start", "owned", "maintenance", "--dry-run")
+    assert "raftreg chaos allow owned" in raftreg_here(*start).err
+    for service in ("owned", "without-defaults"):
+        assert raftreg_here("chaos", "allow", service).code == 0
+    assert "the owner" not in raftreg_here(*start).err
+    assert raftreg_here("config", "read", "service-defaults", "owned").json()["Protocol"] == "http"
 
 
 def test_a_report_tells_who_noticed_the_fault() -> None:
@@ -52,8 +70,10 @@ def test_a_report_tells_who_noticed_the_fault() -> None:
         "Before": [point],
         "During": [point],
         "After": [point],
+        "Hit": 230,
         "Callers": {"web": {"Calls": 12_600, "Errors": 12}},
     }
-    first, *_, last = report_lines(found)
-    assert first == "api, delay 300ms at api-2, 1m0s: held"
+    first, *_, time, _, hit, last = report_lines(found)
+    assert (time.split()[1::2], hit) == (["-5", "0", "5"], "The fault hit 230 calls.")
+    assert first == "api, delay 300ms at api-2, 1m0s: passed"
     assert last == "web: 12 of 12,600 calls failed."

@@ -27,6 +27,8 @@ def test_the_text_shows_where_callers_noticed_the_fault():
         "p99      300 ms |............|.#.         |.           |",
         "         200 ms |............|...         |.           |",
         "         100 ms |############|#.#         |#           |",
+        "time             -60 s        0 s          15 s",
+        "one column       5 s          5 s          5 s",
     ]
 
 
@@ -40,5 +42,5 @@ def test_a_value_that_never_changed_has_one_row():
 def test_an_empty_report_has_a_picture_too():
     """An experiment that ended before its first window."""
     empty = {"Before": [], "During": [], "After": []}
-    assert len(list(lines(empty))) == 3
+    assert len(list(lines(empty))) == 5
     assert svg(empty).startswith("<svg")

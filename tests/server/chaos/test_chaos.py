@@ -38,6 +38,7 @@ class Stage:
         self.reports = ReportBuffer("agent", 0.0)
         self.agreed = dict.fromkeys(HOSTS, AGREED)
         self.calls, self.errors = 10, 0
+        self.instances = []
 
     async def set_up(self):
         """Register the instances; the owner and the cluster agree."""
@@ -80,7 +81,9 @@ class Stage:
         for number in range(self.calls):
             failed = number < self.errors
             sums.add(Outcome(failure=Failure.RESET) if failed else Outcome(status=200), 0)
-        self.reports.add([(Key("web", "api", "", CodeClass.SUCCESSFUL), sums)], (), ())
+        self.reports.add(
+            [(Key("web", "api", "", CodeClass.SUCCESSFUL), sums)], (), (), self.instances
+        )
         data = self.reports.report(self.server.clock.monotonic(), ()).encode()
         await self.server.json("PUT", "/v1/internal/mesh/report", data=data)
 

@@ -100,6 +100,11 @@ class Server:
         del kind
         self.start = start
 
+    async def instance_rates(self, service):
+        """No caller reports its instances."""
+        del service
+        return {}
+
     def on_traffic(self, listener):
         """See `CallRecords`."""
 

@@ -134,6 +134,9 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
         began_ms: Wall time when the fault began, for display; 0: not yet.
         before, during, after: What all callers saw.
         callers: What each caller saw during the fault.
+        hit: Calls that a sidecar has delayed or let fail; for other faults, calls that have failed
+            at the instance. None: not known.
+        calls_before: Calls to the instance in the minute before the fault; None: not known.
     """
 
     service: str
@@ -149,6 +152,8 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omi
     during: tuple[Point, ...] = ()
     after: tuple[Point, ...] = ()
     callers: Mapping[str, CallerPoint] = {}
+    hit: int | None = None
+    calls_before: int | None = None
 
     @property
     def is_open(self) -> bool:
