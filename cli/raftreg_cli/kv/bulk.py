@@ -1,4 +1,4 @@
-"""`raftreg kv export` and `import`, in the format of Consul's commands."""
+"""Export and import of keys, in the format of Consul's commands."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import msgspec
 from raftreg.client.api import RegistryClient
 from raftreg.client.cluster import kv_op
 from raftreg.client.records import kv_entry
+from raftreg.decoding import file_text
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, KVEntry
 from raftreg_cli.batches import batches
@@ -82,13 +83,15 @@ def read_entries(source: str, prefix: str) -> list[Entry]:
     """Read an export file, or the output of `etcdctl get -w json`.
 
     Args:
-        source: Path of the file, or "-" for stdin.
+        source: Path of the file, also after "@" as Consul has it; "-" for stdin.
         prefix: Prefix to add to every key.
 
     Raises:
         InvalidRequest: The file is malformed; the text says where.
         TooLarge: The file, or one of its values, is over a limit.
     """
+    if source.startswith("@") and not Path(source).exists():
+        source = source[1:]
     data = _read(source)
     if data.lstrip().startswith(b"{"):
         found = etcd.from_output(data, source, prefix)
@@ -96,7 +99,7 @@ def read_entries(source: str, prefix: str) -> list[Entry]:
         return list(found.entries)
     try:
         entries = msgspec.json.decode(data, type=list[Entry])
-    except (msgspec.DecodeError, UnicodeDecodeError) as problem:
+    except msgspec.DecodeError as problem:
         raise InvalidRequest(f"{source} is not an export of keys: {problem}") from None
     for entry in entries:
         if len(entry.value) > KV_VALUE_BYTES_MAX:
@@ -109,7 +112,7 @@ def read_entries(source: str, prefix: str) -> list[Entry]:
 
 
 def _read(source: str) -> bytes:
-    """Read a file or stdin, up to the size limit."""
+    """Read a text file or stdin, up to the size limit; return it in UTF-8."""
     try:
         with click.open_file(source, "rb") as file:
             data: bytes = file.read(FILE_BYTES_MAX + 1)
@@ -117,7 +120,10 @@ def _read(source: str) -> bytes:
         raise click.FileError(source, problem.strerror) from None
     if len(data) > FILE_BYTES_MAX:
         raise TooLarge(f"{source} is larger than {FILE_BYTES_MAX} bytes: import it in parts")
-    return data
+    try:
+        return file_text(data).encode()
+    except ValueError as problem:
+        raise InvalidRequest(f"{source} is not an export of keys: {problem}") from None
 
 
 async def import_entries(

@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
+import os
+import shlex
+import stat
 import sys
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
 
 import click
+from click.core import ParameterSource
 
-from raftreg.client.api import RegistryClient
-from raftreg.client.options import Read
+from raftreg.client.options import DEFAULT_READ, Read
 from raftreg.client.records import duration_text
-from raftreg.client.tls import TlsOptions
-from raftreg.errors import Conflict, NotFound, TooLarge
+from raftreg.errors import Conflict, NotFound, RaftregError, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.durations import Duration
-from raftreg_cli.kv import bulk as kv_bulk
-from raftreg_cli.kv import etcd_import
-from raftreg_cli.kv.etcd import Etcd
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import (
     Output,
@@ -27,7 +26,6 @@ from raftreg_cli.output import (
     confirm,
     counted,
     printable,
-    progress,
     yes_option,
 )
 
@@ -48,7 +46,13 @@ ttl_option = click.option(
 )
 
 
-@click.group(cls=LazyGroup)
+@click.group(
+    cls=LazyGroup,
+    found_at={
+        "export": "raftreg_cli.kv.bulk_commands:export",
+        "import": "raftreg_cli.kv.bulk_commands:import_",
+    },
+)
 def kv() -> None:
     """Read and write keys."""
 
@@ -62,7 +66,9 @@ async def get(call: Call, key: str, detailed: bool, read: Read) -> None:
     """Print the value of KEY, unchanged; exit code 4 when the key does not exist."""
     entry = await call.client.kv.get(key, read=read)
     if entry is None:
-        raise NotFound(f"there is no key {key!r}")
+        folder = await _folder(call, key, read)
+        hint = f", but keys under it: `raftreg kv list {shlex.quote(folder)}`" if folder else ""
+        raise NotFound(f"there is no key {key!r}{hint}")
     if call.output is Output.JSON or detailed:
         call.show(entry_shape(entry), columns(("FIELD", "VALUE"), _fields(entry)))
         return
@@ -80,6 +86,7 @@ async def get(call: Call, key: str, detailed: bool, read: Read) -> None:
 async def put(call: Call, key: str, value: str, flags: int, ttl_s: float | None) -> None:
     """Set KEY to VALUE. @FILE reads the value from a file, - from stdin."""
     data = read_value(value)
+    _warn_of_slips(key)
     await call.client.kv.put(key, data, flags=flags, ttl_s=ttl_s)
     call.show(
         {"key": key, "written": True}, f"Wrote {counted(len(data), 'byte')} to {printable(key)}."
@@ -112,6 +119,7 @@ async def cas(
     Exit code 5 when the index differs; the key is then unchanged.
     """
     data = read_value(value)
+    _warn_of_slips(key)
     if not await call.client.kv.cas(key, data, index, flags=flags, ttl_s=ttl_s):
         raise Conflict(f"{key!r} is not at index {index} any more; nothing was changed")
     call.show(
@@ -144,6 +152,9 @@ async def delete(call: Call, key: str, recurse: bool, cas: int | None, yes: bool
     text = f"Deleted {printable(key)}." if existed else f"There was no key {printable(key)!r}."
     if recurse:
         text = f"Deleted all keys under {printable(key)!r}."
+    elif not existed and (folder := await _folder(call, key, DEFAULT_READ)):
+        command = f"raftreg kv delete --recurse {shlex.quote(printable(folder))}"
+        text += f" To delete the keys under it: `{command}`"
     call.show({"key": key, "deleted": existed, "recurse": recurse}, text)
 
 
@@ -166,7 +177,7 @@ async def list_(call: Call, prefix: str, keys: bool, separator: str, read: Read)
         (entry.key, len(entry.value), entry.modify_index, entry.session or "", _preview(entry))
         for entry in entries
     ]
-    headers = ("KEY", "BYTES", "MODIFIED AT", "SESSION", "VALUE")
+    headers = ("KEY", "BYTES", "INDEX", "SESSION", "VALUE")
     call.show([entry_shape(entry) for entry in entries], columns(headers, rows))
 
 
@@ -189,65 +200,34 @@ async def watch(call: Call, key: str, recurse: bool) -> None:
             call.show_line(data, _watch_text(key, change.index, entries, recurse=recurse))
 
 
-@kv.command("export")
-@click.argument("prefix", default="")
-@click.option(
-    "--file", "target", type=click.Path(path_type=Path), help="File to write instead of stdout."
-)
-@with_client
-async def export(call: Call, prefix: str, target: Path | None) -> None:
-    """Write all entries under PREFIX as JSON, in the format of `consul kv export`.
-
-    Keys may change during the export. For a backup use `raftreg snapshot save`.
-    """
-    count = await kv_bulk.export(call.client, prefix, target)
-    if target:
-        call.show({"exported": count, "file": str(target)}, f"Exported {count} keys to {target}.")
+async def _folder(call: Call, key: str, read: Read) -> str:
+    """Return a key with a slash at its end if the caller may list keys under it; or else ""."""
+    folder = f"{key.removesuffix('/')}/"
+    with suppress(RaftregError):
+        if await call.client.kv.keys(folder, separator="/", read=read):
+            return folder
+    return ""
 
 
-@kv.command("import")
-@click.argument("source", default="-")
-@click.option("--prefix", default="", help="Prefix to add to every key.")
-@click.option("--etcd", metavar="URL", help="Import from etcd; several URLs with commas.")
-@click.option("--etcd-prefix", default="", help="Only etcd's keys with this prefix.")
-@click.option("--etcd-ca-file", default="", metavar="FILE", help="CA of etcd's members.")
-@click.option("--etcd-cert", default="", metavar="FILE", help="Client certificate for etcd.")
-@click.option("--etcd-key", default="", metavar="FILE", help="Private key of that certificate.")
-@click.option("--follow", is_flag=True, help="With --etcd: go on with later changes.")
-@with_client
-async def import_(
-    call: Call,
-    /,
-    source: str,
-    prefix: str,
-    etcd: str | None,
-    etcd_prefix: str,
-    follow: bool,
-    **files: str,
-) -> None:
-    """Write all entries of SOURCE, a file made by `kv export` (default: stdin).
-
-    Existing keys are overwritten. Entries are written in groups; a group that is
-    refused changes nothing. SOURCE may also be the output of `etcdctl get --prefix KEY -w json`.
-    A slash in front of etcd's keys is removed. Keys with a lease are not imported.
-    """
-    if etcd is not None:
-        tls = TlsOptions(
-            enabled=False,
-            ca_file=files["etcd_ca_file"],
-            client_cert=files["etcd_cert"],
-            client_key=files["etcd_key"],
+def _warn_of_slips(key: str) -> None:
+    """Warn of a write that is valid, but probably not meant."""
+    if key.startswith("/"):
+        fact = f"the slash is part of the key: {key!r} is not {key.lstrip('/')!r}"
+        click.echo(f"Warning: {fact}. Keys usually begin without one.", err=True)
+    source = click.get_current_context().get_parameter_source("value")
+    if source is ParameterSource.DEFAULT and _stdin_is_redirected():
+        click.echo(
+            "Warning: the value is empty. To read it from stdin, write - as VALUE.", err=True
         )
-        async with RegistryClient(etcd.split(","), token="", tls=tls) as members:
-            copier = etcd_import.Copier(Etcd(members, etcd_prefix), call.client, prefix)
-            await etcd_import.run(call, copier, follow=follow)
-        return
-    if follow:
-        raise click.UsageError("--follow needs --etcd")
-    entries = kv_bulk.read_entries(source, prefix)
-    with progress("importing keys", len(entries)) as advance:
-        await kv_bulk.import_entries(call.client, entries, advance)
-    call.show({"imported": len(entries)}, f"Imported {len(entries)} keys.")
+
+
+def _stdin_is_redirected() -> bool:
+    """Return whether stdin is a pipe or a file. It is not read: it may be that of a shell loop."""
+    try:
+        mode = os.fstat(sys.stdin.fileno()).st_mode
+    except OSError:
+        return False
+    return stat.S_ISFIFO(mode) or stat.S_ISREG(mode)
 
 
 def entry_shape(entry: KVEntry) -> dict[str, Any]:

@@ -135,3 +135,13 @@ async def test_an_export_omits_only_deleted_keys(
     file = tmp_path / "out.json"
     assert await kv_bulk.export(client, "", file) == 2
     assert [entry["key"] for entry in json.loads(file.read_text())] == ["a", "b"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_is_read_as_windows_saves_it_and_consul_names_it(
+    tmp_path: Path, encoding: str
+) -> None:
+    file = tmp_path / "keys.json"
+    file.write_text('[{"key": "é", "value": "eA=="}]\r\n', encoding=encoding)
+    (entry,) = kv_bulk.read_entries(f"@{file}", "")
+    assert (entry.key, entry.value) == ("é", b"x")
