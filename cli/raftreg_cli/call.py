@@ -19,6 +19,7 @@ import click
 import msgspec
 from click.core import ParameterSource
 
+from raftreg.client.addresses import ADDRESS_VARIABLES
 from raftreg.client.api import RegistryClient
 from raftreg.client.options import Consistency, ParamValue, Read
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
@@ -161,7 +162,7 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
     @click.option(
         "--http-addr",
         "addresses",
-        envvar=["RAFTREG_HTTP_ADDR", "CONSUL_HTTP_ADDR"],
+        envvar=ADDRESS_VARIABLES,
         show_envvar=True,
         default=HTTP_ADDR_DEFAULT,
         show_default=True,
@@ -293,5 +294,5 @@ def _token(token: str | None, file: Path | None) -> str:
     """Return the token; "" without one. A file wins if the command line names it."""
     source = click.get_current_context().get_parameter_source("token_file")
     if file is None or (token and source is not ParameterSource.COMMANDLINE):
-        return token or ""
+        return (token or "").strip()
     return token_in(file)

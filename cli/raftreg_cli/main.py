@@ -24,7 +24,7 @@ from raftreg.errors import (
 )
 from raftreg_cli import imports
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.suggestions import COMMAND_OPTIONS, advice_on
+from raftreg_cli.suggestions import COMMAND_OPTIONS, with_advice
 
 #: Names of commands with "module:attribute".
 COMMANDS = {
@@ -165,8 +165,8 @@ class Commands(LazyGroup):
         try:
             return self._invoke(ctx)
         except click.UsageError as error:
-            if advice := advice_on(error, ctx.meta["raftreg.words"]):
-                raise click.UsageError(error.format_message() + advice, error.ctx) from error
+            if message := with_advice(error, ctx.meta["raftreg.words"]):
+                raise click.UsageError(message, error.ctx) from error
             raise
         except click.FileError as error:
             error.exit_code = _UNUSABLE  # type: ignore[misc]  # click would make it 1
@@ -241,6 +241,11 @@ def _hint(error: RaftregError, *, takes_stale: bool) -> str:
     """Return advice for the command line, which the error's own text can't contain."""
     if error.code in {"tls_failed", "no_server_reached"}:
         return ""  # the text has the remedy. The classes would import the whole client
+    if error.message == "ACL support disabled":
+        return (
+            "Access control is off. `raftreg init` sets up a cluster with it; "
+            "docs/access-control.md turns it on in an existing one."
+        )
     if isinstance(error, NotHttp):
         return (
             "Commands need the HTTP port of an agent or server, 8500 unless configured otherwise."

@@ -5,6 +5,7 @@ Users of `consul`, `etcdctl` and `kubectl` often type the commands of those prog
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from difflib import get_close_matches
 from typing import Final
@@ -91,9 +92,14 @@ _VERBS: Final[Mapping[str, tuple[str, ...]]] = {
 }
 #: Command and unknown option to a sentence for the error.
 _OPTIONS: Final[Mapping[tuple[str, str], str]] = {
-    ("lookup", "--passing"): " `lookup` shows healthy instances alone, unless --all is given.",
-    ("lookup", "--healthy"): " `lookup` shows healthy instances alone, unless --all is given.",
-    ("members", "--wan"): " There is one datacenter.",
+    ("lookup", "--passing"): "`lookup` shows healthy instances alone, unless --all is given.",
+    ("lookup", "--healthy"): "`lookup` shows healthy instances alone, unless --all is given.",
+    ("get", "--keys"): "`raftreg kv list --keys PREFIX` lists the keys under a prefix.",
+    ("get", "--recurse"): "`raftreg kv list PREFIX` shows the entries under a prefix.",
+    ("put", "--acquire"): "`raftreg lock` holds a lock while a program runs.",
+    ("put", "--cas"): "Use `raftreg kv cas KEY INDEX VALUE`.",
+    ("put", "--modify-index"): "Use `raftreg kv cas KEY INDEX VALUE`.",
+    ("members", "--wan"): "There is one datacenter.",
 }
 #: Options that all commands have, but `raftreg` itself has not.
 COMMAND_OPTIONS: Final = frozenset(
@@ -125,27 +131,8 @@ def command_for(group: Sequence[str], typed: Sequence[str], known: Collection[st
     return " ".join([*group, close]) if close else ""
 
 
-def option_for(unknown: str, words: Sequence[str], known: Collection[str]) -> str:
-    """Suggest an option that was written with one dash, as `-http-addr` is for Consul.
-
-    Args:
-        unknown: The option that click reported: one letter of the word.
-        words: The whole command line.
-        known: The options of the command.
-
-    Returns:
-        The option to write; "" when no word of the command line matches one.
-    """
-    letter = unknown.lstrip("-")
-    for word in words:
-        name = f"-{word.partition('=')[0]}"
-        if len(name) > 3 and word[0] == "-" != word[1] and letter in name and name in known:
-            return name
-    return ""
-
-
-def advice_on(error: click.UsageError, words: Sequence[str]) -> str:
-    """Return a sentence to append to click's error message; "" when there is no advice.
+def with_advice(error: click.UsageError, words: Sequence[str]) -> str:
+    """Return click's error message with advice; "" when there is nothing to add.
 
     Args:
         error: The error.
@@ -154,31 +141,46 @@ def advice_on(error: click.UsageError, words: Sequence[str]) -> str:
     if error.ctx is None:
         return ""
     if isinstance(error, click.NoSuchOption):
-        return _on_option(error.option_name, error.ctx.command, words)
+        return _on_option(error, error.ctx.command, words)
+    advice = ""
     if isinstance(error, click.BadParameter) and error.param is not None:
-        return _on_value(error.param, words)
-    if error.message.startswith("Got unexpected extra argument"):
-        return _on_surplus(error.message.partition("(")[2].rstrip(")"), error.ctx)
-    return ""
+        advice = _on_value(error.param, words)
+    elif error.message.startswith("Got unexpected extra argument"):
+        advice = _on_surplus(error.message.partition("(")[2].rstrip(")"), error.ctx)
+    return advice and error.format_message() + advice
 
 
-def _on_option(unknown: str, command: click.Command, words: Sequence[str]) -> str:
-    """Return advice on an unknown option; "" without advice."""
+def _with_one_dash(words: Sequence[str]) -> list[str]:
+    """Return the long options that have one dash, as `-http-addr` has for Consul."""
+    names = (word.partition("=")[0] for word in words)
+    return [name for name in names if re.fullmatch(r"-[a-z][a-z-]+", name)]
+
+
+def _on_option(error: click.NoSuchOption, command: click.Command, words: Sequence[str]) -> str:
+    """Return the message about an unknown option. click names one letter of `-recurse`."""
     own = words[: words.index("--")] if "--" in words else words
     known = {name for param in command.params for name in param.opts}
-    if meant := option_for(unknown, own, known):
-        return f" Write {meant}, with two dashes."
+    unknown, message = error.option_name, error.format_message()
+    suspects = _with_one_dash(own) if len(unknown) == 2 else []
+    if typed := next((word for word in suspects if unknown[1] in word), ""):
+        unknown, message = f"-{typed}", f"No such option {typed!r}."
+    if unknown in known:
+        return f"{message} Write {unknown}, with two dashes."
     if unknown[1:].isdecimal():
-        return " Put `--` before a value that begins with a dash."
+        return f"{message} Put `--` before a value that begins with a dash."
     if _runs_a_program(command) and own == words:
-        return " Put `--` before the program: its options are its own then."
-    return _OPTIONS.get((command.name or "", unknown), "")
+        return f"{message} Put `--` before the program: its options are its own then."
+    if advice := _OPTIONS.get((command.name or "", unknown)):
+        return f"No such option {typed or unknown!r}. {advice}"
+    close = get_close_matches(unknown, known, n=1) if typed else ()
+    return f"{message} Did you mean {close[0]}?" if close else message
 
 
 def _on_value(param: click.Parameter, words: Sequence[str]) -> str:
     """Return advice on an invalid value; "" without advice."""
-    if meant := option_for("", words, param.opts):
-        return f" Write {meant}, with two dashes."  # `-output=json` is read as `-o utput=json`
+    for word in _with_one_dash(words):
+        if f"-{word}" in param.opts:  # `-output=json` is read as `-o utput=json`
+            return f" Write -{word}, with two dashes."
     if param.name == "file" and "--port" in words:
         return ". To register by options, write --name NAME"
     return ""
@@ -188,6 +190,8 @@ def _on_surplus(words: str, ctx: click.Context) -> str:
     """Return advice on words that the command does not expect; "" without advice."""
     if words in _LISTING:
         return f". `{ctx.command_path}` lists by itself."
+    if ctx.command.name == "template":
+        return ". Write --template IN:OUT."
     takes_value = any(param.name == "value" for param in ctx.command.params)
     return ". Put quotes around a value with spaces." if takes_value else ""
 
