@@ -115,6 +115,7 @@ class HealthAPI:
         *,
         passing: bool = False,
         tags: Sequence[str] = (),
+        filter_: str = "",
         read: Read = DEFAULT_READ,
     ) -> list[HealthEntry]:
         """Return the instances of a service.
@@ -123,12 +124,13 @@ class HealthAPI:
             name: Name of the service.
             passing: Only instances whose checks all pass.
             tags: Only instances with all these tags.
+            filter_: Only instances for which this filter expression is true.
             read: Options of the read.
         """
         response = await self._client.request(
             "GET",
             f"/v1/health/service/{segment(name)}",
-            params=read.params(passing=flag(passing), tag=tuple(tags)),
+            params=read.params(passing=flag(passing), tag=tuple(tags), filter=filter_ or None),
         )
         return records.health_entries(response)
 

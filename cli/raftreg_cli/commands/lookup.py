@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from difflib import get_close_matches
-from typing import Final
+from typing import Any, Final
 
 import click
+import msgspec
 
 from raftreg.client.options import Read
 from raftreg.client.records import HealthEntry
@@ -13,55 +14,118 @@ from raftreg.config import join_host_port
 from raftreg.errors import NotFound
 from raftreg.model import Status
 from raftreg_cli.call import Call, reads, with_client
-from raftreg_cli.output import columns, counted
+from raftreg_cli.output import Columns, columns, counted, printable
 
 _OUTPUT_CHARS_MAX: Final = 100
+
+
+class _Wanted(msgspec.Struct, frozen=True):
+    """Conditions on the instances of a service; `meta` has pairs of key and value."""
+
+    service: str
+    tags: tuple[str, ...]
+    meta: tuple[tuple[str, str], ...]
+    filter_: str
+    read: Read
+
+    async def find(self, call: Call, *, passing: bool) -> list[HealthEntry]:
+        """Return the instances that meet all conditions."""
+        found = await call.client.health.service(
+            self.service, tags=self.tags, filter_=self.filter_, passing=passing, read=self.read
+        )
+        return [entry for entry in found if set(self.meta) <= entry.service.meta.items()]
+
+    def __str__(self) -> str:
+        tags = f"{'the tags' if len(self.tags) > 1 else 'tag'} {', '.join(self.tags)}"
+        parts = [
+            *([tags] if self.tags else []),
+            *(f"{key}={value}" for key, value in self.meta),
+            *([self.filter_] if self.filter_ else []),
+        ]
+        return " and ".join(parts)
+
+
+def _pairs(
+    ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]
+) -> tuple[tuple[str, str], ...]:
+    """Split each KEY=VALUE."""
+    pairs = [text.partition("=") for text in texts]
+    if not all(key and sign for key, sign, _ in pairs):
+        raise click.BadParameter("write KEY=VALUE, as in version=v2", ctx, param)
+    return tuple((key, value) for key, _, value in pairs)
 
 
 @click.command()
 @click.argument("service")
 @click.option("--tag", "tags", multiple=True, help="Only instances with this tag. Repeatable.")
+@click.option(
+    "--meta",
+    multiple=True,
+    metavar="KEY=VALUE",
+    callback=_pairs,
+    help="Only instances with this metadata. Repeatable.",
+)
+@click.option(
+    "--filter",
+    "filter_",
+    default="",
+    metavar="EXPRESSION",
+    help="Only instances for which it is true, as in 'Node.Meta.zone == \"a\"'.",
+)
 @click.option("--all", "everything", is_flag=True, help="Include unhealthy instances.")
 @click.option("--one", is_flag=True, help="Print one instance, chosen at random.")
+@click.option("--plain", is_flag=True, help="Print only HOST:PORT, one per line, for scripts.")
 @reads
 @with_client
-async def lookup(
-    call: Call, service: str, tags: tuple[str, ...], everything: bool, one: bool, read: Read
-) -> None:
+async def lookup(call: Call, /, everything: bool, one: bool, plain: bool, **wishes: Any) -> None:
     """Print address and port of the healthy instances of SERVICE.
 
-    Exit code 4 when there is none.
+    Exit code 4 when there is none. In a script: curl http://$(raftreg lookup web --one --plain)/
     """
-    found = await call.client.health.service(service, tags=tags, passing=not everything, read=read)
+    wanted = _Wanted(**wishes)
+    found = await wanted.find(call, passing=not everything)
     if not found:
-        raise NotFound(await _reason(call, service, tags, read))
+        raise NotFound(await _reason(call, wanted))
     if one:
         found = [call.client.rng.choice(found)]
-    headers = ("ADDRESS", "NODE", "INSTANCE", "STATUS", "TAGS")
+    lines = "\n".join(printable(_target(entry)) for entry in found)
+    call.show([_shape(entry) for entry in found], lines if plain else _table(found))
+
+
+def _table(found: list[HealthEntry]) -> Columns:
+    """Return the table of instances; it has a last column VERSION if any instance has one."""
+    headers = ("ADDRESS", "NODE", "INSTANCE", "STATUS", "TAGS", "VERSION")
     rows = [
-        (_target(e), e.node.name, e.service.id, e.status.value, ",".join(e.service.tags))
-        for e in found
+        (
+            _target(entry),
+            entry.node.name,
+            entry.service.id,
+            entry.status.value,
+            ",".join(entry.service.tags),
+            entry.service.meta.get("version", ""),
+        )
+        for entry in found
     ]
-    call.show([_shape(entry) for entry in found], columns(headers, rows))
+    count = len(headers) if any(row[-1] for row in rows) else len(headers) - 1
+    return columns(headers[:count], [row[:count] for row in rows])
 
 
-async def _reason(call: Call, service: str, tags: tuple[str, ...], read: Read) -> str:
-    """Explain an empty result: unknown service, no instance with the tags, or none healthy."""
-    known = await call.client.health.service(service, read=read)
+async def _reason(call: Call, wanted: _Wanted) -> str:
+    """Explain an empty result: unknown service, no instance as wanted, or none healthy."""
+    service = wanted.service
+    known = await call.client.health.service(service, read=wanted.read)
     if not known:
-        names = await call.client.catalog.services(read=read)
+        names = await call.client.catalog.services(read=wanted.read)
         label = service.partition(".service")[0]  # of a DNS name
         close = [label] if label in names else get_close_matches(service, names, n=1)
         meant = f"; did you mean {close[0]!r}?" if close else ""
         return f"no service {service!r} is registered{meant}"
-    tagged = [entry for entry in known if set(tags) <= set(entry.service.tags)]
-    count = counted(len(known), "instance")
-    if not tagged:
-        return f"{service!r} has {count}, none with {'the tags ' if len(tags) > 1 else 'tag '}" + (
-            ", ".join(tags)
-        )
+    matching = await wanted.find(call, passing=False) if str(wanted) else known
+    if not matching:
+        return f"{service!r} has {counted(len(known), 'instance')}, none with {wanted}"
+    count = counted(len(matching), "instance") + (f" with {wanted}" if str(wanted) else "")
     failing = next(
-        (check for check in tagged[0].checks if check.status is not Status.PASSING), None
+        (check for check in matching[0].checks if check.status is not Status.PASSING), None
     )
     output = " ".join(failing.output.split())[:_OUTPUT_CHARS_MAX] if failing else ""
     return (
