@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import click
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -58,3 +59,10 @@ def test_json_of_bytes_is_base64(capsys: pytest.CaptureFixture[str]) -> None:
     """Values of any bytes can be shown."""
     show(Output.JSON, {"value": b"\xff\x00"}, "")
     assert capsys.readouterr().out == '{\n  "value": "/wA="\n}\n'
+
+
+def test_styles_do_not_move_the_columns() -> None:
+    table = columns(("STATUS", "NODE"), [("critical", "a"), ("x", "passing")])
+    styled = list(plain_lines(table, styled=True))
+    assert [click.unstyle(line) for line in styled] == list(plain_lines(table))
+    assert styled[1].startswith(click.style("critical", fg="red", bold=True))
