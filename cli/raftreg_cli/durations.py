@@ -103,3 +103,8 @@ def _number(text: str) -> float | None:
 
 #: For new options, which require a unit.
 DURATION: Final = Duration()
+
+
+def age_text(age_s: float) -> str:
+    """Return an age, such as "5s old"; "of unknown age" if it is infinite."""
+    return "of unknown age" if math.isinf(age_s) else f"{duration_text(age_s)} old"

@@ -1,4 +1,4 @@
-"""Explanations for results that access control may have hidden."""
+"""Explanations for results that are old, or that access control may have hidden."""
 
 from __future__ import annotations
 
@@ -10,16 +10,19 @@ import click
 
 from raftreg.client.api import RegistryClient
 from raftreg.errors import NotFound, RaftregError
+from raftreg_cli.durations import age_text
 
 #: Key in the context of a command that has printed an empty table.
 EMPTY: Final = "raftreg.empty"
+#: Age from which data no longer count as current.
+OLD_S: Final = 5.0
 
 
 @asynccontextmanager
 async def explained(
     client: RegistryClient, meta: dict[str, Any], *, has_token: bool
 ) -> AsyncIterator[None]:
-    """Add an explanation if the command in this block may not have seen everything.
+    """Add an explanation if the command in this block may have seen old or partial data.
 
     Args:
         client: The client of the command.
@@ -37,6 +40,10 @@ async def explained(
         if not has_token and await _checks_tokens(client):
             raise NotFound(f"{error.message} (or reading it needs a token)") from error
         raise
+    finally:
+        if client.age_s > OLD_S and meta.get("raftreg.takes_stale"):
+            fault = f"this answer is {age_text(client.age_s)}: there is no contact with a leader"
+            click.echo(f"Warning: {fault}. `raftreg status` tells more.", err=True)
     if client.was_filtered:
         click.echo("Some results are left out: the token may not read them.", err=True)
     elif EMPTY in meta and not has_token and await _checks_tokens(client):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import math
 import os
 import socket
 import string
@@ -58,6 +59,7 @@ TOKEN_HEADER = "X-Consul-Token"
 SAFE_METHODS = frozenset({"GET", "HEAD"})
 #: Seconds after which a connection without a request is closed.
 IDLE_S = 15.0
+_NO_CONTACT_MS = 2**31 - 1
 
 Body = bytes | AsyncIterable[bytes] | None
 
@@ -83,6 +85,16 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
         text = self.headers.get(INDEX_HEADER, "0")
         # isdecimal() alone would let other scripts' digits and endless numbers through.
         return int(text) if text.isascii() and text.isdecimal() and len(text) <= 20 else 0
+
+    @property
+    def age_s(self) -> float:
+        """Age of stale data, by `X-Consul-LastContact`; 0 if they are current.
+
+        It is infinite if the server has heard from no leader since its start.
+        """
+        text = self.headers.get("X-Consul-LastContact", "")
+        age_ms = int(text[:20]) if text.isdecimal() else 0
+        return math.inf if age_ms >= _NO_CONTACT_MS else age_ms / 1000
 
     def json(self, type_: Any = Any) -> Any:
         """Decode the body as JSON of a type.

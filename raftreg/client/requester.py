@@ -208,6 +208,7 @@ class Requester:
 
     Attributes:
         was_filtered: True once a response has lacked rows that the token may not read.
+        age_s: Greatest `Response.age_s` so far.
     """
 
     def __init__(
@@ -231,6 +232,7 @@ class Requester:
         self._pool = pool
         self._headers = headers
         self.was_filtered = False
+        self.age_s = 0.0
         self._ids = RequestIds(new_id(rng))
 
     async def close(self) -> None:
@@ -349,6 +351,7 @@ class Requester:
             sent = self._transport.send(server, request)
             response = await _within(attempts.attempt_s if limited else None, server, sent)
             self.was_filtered |= FILTERED_HEADER in response.headers
+            self.age_s = max(self.age_s, response.age_s)
             if response.status not in _SUCCESS:
                 error = classify(response.status, response.body, response.headers)
                 if response.status not in accept or (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from email.utils import parsedate_to_datetime
+from datetime import UTC, datetime
 from typing import Any, Final
 
 import click
@@ -30,6 +30,7 @@ _MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance")
 #: Time limit for one part of the output, so that the others are still shown.
 _PART_S_MAX: Final = 3.0
 _WORST_FIRST: Final = {"critical": 0, "warning": 1}
+_MONTHS: Final = "JanFebMarAprMayJunJulAugSepOctNovDec"
 
 
 @click.command()
@@ -127,7 +128,7 @@ async def _observe_all(
         services=len(_json(names, {})),
         checks=_failing(rows),
         maintenance=tuple(_subject(row) for row in rows if row["CheckID"].startswith(_MAINTENANCE)),
-        age_s=0.0 if nodes is None else int(nodes.headers.get("X-Consul-LastContact", 0)) / 1000,
+        age_s=0.0 if nodes is None else nodes.age_s,
         disk_free=_disk_free(host),
         clock_ahead_s=ahead_s,
         clock_of=clock_of,
@@ -247,6 +248,7 @@ def _failing(rows: list[dict[str, Any]]) -> tuple[FailingCheck, ...]:
             status=row["Status"],
             host=row["Node"],
             instance=row["ServiceID"],
+            service=row.get("ServiceName", ""),
             name=row["Name"] or row["CheckID"],
             output=" ".join(row["Output"].split())[:_OUTPUT_CHARS_MAX],
         )
@@ -281,9 +283,18 @@ def _clock(
         return None, ""
     others = {"this host's": here_s}
     with suppress(KeyError, ValueError):
-        others["the servers'"] = parsedate_to_datetime(
-            response.headers["Date"] if response else ""
-        ).timestamp()
+        others["the servers'"] = _time_s(response.headers["Date"] if response else "")
     ahead = {whose: host["CollectionTime"] / 1e9 - time_s for whose, time_s in others.items()}
     whose = max(ahead, key=lambda clock: abs(ahead[clock]))
     return ahead[whose], whose
+
+
+def _time_s(date: str) -> float:
+    """Convert a `Date` header (RFC 9110, section 5.6.7); `email.utils` is slow to import.
+
+    Raises:
+        ValueError: It has another form.
+    """
+    _, day, month, year, time, _ = date.split()
+    text = f"{year}-{_MONTHS.index(month) // 3 + 1:02}-{day}T{time}"
+    return datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp()

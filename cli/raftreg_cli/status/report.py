@@ -11,19 +11,20 @@ from raftreg.config.addresses import is_loopback
 from raftreg.core import levels
 from raftreg.errors import NoLeader
 from raftreg.quota import WARNING_SHARE, StoreUsage
-from raftreg_cli.durations import duration_text
+from raftreg_cli.durations import age_text, duration_text
+from raftreg_cli.hidden_rows import OLD_S
 from raftreg_cli.output import counted
 from raftreg_cli.status.host import NO_LEADER, HostProblem
 
 #: Time without contact after which a server counts as silent; heartbeats come every 0.1 s.
 SILENT_S: Final = 2.0
-#: Age from which the data on hosts and services no longer count as current.
-OLD_S: Final = 5.0
 CLOCK_OFF_S: Final = 5.0
 DISK_FREE_MIN: Final = 0.1
 PROBLEMS_MAX: Final = 15
 #: More silent hosts share one line.
 HOSTS_NAMED_MAX: Final = 5
+#: More failing instances of a service share one line.
+INSTANCES_NAMED_MAX: Final = 2
 EMPTY_SERVER: Final = "was started again without its data, and can't vote."
 EMPTY_SERVER_REMEDY: Final = "Start it on its old data directory."
 RECOVERY_REMEDY: Final = (
@@ -109,13 +110,14 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FailingCheck(msgspec.Struct, frozen=True, kw_only=True):
-    """A check that is not passing; `instance` is "" for a check of the whole host."""
+    """A check that is not passing; `instance` and `service` are "" for a check of a host."""
 
     status: str
     host: str
     instance: str
     name: str
     output: str
+    service: str = ""
 
     def __str__(self) -> str:
         where = f"{self.instance} on {self.host}" if self.instance else f"host {self.host}"
@@ -142,7 +144,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         services: Number of services.
         checks: Checks that are critical or warning, the worst first.
         maintenance: Instances and hosts in maintenance mode.
-        age_s: Age of the data on hosts and services, in seconds; 0: current.
+        age_s: Age of the data on hosts and services, in seconds; see `Response.age_s`.
         disk_free: Free share of the disk of `asked`, 0 to 1; None: unknown.
         clock_ahead_s: Seconds by which the clock of `asked` is ahead of another clock; None:
             unknown.
@@ -214,8 +216,25 @@ def problems(seen: Observation) -> list[str]:
         *_silent_hosts(seen),
         *_host_problems(seen),
         *_address_problems(seen),
-        *(str(check) for check in seen.checks if check.status == "critical"),
+        *_check_lines(seen, "critical"),
     ]
+
+
+def _check_lines(seen: Observation, status: str) -> Iterator[str]:
+    """Yield the checks with a status; one line for a service with many such instances."""
+    by_service: dict[str, list[FailingCheck]] = {}
+    for check in seen.checks:
+        if check.status == status:
+            by_service.setdefault(check.service, []).append(check)
+    for service, checks in by_service.items():
+        count = len({(check.host, check.instance) for check in checks})
+        if service and count > INSTANCES_NAMED_MAX:
+            yield (
+                f"{count} instances of {service} are {status} (`raftreg services show {service}`). "
+                f"For example, {checks[0]}"
+            )
+        else:
+            yield from map(str, checks)
 
 
 def _cluster_problems(seen: Observation) -> Iterator[str]:
@@ -263,7 +282,7 @@ def _without_servers(seen: Observation) -> Iterator[str]:
     elif not seen.reports("no_server", *NO_LEADER):
         yield (
             f"{seen.asked} can't reach a server: changes are refused. The data below is "
-            f"{duration_text(seen.age_s)} old."
+            f"{age_text(seen.age_s)}."
         )
 
 
@@ -289,7 +308,7 @@ def _age_problems(seen: Observation) -> Iterator[str]:
         yield f"{seen.asked} did not list all hosts, services and checks: it may be overloaded."
     if seen.leader is not None and seen.age_s > OLD_S and not seen.reports("view_frozen"):
         yield (
-            f"The data of {seen.asked} are {duration_text(seen.age_s)} old: DNS and stale reads "
+            f"The data of {seen.asked} are {age_text(seen.age_s)}: DNS and stale reads "
             "give old answers. Its log tells why."
         )
 
@@ -414,7 +433,7 @@ def _parts(seen: Observation) -> Iterator[str]:
     else:
         for label, count in (("Hosts", seen.hosts), ("Services", seen.services)):
             yield _line(label, f"unknown; {count} in old data" if count else "unknown")
-    warned = [*warnings(seen), *(str(check) for check in seen.checks if check.status == "warning")]
+    warned = [*warnings(seen), *_check_lines(seen, "warning")]
     for label, texts in (
         ("Backup", _backup(seen)),
         ("Warnings", warned),

@@ -199,3 +199,26 @@ def test_a_refused_copy_of_a_server_does_not_judge_the_cluster() -> None:
     servers = (_server("a", address=""), _server("b", address="", alive=False), _DEAD)
     seen = _with(asked="a", is_server=True, servers=servers, own_problems=(own,))
     assert (problems(seen), exit_code(seen)) == ([own.fact], 6)
+
+
+def test_many_failing_instances_of_a_service_share_a_line() -> None:
+    checks = [
+        FailingCheck(
+            status=status, host="h", instance=f"{name}-{n}", name="c", output="no", service=name
+        )
+        for name, status, count in (
+            ("a", "critical", 10),
+            ("b", "critical", 2),
+            ("c", "warning", 3),
+        )
+        for n in range(count)
+    ]
+    seen = _with(checks=tuple(checks))
+    assert shape(seen)["problems"] == [
+        "10 instances of a are critical (`raftreg services show a`). "
+        "For example, a-0 on h is critical (c): no",
+        "b-0 on h is critical (c): no",
+        "b-1 on h is critical (c): no",
+    ]
+    assert any("3 instances of c are warning" in line for line in lines(seen))
+    assert len(shape(seen)["checks"]) == 15
