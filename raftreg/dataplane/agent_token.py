@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
+from raftreg.client.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from raftreg.config.acl import token_in
 from raftreg.dataplane.log import get_logger
 from raftreg.errors import ConfigurationError
@@ -14,7 +14,6 @@ from raftreg.errors import ConfigurationError
 #: Returns the present token; "" for none.
 TokenSource = Callable[[], str]
 _log = get_logger(__name__)
-_PREFIXES: Final = ("RAFTREG_", "CONSUL_")
 
 
 def token_source(token: str, file: str, env: Mapping[str, str]) -> TokenSource:
@@ -23,15 +22,14 @@ def token_source(token: str, file: str, env: Mapping[str, str]) -> TokenSource:
     Args:
         token: The token; "" if it is not given.
         file: File that holds it; "" if it is not given. It is read for each request.
-        env: Environment with `RAFTREG_HTTP_TOKEN` or `RAFTREG_HTTP_TOKEN_FILE`, or the same names
-            with `CONSUL_`.
+        env: Environment, with the variables that `RegistryClient` reads.
 
     Raises:
         ConfigurationError: The file can't be read.
     """
     if not token and not file:
-        token = next(filter(None, (env.get(f"{each}HTTP_TOKEN") for each in _PREFIXES)), "")
-        file = next(filter(None, (env.get(f"{each}HTTP_TOKEN_FILE") for each in _PREFIXES)), "")
+        token = next(filter(None, map(env.get, TOKEN_VARIABLES)), "")
+        file = next(filter(None, map(env.get, TOKEN_FILE_VARIABLES)), "")
     token = token.strip()  # a file of variables with CRLF leaves a carriage return
     if token or not file:
         return lambda: token

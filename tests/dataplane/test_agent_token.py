@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from raftreg.client.tokens import TOKEN_VARIABLES
 from raftreg.dataplane.agent_token import token_source
 from raftreg.errors import ConfigurationError
 
@@ -43,3 +44,8 @@ def test_the_file_is_read_each_time(tmp_path: Path) -> None:
     assert "second" not in repr(source)
     with pytest.raises(ConfigurationError, match="can't read the token file"):
         token_source("", str(path), {})
+
+
+def test_the_variables_are_those_of_the_client() -> None:
+    for name in TOKEN_VARIABLES:
+        assert token_source("", "", {name: "s3cret"})() == "s3cret", name
