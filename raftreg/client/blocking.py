@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import threading
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import CancelledError, Future
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import Any, TypeVar
 
 from raftreg.client.forks import forks
@@ -128,9 +128,13 @@ class BackgroundLoop:
             while (value := self.run(_next(values))) is not _END:
                 yield value
         finally:
-            close = getattr(values, "aclose", None)
-            if close is not None and self._finalizer.alive:
-                self.run(close())
+            self.discard(values)
+
+    def discard(self, values: AsyncIterator[Any]) -> None:
+        """Close an async iterator soon. Never waits, as garbage collection may call it."""
+        if isinstance(values, AsyncGenerator):
+            with suppress(RuntimeError):  # the closed loop has closed it
+                self.submit(_close_generator(values))
 
     @contextmanager
     def enter(
@@ -181,6 +185,11 @@ class BackgroundLoop:
 
 async def _next(values: AsyncIterator[Any]) -> Any:
     return await anext(values, _END)
+
+
+async def _close_generator(values: AsyncGenerator[Any, None]) -> None:
+    if not getattr(values, "ag_running", False):  # else a cancelled step is ending it
+        await values.aclose()
 
 
 async def in_thread(function: Callable[[], _T]) -> _T:

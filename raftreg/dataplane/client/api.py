@@ -11,6 +11,7 @@ the service's settings in the registry, which the local agent provides. See docs
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
@@ -21,6 +22,7 @@ from typing import Any, Final, Self, TypedDict, Unpack, cast
 from aiohttp import ClientWebSocketResponse
 from yarl import URL
 
+from raftreg.client.addresses import address_list
 from raftreg.clock import Clock, SystemClock
 from raftreg.dataplane.agent_token import token_source
 from raftreg.dataplane.client import context
@@ -41,7 +43,6 @@ from raftreg.dataplane.telemetry.trace_context import parse
 from raftreg.mesh.proxy_config import ProxyConfig
 from raftreg.mesh.upstream import Moment
 
-AGENT_DEFAULT: Final = "127.0.0.1"  #: port 8500, or 8501 for HTTPS
 BODY_BYTES_MAX: Final = 64 * 1024 * 1024
 
 _log = get_logger(__name__)
@@ -69,10 +70,12 @@ class Options(SocketOptions, total=False):
         data: The body: bytes, text, a mapping (sent as a form), a stream, or a function that
             returns a new stream. A body can be retried unless it is a stream.
         json: A value to send as JSON; may be a dataclass or a `msgspec.Struct`.
+        silence_s: Time limit for each wait for data of the response, in each attempt.
     """
 
     data: Body
     json: Any
+    silence_s: float | None
 
 
 class MeshClient:
@@ -80,7 +83,7 @@ class MeshClient:
 
     Args:
         service: Name of this program's service. Intentions and metrics refer to it.
-        agent: Address of the local agent, "host:port"; None: RAFTREG_HTTP_ADDR, or 127.0.0.1:8500.
+        agent: Address of the local agent, "host:port"; None: the first of `RegistryClient`'s.
         token: Token for the agent. None: the one in `token_file`, or else in RAFTREG_HTTP_TOKEN or
             the file that RAFTREG_HTTP_TOKEN_FILE names; the same names with CONSUL_ do, too.
         token_file: File that holds the token. It is read again when it changes.
@@ -127,7 +130,7 @@ class MeshClient:
         self._observer = observer or Observer()
         self._source: AgentSource | FixedSource
         if config is None:
-            address = agent or os.environ.get("RAFTREG_HTTP_ADDR") or AGENT_DEFAULT
+            address = address_list(agent or None)[0]
             source = token_source(token or "", token_file, os.environ)
             self._source = AgentSource(
                 address, source, service, self.engine, self.telemetry, clock, rng
@@ -260,7 +263,7 @@ class MeshClient:
 
     @asynccontextmanager
     async def stream(
-        self, method: str, url: str | URL, **options: Unpack[Options]
+        self, method: str, url: str | URL, *, buffer_bytes: int = 0, **options: Unpack[Options]
     ) -> AsyncIterator[Response]:
         """Call a service, and return the response as soon as its head has arrived.
 
@@ -273,13 +276,15 @@ class MeshClient:
         Args:
             method: HTTP method.
             url: See `request`.
+            buffer_bytes: A body that announces at most this length is read at once, as by
+                `request`, so a failure in it is retried.
             options: See `Options`.
 
         Raises:
             RaftregError: See `request`.
         """
         with await self._begin(method, url, options) as call:
-            call.request.read_body = False
+            call.request.read_body, call.request.buffer_bytes = False, buffer_bytes
             yield await call.response()
 
     @asynccontextmanager
@@ -363,6 +368,7 @@ class MeshClient:
             call = call_of(method, url, headers, self.service)
             request = kind(self.engine.outbound, upstream, call, url, upload, self._pools)
         request.body_bytes_max = self.body_bytes_max
+        request.silence_s = options.get("silence_s") or math.inf
         return ClientCall(request, deadline_s, self._clock.monotonic, report)
 
     def _deadline_s(self, timeout_s: float | None) -> float:

@@ -32,7 +32,7 @@ from raftreg.mesh.steps import Send
 from raftreg.mesh.types import Call, Failure, Outcome
 
 #: DNS domains of the registry, which are allowed after a service name.
-_DOMAINS: Final = (".service.consul", ".connect.consul", ".virtual.consul")
+DOMAINS: Final = (".service.consul", ".connect.consul", ".virtual.consul")
 _FORMS: Final = "http://SERVICE/…, http://SUBSET.SERVICE/… or http://SERVICE.service.consul/…"
 #: Two time limits that differ by less are treated as one, which saves a timer.
 _SAME_S: Final = 0.001
@@ -54,7 +54,7 @@ def upstream_of(url: URL) -> str:
 def _upstream(scheme: str, host: str, port: int | None) -> str:
     """See `upstream_of`. The result is cached, as programs call few different services."""
     name = host.removesuffix(".")
-    for domain in _DOMAINS:
+    for domain in DOMAINS:
         name = name.removesuffix(domain)
     parts = name.split(".")
     if len(parts) > 2 or "" in parts or ":" in name or name == "localhost":
@@ -106,6 +106,8 @@ class Request:
     Attributes:
         read_body: Read the whole response body as a part of the attempt, so that a failure in it
             can be retried. False for streamed responses.
+        buffer_bytes: A streamed body that announces at most this length is read as a whole, too.
+        silence_s: The caller's limit on each wait for data of the response.
         body_bytes_max: Limit on the length of a response body that is read as a whole.
         target: Path and query as they are sent.
         machine: State machine of the call; set when the call begins, as is `now_s`.
@@ -138,6 +140,8 @@ class Request:
         self.upload = upload
         self._pools = pools
         self.read_body = True
+        self.buffer_bytes = 0
+        self.silence_s = math.inf
         self.body_bytes_max = 0
         self._pool: TargetPool | None = None
         self.response: aiohttp.ClientResponse | None = None
@@ -165,7 +169,7 @@ class Request:
         try:
             status = await self._send_within_limits(step, began_s)
             duration_s = self.now_s() - began_s
-            if self.read_body and self.response is not None and status < 500:
+            if self.response is not None and status < 500 and self._reads(self.response):
                 self.body = await _read_body(self.response, self.body_bytes_max)
         except TooLarge:
             raise
@@ -177,6 +181,10 @@ class Request:
             raise _unsendable(error) from error
         self.may_have_acted = True
         return Outcome(status=status, duration_s=duration_s)
+
+    def _reads(self, response: aiohttp.ClientResponse) -> bool:
+        """Tell whether the body of a response is read as a part of the attempt."""
+        return self.read_body or 0 < (response.content_length or 0) <= self.buffer_bytes
 
     def drop_response(self) -> None:
         """Discard the last response; close its connection unless the body was read."""
@@ -227,7 +235,7 @@ class Request:
             step: Decision of the mesh.
             left_s: Remaining time of the call in seconds.
         """
-        idle_s = self.machine.timeouts.idle_s
+        idle_s = min(self.machine.timeouts.idle_s or math.inf, self.silence_s)
         self.response = response = await pool.session.request(
             self.call.method,
             self.url_for(step),

@@ -81,6 +81,11 @@ class Response:
         """True for a status below 400."""
         return self.status < 400
 
+    @property
+    def body(self) -> bytes | None:
+        """The whole body; None until it has been read."""
+        return self._body
+
     def raise_for_status(self) -> None:
         """Raise an error for a status of 400 or above.
 
@@ -129,13 +134,7 @@ class Response:
 
     async def text(self) -> str:
         """Return the body as text, decoded by its charset; UTF-8 if that is missing or unknown."""
-        message = Message()
-        message["content-type"] = self.headers.get("content-type", "")
-        body = await self.read()
-        try:
-            return body.decode(message.get_content_charset("utf-8"), "replace")
-        except LookupError:  # no such charset
-            return body.decode("utf-8", "replace")
+        return text_of(await self.read(), self.headers)
 
     @overload
     async def json(self) -> Any: ...
@@ -150,8 +149,22 @@ class Response:
         Raises:
             BadAnswer: The body is not JSON, or has another type.
         """
-        body = await self.read()
-        try:
-            return msgspec.json.decode(body, type=type_)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise BadAnswer(f"{self.url}: unexpected response body: {error}") from error
+        return json_of(await self.read(), type_, self.url)
+
+
+def text_of(body: bytes, headers: CIMultiDictProxy[str]) -> str:
+    """Implement `Response.text`."""
+    message = Message()
+    message["content-type"] = headers.get("content-type", "")
+    try:
+        return body.decode(message.get_content_charset("utf-8"), "replace")
+    except LookupError:  # no such charset
+        return body.decode("utf-8", "replace")
+
+
+def json_of(body: bytes, type_: Any, url: URL | None) -> Any:
+    """Implement `Response.json`."""
+    try:
+        return msgspec.json.decode(body, type=type_)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise BadAnswer(f"{url}: unexpected response body: {error}") from error

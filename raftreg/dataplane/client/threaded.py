@@ -1,0 +1,71 @@
+"""`MeshClient` in a background thread, for blocking programs and for other event loops."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextvars import Context
+from functools import partial
+from typing import Any, Final
+
+from raftreg.client.blocking import BackgroundLoop
+from raftreg.client.forks import forks
+from raftreg.dataplane.client.api import MeshClient
+
+_CHUNK_BYTES: Final = 64 * 1024
+
+
+class ThreadedClient:
+    """An event loop with a client, for each process that makes calls.
+
+    Args:
+        make: Creates a client, at the first call of a process.
+
+    Attributes:
+        loop: Runs the calls.
+    """
+
+    def __init__(self, make: Callable[[], MeshClient]) -> None:
+        self._make = make
+        # A forked process keeps its parent's client: it would close the parent's connections.
+        self._clients: dict[int, asyncio.Task[MeshClient]] = {}
+        self.loop = BackgroundLoop(partial(_close, self._clients))
+
+    async def client(self) -> MeshClient:
+        """Return the open client of this process. Must run on `loop`.
+
+        Raises:
+            ConfigurationError: The client can't be created.
+        """
+        opening = self._clients.get(forks())
+        if opening is None:
+            # Its tasks must not keep the variables of the first caller, such as a web request.
+            opening = asyncio.get_running_loop().create_task(
+                self._make().__aenter__(), context=Context()
+            )
+            self._clients[forks()] = opening
+        return await asyncio.shield(opening)
+
+
+async def _close(clients: dict[int, asyncio.Task[MeshClient]]) -> None:
+    opening = clients.get(forks())
+    if opening is not None and not opening.cancelled():
+        await opening.result().__aexit__(None, None, None)
+
+
+def async_body(data: Any) -> Any:
+    """Convert a blocking file or iterable, or a function that makes one, for the async client.
+
+    Other bodies are returned as they are.
+    """
+    if hasattr(data, "read"):
+        return _in_threads(iter(lambda: data.read(_CHUNK_BYTES) or None, None))
+    if isinstance(data, Iterator | list | tuple):
+        return _in_threads(data)
+    return (lambda: async_body(data())) if callable(data) else data
+
+
+async def _in_threads(chunks: Iterable[bytes | str]) -> AsyncIterator[bytes]:
+    remaining = iter(chunks)
+    while (chunk := await asyncio.to_thread(next, remaining, None)) is not None:
+        yield chunk.encode() if isinstance(chunk, str) else chunk

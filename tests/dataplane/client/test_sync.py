@@ -1,0 +1,62 @@
+"""The blocking `MeshClient`."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import io
+import sys
+
+import pytest
+
+from raftreg.dataplane import client
+from raftreg.dataplane.client.sync import MeshClient
+from tests.client.rigs import NOBODY, running, says
+from tests.dataplane.client.rigs import echoes
+
+FORKS = """
+import os, sys
+from raftreg.dataplane.client.sync import MeshClient
+mesh = MeshClient.local({"api": [sys.argv[1]]})
+print(mesh.get("http://api/").json(), flush=True)
+if os.fork():
+    os.wait()
+print(mesh.get("http://api/").json(), flush=True)
+"""
+
+
+def test_it_has_the_calls_and_arguments_of_the_async_client():
+    missing = {name for name in vars(client.MeshClient) if name[0] != "_"} - set(vars(MeshClient))
+    assert missing == {"websocket"}
+    arguments = inspect.signature(client.MeshClient).parameters.keys() - {"clock", "rng"}
+    assert arguments == inspect.signature(MeshClient).parameters.keys()
+
+
+async def test_calls_bodies_and_errors():
+    def calls(address):
+        with MeshClient.local({"api": [address], "gone": [NOBODY]}) as mesh:
+            for data in (b"abc", io.BytesIO(b"abc"), iter([b"a", b"bc"]), lambda: [b"abc"]):
+                assert mesh.put("http://api/", data=data).json()["body"] == "abc"
+            with mesh.deadline(9), mesh.stream("GET", "http://api/") as response:
+                assert b"x-raftreg-deadline" in b"".join(response.chunks())
+            with pytest.raises(client.MeshRefused, match="refused"):
+                mesh.get("http://gone/")
+            assert b'destination="api"' in mesh.metrics()
+            kept = mesh.post("http://api/", json=[1])
+        assert "POST" in kept.text()
+        with pytest.raises(RuntimeError, match="closed"):
+            mesh.get("http://api/")
+
+    async with running(echoes) as server:
+        await asyncio.to_thread(calls, server.address)
+
+
+async def test_a_forked_process_goes_on_and_both_exit_quietly():
+    async with running(says(7)) as server:
+        pipe = asyncio.subprocess.PIPE
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", FORKS, server.address, stdout=pipe, stderr=pipe
+        )
+        out, err = await process.communicate()
+    assert out == b"7\n7\n7\n"
+    assert [line for line in err.splitlines() if b"fork()" not in line] == []
