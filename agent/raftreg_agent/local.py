@@ -20,6 +20,7 @@ import structlog
 from raftreg.background import finish_in_thread, keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import Tunnel
+from raftreg.client.port_check import reports_closed_port
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
 from raftreg.config.processes import ProcessSettings
@@ -578,8 +579,13 @@ class LocalAgent:
     # -- events ------------------------------------------------------------------------------
 
     def _observed(self, check_id: str, result: CheckResult) -> None:
-        if self.state.observe(check_id, result, self._clock.monotonic()):
-            self._edge()
+        if not self.state.observe(check_id, result, self._clock.monotonic()):
+            return
+        service_id = self.state.checks[check_id].definition.service_id
+        if service_id and reports_closed_port(check_id, result.output):
+            log.info("closed_service_deregistered", service=service_id)
+            self.registrations.remove_service(service_id)
+        self._edge()
 
     def _expired(self, check_id: str) -> None:
         check = self.state.checks.get(check_id)

@@ -16,6 +16,8 @@ PROJECT = TABLE["project"]
 PACKAGES = [ROOT / "raftreg", ROOT / "agent" / "raftreg_agent", ROOT / "cli" / "raftreg_cli"]
 HARNESS = ROOT / "jepsen_like"
 OURS = {"raftreg", "raftreg_agent", "raftreg_cli", "jepsen_like"}
+#: Libraries of the user's program. Only the module of raftreg.service for each imports it.
+USERS = {"httpx", "pytest", "requests", "urllib3"}
 
 
 def names(requirements: list[str]) -> set[str]:
@@ -53,7 +55,7 @@ def test_declared_and_imported_distributions_agree() -> None:
     optional = names([one for extra in PROJECT["optional-dependencies"].values() for one in extra])
     used = distributions(PACKAGES, required | optional)
     assert required <= used
-    assert used <= required | optional
+    assert used <= required | optional | USERS
 
 
 def test_the_harness_imports_what_the_checkout_declares() -> None:
@@ -61,3 +63,12 @@ def test_the_harness_imports_what_the_checkout_declares() -> None:
     group = [one for one in TABLE["dependency-groups"]["dev"] if isinstance(one, str)]
     declared = names(PROJECT["dependencies"]) | names(group)
     assert distributions([HARNESS], declared) <= declared
+
+
+def test_the_libraries_of_users_stay_optional() -> None:
+    """Nothing else imports the modules that need them."""
+    for file in (file for package in PACKAGES for file in package.rglob("*.py")):
+        text = file.read_text()
+        if file.parent.name != "service" or file.stem not in USERS:
+            assert not USERS.intersection(imported(text)), file
+            assert not re.search(rf"from raftreg.service.({'|'.join(USERS)}) import", text), file

@@ -20,8 +20,13 @@ PUBLIC_MODULES = (
     "raftreg.client",
     "raftreg.client.sync",
     "raftreg.dataplane.client",
+    "raftreg.dataplane.client.sync",
     "raftreg.dataplane.telemetry.observer",
     "raftreg.errors",
+    "raftreg.service",
+    "raftreg.service.httpx",
+    "raftreg.service.pytest",
+    "raftreg.service.requests",
 )
 
 

@@ -1,0 +1,29 @@
+"""The check that ties a registration to a listening port, instead of a process.
+
+Workers come and go, and none of them knows whether another will follow. So none deregisters: the
+agent does, when the port that accepted connections refuses them. Consul and agents of release 0.2
+see an ordinary TCP check, and deregister the instance after a minute or two.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+_ID_PREFIX: Final = "raftreg-port:"
+
+
+def port_check(service_id: str, address: str) -> dict[str, Any]:
+    """Return the definition of the check; `address` is "host:port"."""
+    return {
+        "CheckID": _ID_PREFIX + service_id,
+        "Name": "Port",
+        "Notes": "The instance is deregistered when its port is closed.",
+        "TCP": address,
+        "Interval": "1s",
+        "DeregisterCriticalServiceAfter": "1m",
+    }
+
+
+def reports_closed_port(check_id: str, output: str) -> bool:
+    """Tell whether the output of a check means that its instance has ended."""
+    return check_id.startswith(_ID_PREFIX) and output.endswith("connection refused")
