@@ -4,21 +4,27 @@ from __future__ import annotations
 
 import msgspec
 import pytest
+from aiohttp import web
 from msgspec.structs import replace
 
 from raftreg.core.catalog import Catalog
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.dataplane.client import MeshClient
+from raftreg.dataplane.telemetry.calls import CallMeter
 from raftreg.mesh.chaos.measure import ServiceCalls
-from raftreg.mesh.events import VersionCalled
+from raftreg.mesh.events import CallEnded, VersionCalled
 from raftreg.mesh.histogram import WireHistogram
 from raftreg.mesh.rollout.legs import Leg
 from raftreg.mesh.stats.call_statistics import CallStatistics
 from raftreg.mesh.stats.own_rows import own_rows
 from raftreg.mesh.stats.report import MeshReport, ReportBuffer, decode_report
 from raftreg.mesh.stats.traffic import Key, Row
-from raftreg.mesh.types import Call, Instance, Outcome
+from raftreg.mesh.types import Call, Instance, Outcome, Reason
 from raftreg.slices import at_once
-from raftreg_cli.mesh.top import table
+from raftreg_cli.mesh.top import NONE_ARRIVED, instance_table, table
+from tests.dataplane.agent_stand import document
+from tests.dataplane.authority_stand import authority_stand
+from tests.dataplane.client.test_agent import Proven, at, proven
 from tests.dataplane.mesh_stand import GET, OK, Stand, config
 from tests.mesh.decide_rig import Rig
 
@@ -73,6 +79,20 @@ def test_blocked_requests_count_once_and_reach_no_instance() -> None:
     assert shown(web, callee("http", 2)) == ((5, 2, 1), 2)
 
 
+async def test_a_mesh_client_knows_them_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def deny(*_: object) -> web.Response:
+        return web.Response(status=403, headers={k.title(): v for k, v in DENIED.items()})
+
+    ended: list[CallEnded] = []
+    monkeypatch.setattr(Proven, "answer", deny)
+    monkeypatch.setattr(CallMeter, "_count_call", lambda _, event: ended.append(event))
+    async with authority_stand() as stand, proven(stand, "api") as api:
+        await stand.give(document("r1", {"api": at(api.address, secure=True)}))
+        async with MeshClient("web", agent=stand.address) as mesh:
+            assert (await mesh.get("http://api/")).status == 403
+    assert [event.reason for event in ended] == [Reason.DENIED]
+
+
 def test_the_called_sidecar_reports_the_connections_that_it_closes() -> None:
     web = caller(*[(0, {})] * 3, call=Call(source="web"))
     assert shown(web, callee("tcp", 3)) == ((3, 3, 0), 0)
@@ -110,6 +130,12 @@ def test_top_has_a_column_only_while_calls_are_denied() -> None:
     statistics.take(replace(report(caller((403, DENIED))), reporter="next"), 2.0)
     found = table(statistics.traffic(2.0))
     assert (found.headers[-1], found.rows[0][-1]) == ("DENIED", "50 %")
+
+
+def test_top_tells_why_no_instance_has_calls() -> None:
+    statistics = CallStatistics(0.0)
+    statistics.take(report(caller((403, DENIED))), 1.0)
+    assert instance_table(statistics.traffic(1.0)).empty == NONE_ARRIVED
 
 
 class ReleasedRow(msgspec.Struct, array_like=True):

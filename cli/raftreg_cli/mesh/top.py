@@ -24,6 +24,7 @@ EMPTY = (
     "No calls in the last 20 seconds. Only calls through a sidecar (`raftreg proxy --service "
     "NAME`) or a MeshClient are counted."
 )
+NONE_ARRIVED = "No call has reached an instance. `raftreg mesh top` shows denied and limited calls."
 NO_LEGS = (
     "No calls to a service in a rollout in the last 20 seconds. `raftreg rollout start` begins a "
     "rollout."
@@ -174,7 +175,8 @@ def instance_table(traffic: TrafficJson) -> Columns:
         )
         for row in traffic.get("Instances", [])
     ]
-    return columns(_INSTANCE_HEADERS, rows, EMPTY)
+    is_blocked = any(edge.get(field) for edge in traffic["Edges"] for field in _BLOCKED)
+    return columns(_INSTANCE_HEADERS, rows, NONE_ARRIVED if is_blocked else EMPTY)
 
 
 def _cells(row: TrafficRowJson) -> tuple[str, ...]:
