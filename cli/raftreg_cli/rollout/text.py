@@ -54,7 +54,8 @@ def status_lines(found: Json) -> list[str]:
     lines, compared = [headline(found)], found["Comparison"]
     if compared is None:
         return lines + remaining_calls(found)
-    lines[0] += f", for {duration(found['StepSeconds'] * 1000)}"
+    if found["State"] != "paused":
+        lines[0] += f", for {duration(found['StepSeconds'] * 1000)}"
     if compared["Waiting"]:
         return [*lines, f"waiting for healthy instances of {printable(found['New'])}"]
     names = ("others", printable(found["New"]))

@@ -135,7 +135,8 @@ def compare(sums: StepSums) -> Verdict:
     needed = max(CALLS_MIN - errors.new, _calls_by_errors(sums), by_latency)
     if needed <= 0:
         return Verdict(result=Result.ALIKE)
-    return replace(found, calls_needed=None if math.isinf(needed) else math.ceil(needed))
+    is_unknown = math.isinf(needed) or found.worse_by
+    return replace(found, calls_needed=None if is_unknown else math.ceil(needed))
 
 
 def _difference(sums: StepSums, measures: dict[str, Measure]) -> Verdict:
