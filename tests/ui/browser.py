@@ -147,11 +147,16 @@ class Browser:
                 await self.type(TAB)
 
     async def errors(self) -> list[str]:
-        """Return and forget the errors of the page's console, without refused requests."""
+        """Return and forget the errors of the page's console.
+
+        Refused requests are left out, except for status 401: the page must not use routes of access
+        control while that is off.
+        """
         return [
             entry["message"]
             for entry in await self.send("se/log", type="browser")
-            if entry["level"] == "SEVERE" and entry["source"] != "network"
+            if entry["level"] == "SEVERE"
+            and (entry["source"] != "network" or "status of 401" in entry["message"])
         ]
 
     async def resize(self, width: int, height: int = 900, *, dark: bool = False) -> None:

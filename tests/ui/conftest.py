@@ -10,8 +10,11 @@ import pytest
 
 from raftreg.clock import SystemClock
 from raftreg.mesh.stats import breaker_table
+from tests.cli.conftest import dev
 from tests.server.conftest import Running, running
 from tests.ui.browser import Browser, chromium
+
+__all__ = ["dev"]
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from tests.mesh.report_stand import BAD, OK, Proxy, breaker
 from tests.server.conftest import Running
 from tests.support.tools import find
 from tests.ui.browser import ENTER, Browser
-from tests.ui.test_services import MARKUP, register
+from tests.ui.test_services import DENIED, MARKUP, register, report
 
 _NPM = Path(__file__).parent / "npm"
 _RUN = """
@@ -39,7 +39,7 @@ def axe(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 #: Links from the first screen, and the element that has the answer.
 _QUESTIONS = (
-    (("api",), ".numbers tbody", "10 %"),
+    (("api",), ".columns tbody", "10 %"),
     (("Breakers",), "tbody", "Breaker open"),
     (("Nodes", "n1"), "table.checks", "no database"),
     (("Keys", "a"), ".editor", "28 bytes"),
@@ -54,6 +54,7 @@ async def _fill(api: Running) -> None:
     await register(api, "api", "n1", "critical", Tags=[MARKUP], Meta={"version": "v" * 80})
     await register(api, "w" * 100, "n1", "passing")
     await api.json("PUT", "/v1/kv/a", data=MARKUP)
+    await api.json("PUT", "/v1/session/create", json={"Name": MARKUP, "Node": "n1", "Checks": []})
     rule = {"Action": "deny", "Description": MARKUP}
     await api.json("PUT", "/v1/connect/intentions/exact?source=web&destination=api", json=rule)
     entry = {"Kind": "service-defaults", "Name": "api", "Protocol": "http"}
@@ -61,6 +62,7 @@ async def _fill(api: Running) -> None:
     rollout = {"New": "v2", "Filter": 'Service.Meta.version == "v2"'}
     await api.json("PUT", "/v1/mesh/rollouts/api", json=rollout)
     await _call(api, "life")
+    await report(api, "shop", {"api": [DENIED]})
 
 
 async def _call(api: Running, life: str) -> None:
@@ -68,8 +70,8 @@ async def _call(api: Running, life: str) -> None:
     names = tuple(f"n{number}/{'x' * 60}" for number in range(3))
     cut = breaker(State.OPEN, MARKUP, ejected=9, ejected_keys=names)
     calls = {"api": [OK] * 9 + [BAD], MARKUP: [OK]}
-    report = Proxy(life).report(calls, breakers=[cut, breaker()])
-    await api.json("PUT", "/v1/internal/mesh/report", data=report.encode())
+    body = Proxy(life).report(calls, breakers=[cut, breaker()])
+    await api.json("PUT", "/v1/internal/mesh/report", data=body.encode())
 
 
 @pytest.mark.parametrize(("width", "dark"), [(1024, False), (360, True)])

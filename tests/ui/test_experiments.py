@@ -9,6 +9,7 @@ import pytest
 from raftreg.clock import ManualClock
 from raftreg.config import ChaosHostSettings
 from tests.server.chaos.test_chaos import Stage
+from tests.server.chaos.test_reach import called
 from tests.server.conftest import running
 from tests.ui.browser import Browser
 
@@ -54,11 +55,21 @@ async def test_a_report(stage: Stage, browser: Browser) -> None:
     await stage.second(85)
     await browser.open(f"{stage.server.url}/ui/#/experiments")
     await browser.click("tbody a")
-    await browser.shows("held", ".verdict")
+    await browser.shows("passed", ".verdict")
     assert "web" in await browser.text("section > table")
     await browser.click("summary")
     await browser.shows("Failed calls", ".figures table")
     assert await browser.js("document.querySelectorAll('.figures tbody tr').length") > 10
+
+
+async def test_an_experiment_that_hit_nothing(stage: Stage, browser: Browser) -> None:
+    """It has not passed."""
+    called(stage, "n2/api-n2")
+    await stage.running(Instance="api-n1")
+    await stage.second(22)
+    await browser.open(f"{stage.server.url}/ui/#/experiments/1")
+    await browser.shows("hit no call", ".verdict")
+    assert await browser.js("document.querySelector('main .passing')") is None
 
 
 async def test_an_unknown_experiment(stage: Stage, browser: Browser) -> None:

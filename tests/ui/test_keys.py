@@ -114,3 +114,15 @@ async def test_binary_data_is_only_shown(api: Running, browser: Browser) -> None
     await browser.open(f"{api.url}/ui/#/keys/k")
     await browser.shows("ff 00", ".editor")
     assert await browser.js("document.querySelector('textarea')") is None
+
+
+async def test_search_finds_keys_in_all_folders(api: Running, browser: Browser) -> None:
+    """The list also tells the size of each value."""
+    for key in ("app/db/Limit", "app/name", "other"):
+        await api.json("PUT", f"/v1/kv/{key}", data="123")
+    await browser.open(f"{api.url}/ui/#/keys")
+    await browser.shows("3 bytes", ".list")
+    await browser.type("/limit")
+    assert "name" not in await browser.shows("app/db/Limit", ".list")
+    await browser.type("x")
+    await browser.shows("No key matches this search", "main")

@@ -4,25 +4,17 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from raftreg.http.ui import routes
-from raftreg.mesh.types import Outcome
-from tests.mesh.report_stand import BAD, OK, Proxy
+from tests.mesh.report_stand import BAD, OK
 from tests.server.conftest import Running
 from tests.support.tools import find
 from tests.ui.browser import ENTER, TAB, Browser
-from tests.ui.test_services import MARKUP, register
+from tests.ui.test_services import DENIED, MARKUP, register, register_sidecar, report
 
 _LAYOUT = Path(routes.__file__).parent / "static" / "layout.js"
 _TEST = Path(__file__).with_name("layout_test.mjs")
-
-
-async def report(api: Running, caller: str, calls: Mapping[str, Sequence[Outcome]]) -> None:
-    """Report calls of a service, as its proxy does."""
-    body = Proxy(f"life of {caller}", caller).report(calls)
-    await api.json("PUT", "/v1/internal/mesh/report", data=body.encode())
 
 
 def test_the_layout_of_any_graph(tmp_path: Path) -> None:
@@ -43,7 +35,7 @@ async def test_what_depends_on_a_service(api: Running, browser: Browser) -> None
     await report(api, MARKUP, {"api": [OK] * 9 + [BAD]})
     await report(api, "api", {"billing": [BAD]})
     await browser.open(f"{api.url}/ui/#/services/api")
-    await browser.shows("web", ".numbers")
+    await browser.shows("web", ".columns")
     await browser.click("a[href='#/map/api']")
     text = await browser.shows("billing", ".map")
     assert text.index("Called by") < text.index("web") < text.index("api") < text.index("billing")
@@ -81,5 +73,34 @@ async def test_a_map_without_calls(api: Running, browser: Browser) -> None:
     """The page says what is missing."""
     await browser.open(f"{api.url}/ui/#/map/api")
     await browser.shows("raftreg proxy --service api", "main")
+    await register(api, "api", "n1", "passing")
+    await register_sidecar(api, "api", "n1", "passing")
+    await browser.shows("No calls in the last 20 seconds", "main")
     await report(api, "web", {"api": [OK]})
     await browser.shows("web", ".map")
+
+
+async def test_health_versions_and_rates(api: Running, browser: Browser) -> None:
+    """A denied edge is marked. A phone shows the same as a list, and a search a part of it."""
+    await register(api, "api", "n1", "passing", Meta={"version": "v1"})
+    await register(api, "api", "n2", "critical", Meta={"version": "v2"})
+    await report(api, "web", {"api": [DENIED]})
+    await report(api, "api", {"db": [OK]})
+    await browser.open(f"{api.url}/ui/#/map")
+    await browser.shows("Calls to api are denied", "h1")
+    box = await browser.shows("1 of 2 healthy", ".box[title=api]")
+    assert "v1, v2" in box
+    assert "only calls others" in await browser.text(".box[title=web]")
+    assert "100 % denied" in await browser.text(".edge.level2")
+    assert "/s" in await browser.text(".edge.level0")
+    assert await browser.js("document.querySelectorAll('.map path.level2').length") == 1
+    await browser.resize(360)
+    await browser.shows("calls db", ".map")
+    assert (
+        await browser.js(
+            "(map => map.scrollWidth - map.clientWidth)(document.querySelector('.map'))"
+        )
+        == 0
+    )
+    await browser.type("/DB")
+    await browser.until(lambda text: "db" in text and "web" not in text, ".map")

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
-import pytest
+import asyncio
+from datetime import UTC, datetime, timedelta
 
+import pytest
+from msgspec.structs import replace
+
+from raftreg.raft.api import Role
 from raftreg.server.disks import DiskReport
 from raftreg.server.expiry.silence import SILENCE, HoldReport, SilenceReport
 from tests.server.conftest import Running
@@ -28,11 +33,16 @@ async def test_what_runs_on_a_host(api: Running, browser: Browser) -> None:
 async def test_a_host_without_contact(api: Running, browser: Browser) -> None:
     """It counts as down, and the page names the command that removes it."""
     silent = {"Name": "Serf Health Status", "CheckID": "serfHealth", "Status": "critical"}
+    heard = datetime.now(UTC) - timedelta(hours=3, minutes=20)
+    silent["Output"] = f"Agent not live or unreachable; last contact {heard:%FT%TZ}"
     await api.register("n1; ls", Checks=[silent])
     await browser.open(f"{api.url}/ui/#/nodes")
     await browser.shows("1 node down", "h1")
+    assert "last contact 3 h ago" in await browser.text("tbody")
     await browser.click("tbody a")
-    await browser.shows("raftreg forget 'n1; ls'", "main")
+    text = await browser.shows("raftreg forget 'n1; ls'", "main")
+    assert "last contact 3 h ago" in text
+    assert "Serf" not in text
 
 
 async def test_a_disk_is_nearly_full(
@@ -76,3 +86,34 @@ async def test_may_a_server_stop(api: Running, browser: Browser) -> None:
     text = await browser.text("main")
     assert "the registry stops with it" in text
     assert "0 entries" in text
+
+
+@pytest.mark.parametrize("age_s", [None, 7200.0])
+async def test_a_registry_without_a_leader(
+    api: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch, age_s: float | None
+) -> None:
+    """Old data appear while other reads wait for an election, with their true time or none."""
+    await register(api, "api", "n1", "passing")
+    alone = replace(
+        api.replica.status(), role=Role.FOLLOWER, leader_id=None, leader_contact_age_s=age_s
+    )
+    never = asyncio.Event()
+    monkeypatch.setattr(api.replica, "status", lambda: alone)
+    for name in ("read_index", "ask_leader"):
+        monkeypatch.setattr(api.replica, name, lambda *_, **__: never.wait())
+    before = datetime.now(UTC)
+    await browser.open(f"{api.url}/ui/")
+    await browser.shows("api", "tbody")
+    assert "The servers have no leader" in await browser.text("[role=alert]")
+    await browser.click("tbody a")
+    await browser.shows("1 check passes", ".checks")
+    await browser.click("a[href='#/cluster']")
+    await browser.shows("The registry has stopped", "h1")
+    assert "healthy" not in await browser.text("tbody")
+    shown = await browser.js("document.querySelector('[role=alert] time')?.dateTime ?? ''")
+    if age_s is None:
+        assert "data of unknown age" in await browser.text("[role=alert]")
+    else:
+        assert datetime.fromisoformat(shown) + timedelta(seconds=age_s) >= before
+        assert datetime.fromisoformat(shown) < before
+    await browser.send("url", url="about:blank")

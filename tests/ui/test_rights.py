@@ -97,3 +97,36 @@ async def test_audit_mode_disables_nothing(api: Running, browser: Browser) -> No
     await browser.type("0")
     await browser.click("button.main:enabled")
     await browser.shows("Saved", ".editor")
+
+
+async def test_signing_in_and_out(api: Running, browser: Browser) -> None:
+    """The menu names the token. The list of tokens has no secret, not even the user's own."""
+    await turn_on(api)
+    wanted = {"Description": MARKUP, "Policies": [{"Name": "global-management"}]}
+    made = await api.json("PUT", "/v1/acl/token", json=wanted, **by(MANAGEMENT))
+    await browser.open(f"{api.url}/ui/#/tokens")
+    await browser.shows("may not read tokens", "main")
+    await browser.click(".account button")
+    await browser.click(".account input")
+    await browser.type(made["SecretID"] + ENTER)
+    await browser.shows(f"Signed in as {MARKUP}", ".account")
+    assert "policy global-management" in await browser.shows(MARKUP, "tbody")
+    assert made["SecretID"] not in await browser.js("document.body.innerHTML")
+    await browser.click(".account button")
+    await browser.shows("Not signed in", ".account")
+    await browser.shows("may not read tokens", "main")
+    assert await browser.js("sessionStorage.getItem('raftreg-token')") is None
+    await sign_in(browser, "unknown")
+    await browser.shows("does not know this token", ".account")
+
+
+async def test_sessions_and_no_tokens(api: Running, browser: Browser) -> None:
+    """Without access control, nobody is asked to sign in."""
+    await api.register("n1")
+    session = {"Name": "backup", "Node": "n1", "TTL": "600s", "Checks": []}
+    await api.json("PUT", "/v1/session/create", json=session)
+    await browser.open(f"{api.url}/ui/#/sessions")
+    assert "after 10 min without a renewal" in await browser.shows("backup", "tbody")
+    await browser.click("a[href='#/tokens']")
+    await browser.shows("Access control is off", "main")
+    assert await browser.text(".account") == ""

@@ -74,7 +74,7 @@ async def test_a_worse_version_says_why(service: Service, browser: Browser) -> N
     assert "v2 is worse" in shown
     await browser.click("summary")
     assert " %" in await browser.shows("Errors", ".figures table")
-    assert await browser.js("document.querySelectorAll('.plot path.new').length") == 3
+    assert await browser.js("document.querySelectorAll('path.new:not(.area)').length") == 3
 
 
 async def test_a_rollout_is_planned_and_started(service: Service, browser: Browser) -> None:

@@ -29,10 +29,10 @@ async def test_why_an_instance_is_critical(api: Running, browser: Browser) -> No
     while await browser.js("document.activeElement.textContent") != "api":
         await browser.type(TAB)
     await browser.type(ENTER)
-    first = await browser.shows("no database", "tbody tr")
+    first = await browser.shows("no database", ".checks tbody tr")
     assert "n2" in first
     await register(api, "api", "n2", "passing")
-    await browser.shows("healthy, 2 instances: 2 passing", ".verdict")
+    await browser.shows("2 of 2 instances healthy", ".verdict")
     await api.json("PUT", "/v1/catalog/deregister", json={"Node": "n1"})
     await api.json("PUT", "/v1/catalog/deregister", json={"Node": "n2"})
     await browser.shows("not registered", ".verdict")
@@ -43,13 +43,13 @@ async def test_who_calls_a_service(api: Running, browser: Browser) -> None:
     report = Proxy().report({"api": [OK] * 9 + [BAD], MARKUP: [OK]})
     await api.json("PUT", "/v1/internal/mesh/report", data=report.encode())
     await browser.open(f"{api.url}/ui/#/services/api")
-    row = await browser.shows("web", ".numbers tbody")
+    row = await browser.shows("web", ".columns tbody")
     assert "/s" in row
     assert "10 %" in row
     assert " ms" in row
     assert "called, but without an instance" in await browser.text(".verdict")
-    await browser.click(".numbers a")
-    await browser.shows(MARKUP, ".numbers tbody")
+    await browser.click(".columns a")
+    await browser.shows(MARKUP, ".columns tbody")
 
 
 async def test_data_without_a_server(browser: Browser) -> None:
@@ -62,10 +62,10 @@ async def test_data_without_a_server(browser: Browser) -> None:
         await browser.open(f"{api.url}/ui/#/services/api")
         await browser.shows("no database")
     await browser.shows("No contact with the registry since", "[role=alert]")
-    assert "no database" in await browser.text("tbody")
+    assert "no database" in await browser.text(".checks")
     async with running(SystemClock(), http_port=port) as api:
         await register(api, "api", "n1", "passing")
-        await browser.shows("healthy, 1 instance", ".verdict")
+        await browser.shows("1 of 1 instance healthy", ".verdict")
         assert await browser.text("[role=alert]") == ""
 
 
@@ -80,7 +80,7 @@ async def test_a_leader_of_an_earlier_version(
     monkeypatch.setattr(CallRecords, "breakers", refuse)
     await register(api, "api", "n1", "passing")
     await browser.open(f"{api.url}/ui/#/services/api")
-    await browser.shows("healthy, 1 instance", ".verdict")
+    await browser.shows("1 of 1 instance healthy", ".verdict")
     assert await browser.text("main .age") == "Live"
 
 
@@ -94,7 +94,7 @@ async def test_a_token_is_asked_for_once(api: Running, browser: Browser) -> None
     await browser.type(MANAGEMENT + ENTER)
     await browser.shows("All services are healthy", "h1")
     await browser.click("tbody a")
-    await browser.shows("1 check passes", "tbody")
+    await browser.shows("1 check passes", ".checks")
     assert MANAGEMENT not in await browser.js("location.href")
     assert await browser.js("document.querySelector('input[type=password]')") is None
 
@@ -130,7 +130,7 @@ async def test_a_new_version_is_taken_back(api: Running, browser: Browser) -> No
     text = await browser.text(".routing")
     assert "v2 20 %" in text
     assert MARKUP in text
-    assert "split changed" in text
+    assert "split changed: v1 80 %, v2 20 %" in text
     await browser.click(".undo")
     await browser.shows("v2 10 %", ".split")
     assert await shares(api) == [90, 10]
@@ -146,7 +146,7 @@ async def test_a_first_split_is_not_deleted_from_the_changes(
     """Without the split the new version would get the calls of all its instances."""
     await versions(api, 10)
     await browser.open(f"{api.url}/ui/#/changes")
-    await browser.shows("service-splitter", "tbody tr")
+    assert "created: v1 90 %, v2 10 %" in await browser.shows("service-splitter", "tbody tr")
     await browser.click("tbody tr a")
     assert "Undo this change" not in await browser.shows("Undo it in the view of api", "main")
     await browser.click("section .row a")
@@ -220,13 +220,13 @@ async def test_an_instance_that_is_gone_for_good(api: Running, browser: Browser)
     await register(api, "api", "n1", "critical")
     await register(api, "api", "n2", "passing")
     await browser.open(f"{api.url}/ui/#/services/api")
-    await browser.shows("Gone for good?", "tbody")
+    await browser.shows("Gone for good?", ".checks")
     await browser.click(".gone summary")
     await browser.shows("raftreg services deregister api --node n1", ".gone")
     await browser.click(".gone button")
     await browser.click(".gone .danger")
-    await browser.shows("healthy, 1 instance", ".verdict")
-    assert "n1" not in await browser.text("tbody")
+    await browser.shows("1 of 1 instance healthy", ".verdict")
+    assert "n1" not in await browser.text(".checks")
 
 
 async def test_an_instance_with_an_agent(api: Running, browser: Browser) -> None:
@@ -243,7 +243,7 @@ async def test_an_instance_with_an_agent(api: Running, browser: Browser) -> None
     lease = {"nodes": [{"name": "n1", "digest": "", "ttl_s": 600}], "sessions": []}
     await api.json("PUT", "/v1/internal/renew", json=lease)
     await browser.open(f"{api.url}/ui/#/services/api")
-    await browser.shows("Gone for good?", "tbody")
+    await browser.shows("Gone for good?", ".checks")
     await browser.click(".gone summary")
     assert "--node" not in await browser.shows("raftreg services deregister api", ".gone")
     assert await browser.js("document.querySelector('.gone button')") is None
@@ -267,7 +267,7 @@ async def test_which_version_and_instance_fails(api: Running, browser: Browser) 
     assert "0 % errors" in await browser.text(".split li:nth-child(1)")
     assert "0 % errors" in await browser.text(".checks tbody tr:nth-child(1)")
     assert "20 % errors" in await browser.text(".checks tbody tr:nth-child(2)")
-    assert "1 of 1 breaker open" in await browser.text(".numbers tbody")
+    assert "1 of 1 breaker open" in await browser.text(".columns tbody")
 
 
 def calls(target: str, instance: str, *, errors: int) -> InstanceRow:

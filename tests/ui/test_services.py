@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import pytest
 
+from raftreg.mesh.stats.report import ReportBuffer
+from raftreg.mesh.stats.traffic import Key, Sums, code_class
+from raftreg.mesh.types import Outcome, Reason
+from tests.mesh.report_stand import BAD, OK
 from tests.server.conftest import Running
 from tests.ui.browser import Browser
 
 MARKUP = "<img src=x onerror=alert(1)>"
+DENIED = Outcome(status=403, blocked=Reason.DENIED)
 
 
 async def register(api: Running, service: str, node: str, status: str, **fields: Any) -> None:
@@ -17,6 +23,24 @@ async def register(api: Running, service: str, node: str, status: str, **fields:
     check = {"CheckID": f"service:{service}", "ServiceID": service, "Status": status}
     check["Output"] = "no database"
     await api.register(node, service, Service={"ID": service, **fields}, Checks=[check])
+
+
+async def register_sidecar(api: Running, service: str, node: str, status: str) -> None:
+    """Register the sidecar of an instance, with a check."""
+    proxy = {"DestinationServiceName": service, "DestinationServiceID": service}
+    await register(api, f"{service}-sidecar-proxy", node, status, Kind="connect-proxy", Proxy=proxy)
+
+
+async def report(api: Running, caller: str, calls: Mapping[str, Sequence[Outcome]]) -> None:
+    """Report calls of a service, as its proxy does."""
+    unsent = ReportBuffer(f"life of {caller}", 0.0)
+    for service, outcomes in calls.items():
+        for outcome in outcomes:
+            sums = Sums()
+            sums.add(outcome, 0)
+            sums.block(outcome.blocked)
+            unsent.add([(Key(caller, service, "", code_class(outcome)), sums)], ())
+    await api.json("PUT", "/v1/internal/mesh/report", data=unsent.report(1.0, ()).encode())
 
 
 async def test_the_first_screen_says_what_is_wrong(api: Running, browser: Browser) -> None:
@@ -35,16 +59,60 @@ async def test_the_first_screen_says_what_is_wrong(api: Running, browser: Browse
     await browser.shows("All services are healthy", "h1")
 
 
-async def test_sidecars_are_no_services(api: Running, browser: Browser) -> None:
-    """One problem is told once. A sidecar that fails alone is one, too."""
-    proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "api"}}
-    await register(api, "api", "n1", "critical")
-    await register(api, "api-sidecar-proxy", "n1", "critical", **proxy)
+async def test_a_dead_sidecar_belongs_to_its_instance(api: Running, browser: Browser) -> None:
+    """It is no service of its own, and the view of the service names it."""
+    for node, status in (("n1", "critical"), ("n2", "passing")):
+        await register(api, "api", node, "passing")
+        await register_sidecar(api, "api", node, status)
     await browser.open(f"{api.url}/ui/")
-    await browser.shows("1 service critical", "h1")
+    await browser.shows("1 service degraded", "h1")
     assert "sidecar" not in await browser.text("main")
-    await register(api, "api", "n1", "passing")
-    await browser.shows("api-sidecar-proxy", "tbody")
+    await browser.click("tbody a")
+    await browser.shows("1 of 2 instances healthy", ".verdict")
+    assert "Sidecar: " in await browser.text(".checks tbody tr")
+    assert "No calls in the last 20 seconds" in await browser.text("main")
+
+
+async def test_calls_that_are_not_served_need_attention(api: Running, browser: Browser) -> None:
+    """Although all checks pass. A denied call leads to its intention."""
+    for name in ("api", "cart", "mail"):
+        await register(api, name, "n1", "passing")
+    await report(api, "web", {"api": [DENIED] * 9, "cart": [BAD], "mail": [OK]})
+    await browser.open(f"{api.url}/ui/")
+    await browser.shows("2 services degraded", "h1")
+    assert "calls denied" in await browser.text("tbody tr:first-child")
+    assert "calls fail" in await browser.text("tbody tr:last-child")
+    await browser.click("tbody a")
+    await browser.shows("100 % of the calls are denied", ".verdict")
+    assert await browser.js("document.querySelector('.verdict .passing')") is None
+    assert "9 calls denied" in await browser.text("section > .columns")
+    await browser.click(".columns a.bad")
+    await browser.shows("call api", ".answer")
+
+
+async def test_search_in_instances(api: Running, browser: Browser) -> None:
+    """A word finds a version, an address, a node and the id of an instance."""
+    own = {"ID": "blue-7", "Address": "10.9.8.7", "Meta": {"version": "v4.2"}}
+    await api.register("rack-5", "api", Service=own)
+    await api.register("n1", "cart")
+    await browser.open(f"{api.url}/ui/")
+    for word in ("V4.2", "10.9.8", "rack-5", "blue-7"):
+        await browser.shows("cart", "tbody")
+        await browser.js("location.hash = arguments[0]", f"#/services?filter={word}")
+        await browser.until(lambda text: "api" in text and "cart" not in text, "tbody")
+        await browser.js("location.hash = '#/services'")
+
+
+async def test_tags_stay_legible(api: Running, browser: Browser) -> None:
+    """Those that do not fit are counted. The version of Consul's API is none of a service."""
+    await register(api, "api", "n1", "passing", Tags=[f"team-{number}" for number in range(6)])
+    await register(api, "consul", "n1", "passing", Meta={"version": "1.11.11"})
+    await browser.open(f"{api.url}/ui/")
+    rows = await browser.shows("servers of the registry", "tbody")
+    assert "+4" in rows
+    assert "1.11.11" not in rows
+    cut = "[...document.querySelectorAll('.label')].map((one) => one.scrollWidth > one.clientWidth)"
+    assert await browser.js(cut) == [False, False]
 
 
 async def test_search(api: Running, browser: Browser) -> None:

@@ -3,6 +3,8 @@
 // The page is at /ui/, maybe behind a proxy that adds a prefix.
 const BASE = new URL("../v1/", document.baseURI);
 const TOKEN = "raftreg-token";
+const NEVER_MS = 2 ** 31 - 1; // as the age of data: the process has had no leader since its start
+export const CALLER = "internal/ui/caller?stale";
 export const TIMEOUT_MS = 12_000;
 export const NO_ANSWER = "The registry does not answer";
 
@@ -52,11 +54,12 @@ export async function send(target, { accept = [], headers, ...options }) {
   throw new Refusal(response.status, (await response.text()).trim() || `HTTP status ${response.status}`);
 }
 
-/** Return the fields of a response's head that pages need. */
+/** Return the fields of a response's head that pages need. `ageMs` is null if the age of the data is not known. */
 export function headOf({ headers }) {
+  const ageMs = Number(headers.get("X-Consul-LastContact") ?? NEVER_MS);
   return {
     index: Number(headers.get("X-Consul-Index") ?? 0),
-    ageMs: Number(headers.get("X-Consul-LastContact") ?? 0),
+    ageMs: ageMs < NEVER_MS ? ageMs : null,
     isFiltered: headers.get("X-Consul-Results-Filtered-By-ACLs") === "true",
   };
 }

@@ -1,6 +1,7 @@
 // Start, routes, menu and keyboard of the page.
 
 import { html, render, useEffect, useState } from "./vendor/preact.js";
+import { Account } from "./parts.js";
 
 /** Return a function that loads a file of `views` when it is needed, and returns one of its exports. */
 const from = (file, name) => () => import(`./views/${file}.js`).then((module) => module[name]);
@@ -19,6 +20,8 @@ const VIEWS = {
   changes: { title: "Changes", view: from("changes", "Changes"), one: from("changes", "Change") },
   keys: { title: "Keys", view: from("keys", "Keys"), one: from("keys", "Key"), group: "Registry" },
   nodes: { title: "Nodes", view: from("nodes", "Nodes"), one: from("nodes", "Node") },
+  sessions: { title: "Sessions", view: from("sessions", "Sessions") },
+  tokens: { title: "Tokens", view: from("tokens", "Tokens") },
   cluster: { title: "Cluster", view: from("cluster", "Cluster") },
 };
 const ICON = new URL("icon.svg", import.meta.url).href;
@@ -72,6 +75,7 @@ function App({ first }) {
       <nav id="views" aria-label="Views" class=${isOpen ? "open" : ""}>${Object.entries(VIEWS).map(([name, { title, group }]) => html`
         ${group && html`<span class="group" key=${group}>${group}</span>`}
         <a key=${name} href="#/${name}" aria-current=${name === at.view ? "page" : null}>${title}</a>`)}
+        <${Account} turn=${at.key} />
       </nav>
     </header>
     <main id="main" tabindex="-1"><${View} key=${at.key} name=${at.name} params=${at.params} /></main>`;

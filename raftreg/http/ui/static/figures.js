@@ -37,8 +37,14 @@ export const moment = (text) => (text ? moments.format(new Date(text)) : "");
 /** Format milliseconds since the Unix epoch as a time of the day. */
 export const time = (ms) => clock.format(ms);
 
+/** Format milliseconds in whole units: "45 s", "2 min". */
+export function whole(ms) {
+  const [, size] = UNITS.find(([, size, least]) => ms >= size * least) ?? UNITS.at(-1);
+  return duration(Math.floor(ms / size) * size);
+}
+
 /** Tell how long ago a time of the API is. */
 export function ago(text) {
   const ms = Date.now() - Date.parse(text);
-  return ms < 1_000 ? "just now" : `${duration(Math.round(ms / 1_000) * 1_000)} ago`;
+  return ms < 1_000 ? "just now" : `${whole(ms)} ago`;
 }

@@ -1,28 +1,27 @@
 // Maps of calls: which services are drawn, and where. Pure. The result depends on the edges, not on their order.
 //
-// An edge is a row of /v1/mesh/traffic. A drawing has layers from left to right; `y` is the middle of a box in px.
+// An edge is a row of /v1/mesh/traffic with its `level` (see calls.js).
+// A drawing has layers from left to right; `y` is the middle of a box in px.
 // Method: Sugiyama, Tagawa and Toda, "Methods for Visual Understanding of Hierarchical System Structures" (1981).
 
-export const BOX = { width: 184, height: 48 }; // px
+export const BOX = { width: 164, height: 72 }; // px
+export const LABEL = { width: 88, line: 16 }; // of an edge, px
 const GAP = 14; // between the boxes of a layer, px
 const BEND = 8; // room of an edge in a layer that it passes, px
-const PORT = 8; // between edges at one side of a box, px
+const PORT = 14; // between edges at one side of a box, px
 const BOW = 44; // width of an edge within a layer, px
 const SIDE_MAX = 12; // callers or called services of one service
-const SERVICES_MAX = 150;
-const EDGES_MAX = 300;
+const SERVICES_MAX = 40; // more can't be taken in at a glance
+const EDGES_MAX = 80;
 const LAYERS_MAX = 12;
 const PASSES = 8;
-
-/** 0: under 1 % errors; 1: to 5 %; 2: more. */
-export const severity = (share) => (share > 0.05 ? 2 : share >= 0.01 ? 1 : 0);
 
 export const keyOf = ({ Source, Destination }) => JSON.stringify([Source, Destination]);
 
 const compare = (a, b) => (a < b ? -1 : a > b ? 1 : 0);
 const byName = (a, b) => compare(a.Source, b.Source) || compare(a.Destination, b.Destination);
-/** The most important first: errors, then calls per second. */
-const byWeight = (a, b) => severity(b.ErrorShare) - severity(a.ErrorShare) || b.PerSecond - a.PerSecond || byName(a, b);
+/** The most important first: calls that are not served, then calls per second. */
+const byWeight = (a, b) => b.level - a.level || b.PerSecond - a.PerSecond || byName(a, b);
 const mean = (values) => values.reduce((sum, value) => sum + value, 0) / values.length;
 
 /** Draw a service with its callers and the services that it calls. `more` has the numbers of those left out. */
@@ -214,6 +213,35 @@ function spread(column, wanted) {
     blocks.push(block);
   });
   blocks.flatMap((block) => block.map(() => mean(block))).forEach((start, at) => (column[at].y = start + offsets[at]));
+}
+
+/**
+ * Return the middle of each edge's label, by key. An edge has no label if that would cover a more important one.
+ *
+ * `lines` are edges of a drawing, each with its `edge` of the traffic. `left`: see `pathOf`.
+ */
+export function labelPlaces(lines, left) {
+  const places = new Map();
+  const covers = (a, b) => Math.abs(a.x - b.x) < LABEL.width && Math.abs(a.y - b.y) < (a.height + b.height) / 2;
+  for (const { key, points, edge } of [...lines].sort((a, b) => byWeight(a.edge, b.edge))) {
+    const height = LABEL.line * (edge.level ? 2 : 1) + 4;
+    // No edges cross in a layer, but only one line fits between its boxes.
+    const straight = edge.level ? [] : points.slice(1, -1).map(({ layer, y }) => ({ x: left(layer) + BOX.width / 2, y }));
+    const spots = [...straight, ...points.slice(1).flatMap((to, at) => spotsOn(points[at], to, left))].map((spot) => ({ ...spot, height }));
+    const free = spots.find((spot) => ![...places.values()].some((other) => covers(spot, other)));
+    if (free) places.set(key, free);
+  }
+  return places;
+}
+
+/** Return points of the curve between two layers at which a label touches no box, the best first. */
+function spotsOn(from, to, left) {
+  const start = left(from.layer) + BOX.width;
+  if (from.layer === to.layer) return [{ x: start + LABEL.width / 2 + 4, y: (from.y + to.y) / 2 }];
+  const width = left(to.layer) - start;
+  return [0.5, 0.62, 0.38, 0.72, 0.28]
+    .map((t) => ({ x: start + width * (1.5 * t * (1 - t) + t ** 3), y: from.y + (to.y - from.y) * t * t * (3 - 2 * t) }))
+    .filter(({ x }) => Math.abs(x - start - width / 2) <= (width - LABEL.width) / 2);
 }
 
 /** Return the path of an edge for SVG, from left to right. `left` returns the left side of the boxes of a layer, in px. */

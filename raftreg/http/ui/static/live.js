@@ -11,7 +11,9 @@ const RETRY_MAX_MS = 30_000;
 const HOLDERS_MAX = 4;
 const LEASE_MS = 15_000;
 const PAGE = (sessionStorage["raftreg-page"] ??= Math.random().toString(36).slice(2)); // the same after a reload
+const OF_LEADER = /^mesh\/(traffic|breakers|history)/; // reads that would wait for a leader also with ?stale
 const DONE = "done";
+export const NO_LEADER = "The servers have no leader";
 
 /**
  * Follow several reads until the returned function is called.
@@ -23,7 +25,7 @@ const DONE = "done";
  * `key`: then its route is followed by events, and `key` returns the unique name of a row. The answer has the rows as `data`.
  *
  * `publish` gets `{answers, at, outage}`: for each read its answer or Refusal, the time in ms that the answers
- * are from, and null. During an outage it gets a Refusal as `outage`, with older answers at most.
+ * are from (0: not known), and null. During an outage it gets a Refusal as `outage`, with older answers at most.
  */
 export function follow(reads, publish) {
   const end = new AbortController();
@@ -32,13 +34,14 @@ export function follow(reads, publish) {
   const [first, ...others] = reads.map((each) => (each.path ? each : { path: each }));
   const answersOf = first.key ? eventsOf(first, signal) : changesOf(first, signal);
   const readOthers = (more) => Promise.all(others.map((other) => read(other, more, signal).catch(asAnswer)));
+  let at = 0; // the last time without an outage
 
   async function run() {
     let retryMs = RETRY_MS;
-    let at = 0; // the last time without an outage
     while (!signal.aborted) {
       try {
         await visible(signal);
+        await requireLeader(signal);
         let rest = readOthers(); // with the first read; later after each change
         rest.catch(() => {}); // its error is thrown below, unless the first read fails before
         for await (const answer of answersOf()) {
@@ -48,7 +51,7 @@ export function follow(reads, publish) {
           const answers = [answer, ...more];
           // An agent goes on to send events without a server. Then all other reads fail.
           const outage = (first.key && more.every((each) => each.isOutage) && more[0]) || null;
-          if (!outage || !at) at = heardAt - (outage ? answer.ageMs : 0);
+          if (!outage || !at) at = outage ? timeOf(answer) : heardAt;
           tell({ answers, at, outage });
           retryMs = RETRY_MS;
           await pause(CHANGE_MS, signal);
@@ -67,7 +70,8 @@ export function follow(reads, publish) {
     try {
       for await (const answer of answersOf("stale")) {
         if (answer instanceof Refusal) break;
-        return { answers: [answer, ...(await readOthers("stale"))], at: Date.now() - answer.ageMs };
+        const answers = [answer, ...(await readOthers("stale"))];
+        return { answers, at: answers.map(timeOf).find(Boolean) ?? at };
       }
     } catch (error) {
       asAnswer(error);
@@ -81,9 +85,21 @@ export function follow(reads, publish) {
   return () => end.abort();
 }
 
+/** Return the time in ms that a stale answer is from; 0 if it does not tell. An age of 0 is no age during an outage. */
+const timeOf = ({ ageMs }) => (ageMs ? Date.now() - ageMs : 0);
+
+/** Throw a Refusal at once if there is no leader. Other reads would wait some seconds for an election. */
+async function requireLeader(signal) {
+  const { data } = await ask("status/leader?stale", { signal }).catch(unlessOutage);
+  if (data === "") throw new Refusal(503, NO_LEADER);
+}
+
 const extended = (target, more) => (more ? `${target}${target.includes("?") ? "&" : "?"}${more}` : target);
 
-const read = ({ path, accept }, more, signal) => ask(extended(path, more), { accept, signal });
+async function read({ path, accept }, more, signal) {
+  if (more === "stale" && OF_LEADER.test(path)) throw new Refusal(503, "Only a leader has these data");
+  return ask(extended(path, more), { accept, signal });
+}
 
 /** Return a function that yields the answers of a read: one now, and one after each change. It throws outages. */
 function changesOf(first, signal) {

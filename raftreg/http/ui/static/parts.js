@@ -1,17 +1,18 @@
 // Components and hooks that several views use.
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
-import { Refusal, ask, token } from "./api.js";
+import { CALLER, Refusal, ask, token } from "./api.js";
+import { ago, moment, time } from "./figures.js";
 import { follow } from "./live.js";
 
 const ANNOUNCE_MS = 10_000;
 const LOADING_MS = 200;
 const TYPING_MS = 150;
+const HALF_DAY_MS = 43_200_000;
 const ROWS_STEP = 10;
 const ROW_PX = 58; // until it is measured
 const CLOSED = "raftreg-question-closed";
 const NOTHING_YET = { answers: null, at: 0, outage: null };
-const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const numbers = new Intl.NumberFormat("en");
 
 /** Return a number with its unit: "1 node", "1,200 nodes". */
@@ -42,7 +43,7 @@ function useLimited(secret) {
   const [isLimited, setLimited] = useState(false);
   useEffect(() => {
     setLimited(false);
-    if (!secret) ask("operator/autopilot/configuration").catch((error) => setLimited(error.isDenial));
+    if (!secret) ask("operator/autopilot/configuration?stale").catch((error) => setLimited(error.isDenial));
   }, [secret]);
   return isLimited;
 }
@@ -55,6 +56,34 @@ function useToken() {
     return () => removeEventListener("token", changed);
   }, []);
   return secret;
+}
+
+/** Return who the user is to the registry; null while that is not known. It is read anew when `turn` changes. */
+export function useCaller(turn) {
+  const [caller, setCaller] = useState(null);
+  const secret = useToken();
+  useEffect(() => {
+    const end = new AbortController();
+    ask(CALLER, { signal: end.signal }).then(({ data }) => setCaller({ ...data, secret }), () => {});
+    return () => end.abort();
+  }, [secret, turn]);
+  return caller?.secret === secret ? caller : null;
+}
+
+/** Who is signed in, with the way out or in. Nothing without access control. */
+export function Account({ turn }) {
+  const caller = useCaller(turn);
+  const [isAsking, setAsking] = useState(false);
+  useEffect(() => setAsking(false), [token.get()]);
+  if (token.get()) {
+    const name = caller?.Token && (caller.Token.Name || caller.Token.AccessorID);
+    const isUnknown = caller?.AccessControl !== "off" && caller?.IsTokenKnown === false;
+    return html`<div class="account">
+      ${isUnknown ? html`<span class="bad">The registry does not know this token</span>` : html`<span>Signed in${name && html` as <strong>${name}</strong>`}</span>`}
+      <button onClick=${() => token.set("")}>Sign out</button></div>`;
+  }
+  return caller && caller.AccessControl !== "off" && html`<div class="account"><span>Not signed in</span>
+    ${isAsking ? html`<${TokenForm} />` : html`<button onClick=${() => setAsking(true)}>Sign in…</button>`}</div>`;
 }
 
 /**
@@ -88,11 +117,12 @@ function Age({ live }) {
 
 function Outage({ live, what }) {
   if (!live.outage) return null;
+  const since = live.at > 0 && html` since <time datetime=${new Date(live.at).toISOString()}>${(Date.now() - live.at < HALF_DAY_MS ? time : moment)(live.at)}</time>`;
   const lead = !live.answers
     ? `${what} can't be read.`
-    : `${live.outage.status ? "The registry can't confirm its data" : "No contact with the registry"} since ${clock.format(live.at)}.`;
+    : html`${live.outage.status ? "The registry can't confirm its data" : "No contact with the registry"}${since}.`;
   return html`<div class="note bad" role="alert">
-    <strong>${lead}</strong> ${live.answers && "You see the data from then."} ${live.outage.message}. The page tries again by itself.
+    <strong>${lead}</strong> ${live.answers && (since ? "You see the data from then." : "You see data of unknown age.")} ${live.outage.message}. The page tries again by itself.
   </div>`;
 }
 
@@ -132,8 +162,7 @@ export function TokenForm() {
   };
   return html`<form class="row" onSubmit=${use}>
     <label>Token <input ref=${field} type="password" autocomplete="off" required /></label>
-    <button>Use</button>
-    ${token.get() && html`<button type="button" onClick=${() => token.set("")}>Forget the present one</button>`}
+    <button>Sign in</button>
   </form>`;
 }
 
@@ -220,24 +249,41 @@ export function LongBody({ rows, children }) {
   </tbody>`;
 }
 
-/** Checks of an instance or node: failing ones with their output; the others can be opened. */
-export function CheckList({ checks }) {
+/**
+ * Checks of an instance or node: failing ones with their output and notes; the others can be opened. `sidecar` is the id
+ * of the instance's sidecar.
+ */
+export function CheckList({ checks, sidecar }) {
   const failing = checks.filter((check) => check.Status !== "passing");
   const passing = checks.filter((check) => check.Status === "passing");
+  const one = (check) => html`<${Check} key=${check.CheckID} check=${check} isOfSidecar=${sidecar && check.ServiceID === sidecar} />`;
   return html`
-    ${failing.map((check) => html`<${Check} key=${check.CheckID} check=${check} />`)}
-    ${passing.length > 0 && html`<details>
-      <summary>${count(passing.length, "check passes", "checks pass")}</summary>
-      ${passing.map((check) => html`<${Check} key=${check.CheckID} check=${check} />`)}
-    </details>`}
+    ${failing.map(one)}
+    ${passing.length > 0 && html`<details><summary>${count(passing.length, "check passes", "checks pass")}</summary>${passing.map(one)}</details>`}
     ${!checks.length && html`<span class="quiet">No checks</span>`}`;
 }
 
-function Check({ check }) {
+function Check({ check, isOfSidecar }) {
+  const name = check.CheckID === HOST_CHECK ? "Agent of the host" : check.Name || check.CheckID;
+  const contact = lastContact([check]);
   return html`<div class="check"><${Mark} status=${check.Status} />
-    <div><span class="unseen">${check.Status}: </span>${check.Name || check.CheckID}${check.Output && html`<pre>${check.Output.trim()}</pre>`}</div>
+    <div><span class="unseen">${check.Status}: </span>${isOfSidecar && html`<strong>Sidecar: </strong>`}${name}
+      ${check.Notes && html`<p class="quiet">${check.Notes}</p>`}
+      ${contact ? html`<p class="quiet">No answer, ${contact}</p>` : check.Output && html`<pre>${check.Output.trim()}</pre>`}</div>
   </div>`;
 }
+
+/** Id of the check that passes while the agent of a host is alive. */
+export const HOST_CHECK = "serfHealth";
+
+/** Return when a dead host was last heard, from its checks: "last contact 3 min ago". Nothing if that is not known. */
+export function lastContact(checks) {
+  const [, at] = /last contact (\S+)$/.exec(checks.find((check) => check.CheckID === HOST_CHECK)?.Output ?? "") ?? [];
+  return Date.parse(at) > 0 && html`last contact <time datetime=${at} title=${moment(at)}>${ago(at)}</time>`;
+}
+
+/** Return metadata as texts "key=value", without empty values. */
+export const pairs = (meta) => Object.entries(meta ?? {}).filter(([, value]) => value).map(([key, value]) => `${key}=${value}`);
 
 const ORDER = ["critical", "warning", "passing"];
 
@@ -259,13 +305,15 @@ export const subsetOf = (version) => ({
 /** Return host:port, with brackets around an IPv6 address. */
 export const address = (host, port) => `${host.includes(":") ? `[${host}]` : host}:${port}`;
 
-/** Tags or versions, at most `most` of them. */
-export function Labels({ values: given, most = 4 }) {
+/** Tags, versions or metadata. With `chars`, only the first ones that have about so many characters together. */
+export function Labels({ values: given, chars = Infinity }) {
   const values = [...new Set(given)];
-  const more = values.length - most;
+  let used = 0;
+  const shown = values.filter((value, at) => (used += value.length + 2) <= chars || !at);
+  const rest = values.slice(shown.length);
   return html`<span class="labels">
-    ${values.slice(0, most).map((value) => html`<span class="label" key=${value}>${value}</span>`)}
-    ${more > 0 && html`<span class="quiet" title=${values.slice(most, 40).join(", ")}>${more} more</span>`}
+    ${shown.map((value) => html`<span class="label" key=${value}>${value}</span>`)}
+    ${rest.length > 0 && html`<span class="quiet" title=${rest.slice(0, 40).join(", ")}>+${rest.length}</span>`}
   </span>`;
 }
 

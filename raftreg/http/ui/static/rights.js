@@ -1,7 +1,7 @@
 // What the user may do, so that a button names a missing permission instead of failing.
 
 import { html, useEffect, useState } from "./vendor/preact.js";
-import { Refusal, ask } from "./api.js";
+import { CALLER, Refusal, ask } from "./api.js";
 
 const FRESH_MS = 60_000;
 let answers = new Map(); // by permission: promises of the present token's answers
@@ -47,7 +47,7 @@ function mayWrite(resource, name) {
   const known = answers.get(key);
   if (known?.until > Date.now()) return known.answer;
   const answer = decide(resource, name).catch((error) => {
-    if (error instanceof Refusal) return true; // access control is off, or the registry can't tell
+    if (error instanceof Refusal) return true; // the registry can't tell
     throw error;
   });
   answers.set(key, { answer, until: Date.now() + FRESH_MS });
@@ -55,9 +55,8 @@ function mayWrite(resource, name) {
 }
 
 async function decide(Resource, Segment) {
+  // In the mode "audit" the registry only counts missing permissions.
+  if ((await ask(CALLER)).data.AccessControl !== "enforce") return true;
   const body = JSON.stringify([{ Resource, Segment, Access: "write" }]);
-  const { data } = await ask("internal/acl/authorize", { method: "POST", body });
-  if (data[0].Allow) return true;
-  // In this mode the registry only counts missing permissions.
-  return ask("acl/mode").then((mode) => mode.data.Mode === "audit", () => false);
+  return (await ask("internal/acl/authorize", { method: "POST", body })).data[0].Allow;
 }

@@ -3,10 +3,11 @@
 import { html, useState } from "../vendor/preact.js";
 import { path } from "../api.js";
 import { NAMES_SHOWN, isCut, listed, named, origins } from "../cutoff.js";
-import { duration } from "../figures.js";
+import { whole } from "../figures.js";
 import { Mark, Page, Search, Some, Verdict, count, useLive } from "../parts.js";
 
-const UNITS_MS = [86_400_000, 3_600_000, 60_000]; // day, hour, minute
+const DAY_MS = 86_400_000;
+const OLD_VERSIONS = "others"; // the subset of the instances that a split or rollout does not name
 const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" });
 const date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
 
@@ -89,7 +90,7 @@ function Problems({ rows, total }) {
       <td><span class="state ${PROBLEMS[problem].status}"><${Mark} status=${PROBLEMS[problem].status} />${PROBLEMS[problem].word}</span>
         ${causes.length > 0 && html`<div>${proxies[0].Destination} itself is cut off from ${listed(causes)}</div>`}
         ${details(problem, proxies).map((text) => html`<div class="quiet" key=${text}>${text}</div>`)}</td>
-      <td>${all > 1 && html`<div>${proxies.length} of ${all} sidecars</div>`}<${Hosts} proxies=${proxies} /></td>
+      <td>${all > 1 && html`<div>${proxies.length} of ${all} sidecars</div>`}<${Callers} proxies=${proxies} /></td>
     </tr>`)}</tbody>
   </table>`;
 }
@@ -98,8 +99,9 @@ function Problems({ rows, total }) {
 function Ends({ row }) {
   if (row.Source === "*") return "others";
   const target = row.Target.replace(/\.default\.default\.[^.]*$/, "");
+  const subset = target.endsWith(`.${row.Destination}`) && target.slice(0, -row.Destination.length - 1);
   return html`<${Name} name=${row.Source} /> <span aria-hidden="true">→</span><span class="unseen"> to </span> <${Name} name=${row.Destination} />
-    ${target !== row.Destination && html`<div class="quiet">${target}</div>`}`;
+    ${target !== row.Destination && html`<div class="quiet">${subset === OLD_VERSIONS ? "other versions" : subset ? `subset ${subset}` : target}</div>`}`;
 }
 
 const Name = ({ name }) => (name ? html`<a href=${path`#/services/${name}`}>${name}</a>` : "unknown");
@@ -125,16 +127,15 @@ function details(problem, proxies) {
 function since(times) {
   const first = Math.min(...times);
   const lasted = Math.max(0, Date.now() - first);
-  const unit = UNITS_MS.find((size) => lasted >= 2 * size) ?? 1_000;
-  return `since ${lasted > UNITS_MS[0] ? date.format(first) : clock.format(first)}, ${duration(Math.floor(lasted / unit) * unit)}`;
+  return `since ${lasted > DAY_MS ? date.format(first) : clock.format(first)}, ${whole(lasted)}`;
 }
 
-/** The hosts of the proxies: some by name, the others can be opened. */
-function Hosts({ proxies }) {
-  const hosts = [...new Set(proxies.map((row) => row.Node))];
-  const [first, rest] = [hosts.slice(0, NAMES_SHOWN), hosts.slice(NAMES_SHOWN)];
-  const links = (names) => names.map((name) => html`<div key=${name}>${name ? html`<a href=${path`#/nodes/${name}`}>${name}</a>` : "unknown host"}</div>`);
-  return html`${links(first)}${rest.length > 0 && html`<details><summary>${count(rest.length, "more host")}</summary>${links(rest)}</details>`}`;
+/** The calling instances with their hosts: some by name, the others can be opened. */
+function Callers({ proxies }) {
+  const [first, rest] = [proxies.slice(0, NAMES_SHOWN), proxies.slice(NAMES_SHOWN)];
+  const lines = (rows) => rows.map(({ SourceInstance: instance, Node: node }) => html`
+    <div>${instance && `${instance} on `}${node ? html`<a href=${path`#/nodes/${node}`}>${node}</a>` : "unknown host"}</div>`);
+  return html`${lines(first)}${rest.length > 0 && html`<details><summary>${rest.length} more</summary>${lines(rest)}</details>`}`;
 }
 
 function All({ edges, rows }) {

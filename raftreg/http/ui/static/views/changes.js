@@ -46,10 +46,22 @@ function Table({ rows, total, present }) {
 const address = ({ Kind, Name, Revision }) => path`#/changes/${Kind}/${Name}/${Revision}`;
 export const who = ({ Author, Address }) => Author || Address || "unknown";
 
-export function summary({ Change: change, Fields, RestoredFrom }) {
+/** The target of a part of a split: a subset, or another service. */
+export function target({ Service = "", ServiceSubset = "" }, name) {
+  if (Service && Service !== name) return `${Service} ${ServiceSubset}`.trim();
+  return ServiceSubset || "all instances";
+}
+
+/** Return the parts of a split as text: "v1 90 %, v2 10 %". */
+export const shares = (legs, name) => legs.map((leg) => `${target(leg, name)} ${leg.Weight ?? 0} %`).join(", ");
+
+/** Say in a few words what a change did. */
+export function summary({ Name, Change: change, Fields, RestoredFrom, Splits }) {
+  const verb = RestoredFrom === undefined ? change : "restored";
+  if (Splits) return `${verb}: ${shares(Splits, Name)}`;
   const names = [...new Set(Fields.map((field) => field.replace(/\[.*/s, "")))]; // lists without their items
   const fields = `${names.slice(0, FIELDS_SHOWN).join(", ")}${names.length > FIELDS_SHOWN ? " and more" : ""}`;
-  return [RestoredFrom === undefined ? change : "restored", fields].filter(Boolean).join(" ");
+  return [verb, fields].filter(Boolean).join(" ");
 }
 
 /** The name under which the user's changes are recorded. With a token it is that of the token. */
@@ -64,11 +76,11 @@ export function Change({ name: place }) {
   const [, Kind, Name, revision] = /^([^/]*)\/(.*)\/(\d+)$/s.exec(place) ?? ["", "", place, "0"];
   const Revision = Number(revision);
   const versions = path`mesh/config/${Kind}/${Name}/versions`;
-  const ifAny = (target) => ({ path: target, accept: [404] });
+  const ifAny = (route) => ({ path: route, accept: [404] });
   const live = useLive(versions, `${versions}/${Revision}`, ifAny(`${versions}/${Revision - 1}`), ifAny(path`config/${Kind}/${Name}`));
   const [history, version, before, present] = live.answers ?? [];
   const row = version?.data;
-  const about = row ? `${Kind}, ${summary({ ...row, Fields: [] })} by ${[who(row), moment(row.Time)].filter(Boolean).join(", ")}` : Kind;
+  const about = row ? `${Kind}, ${summary({ ...row, Fields: [], Splits: null })} by ${[who(row), moment(row.Time)].filter(Boolean).join(", ")}` : Kind;
   return html`
     <p class="path"><a href="#/changes">Changes</a></p>
     <${Page} what="Changes" live=${live} title=${html`<div><h1 tabindex="-1">${Name}</h1><p class="quiet">${about}</p></div>`}>
@@ -119,17 +131,17 @@ function Value({ value }) {
  * The write names the version that the plan is based on, so that it replaces no newer one.
  */
 function planOf({ Kind, Name, Revision, Change, Entry }, before, present) {
-  const target = path`config/${Kind}/${Name}`;
+  const entry = path`config/${Kind}/${Name}`;
   const cas = present?.ModifyIndex ?? 0;
   const isNewest = Change === "deleted" ? !present : present?.ModifyIndex === Revision;
   const send = (to, options) => async () => {
     const { data } = await ask(to, { reason: `Undo of revision ${Revision}`, ...options });
     return data === false ? "Not undone: somebody has changed the entry meanwhile. Please look again." : "";
   };
-  if (isNewest && before) return { write: send(`mesh/${target}/restore?revision=${Revision - 1}&cas=${cas}`, { method: "PUT" }) };
+  if (isNewest && before) return { write: send(`mesh/${entry}/restore?revision=${Revision - 1}&cas=${cas}`, { method: "PUT" }) };
   try {
     const wanted = entryOf(Kind, Name, undone(settings(before), settings(Entry), settings(present)));
-    if (!wanted) return { write: send(`${target}?cas=${cas}`, { method: "DELETE" }) };
+    if (!wanted) return { write: send(`${entry}?cas=${cas}`, { method: "DELETE" }) };
     if (wanted.PrivateKey) throw new Overlap(); // the registry does not show private keys
     if (!difference(settings(wanted), settings(present)).length) return { reason: "It was undone already." };
     return { write: send(`config?cas=${cas}`, { method: "PUT", body: JSON.stringify(wanted) }) };

@@ -1,6 +1,7 @@
 // The servers of the registry: are they healthy, may one stop, is there space on their disks, and are there backups?
 
 import { html } from "../vendor/preact.js";
+import { NO_LEADER } from "../live.js";
 import { Page, State, Verdict, count, useLive } from "../parts.js";
 
 // 429 says that a server is unhealthy. Its body is the same.
@@ -10,11 +11,20 @@ const SLOW_SYNC_MS = 100; // each write waits for a sync
 const size = new Intl.NumberFormat("en", { style: "unit", unit: "gigabyte", maximumSignificantDigits: 3 });
 
 export function Cluster() {
-  const live = useLive(HEALTH);
+  const live = useLive(HEALTH, "health/checks/consul"); // only the second answer tells the age of stale data
   const health = live.answers?.[0].data;
-  return html`<${Page} what="Servers" live=${live} title=${health && html`<${Verdict} ...${verdictOf(health)} />`}>
-    ${() => html`<${Servers} servers=${health.Servers} />`}
+  const verdict = live.outage ? outageOf(live.outage, health) : health && verdictOf(health);
+  return html`<${Page} what="Servers" live=${live} title=${verdict && html`<${Verdict} ...${verdict} />`}>
+    ${() => html`<${Servers} servers=${health.Servers} isOld=${Boolean(live.outage)} />`}
   <//>`;
+}
+
+/** Without a leader, nobody knows the health of the servers. */
+function outageOf({ message }, health) {
+  if (message !== NO_LEADER) return { status: "unknown", text: "The state of the registry is not known" };
+  const voters = health?.Servers.filter((server) => server.Voter).length;
+  const needed = voters ? `${Math.floor(voters / 2) + 1} of the ${voters} servers` : "most servers";
+  return { status: "critical", text: "The registry has stopped", about: `It takes no changes until ${needed} run and reach each other` };
 }
 
 function verdictOf({ Healthy, FailureTolerance, Servers, ExpiryHold: hold }) {
@@ -46,7 +56,7 @@ function verdictOf({ Healthy, FailureTolerance, Servers, ExpiryHold: hold }) {
 
 const isNearlyFull = (server) => server.DiskFreeBytes < FREE_MIN * server.DiskTotalBytes;
 
-function Servers({ servers }) {
+function Servers({ servers, isOld }) {
   const newest = Math.max(...servers.map((server) => server.LastIndex));
   const areOnDisk = servers.some((server) => server.DiskTotalBytes); // not with `raftreg dev`
   const haveBackups = servers.some((server) => server.Backup);
@@ -56,10 +66,12 @@ function Servers({ servers }) {
       ${haveBackups && html`<th>Backup</th>`}</tr></thead>
     <tbody>${servers.map((server) => html`<tr key=${server.ID}>
       <th scope="row">${server.Name}<div class="quiet">${server.Address}</div></th>
-      <td class="left"><${State} status=${server.Healthy ? "passing" : "critical"} word=${server.Healthy ? "healthy" : "unhealthy"} /></td>
+      <td class="left">${isOld
+        ? html`<${State} status="unknown" word="not known" />`
+        : html`<${State} status=${server.Healthy ? "passing" : "critical"} word=${server.Healthy ? "healthy" : "unhealthy"} />`}</td>
       <td class="left">${server.Leader ? "leader" : server.Voter ? "voter" : "no vote yet"}</td>
-      <td class="wide">${server.Leader ? "" : contact(server.LastContact)}</td>
-      <td class="wide">${count(newest - server.LastIndex, "entry", "entries")}</td>
+      <td class="wide">${server.Leader || isOld ? "" : contact(server.LastContact)}</td>
+      <td class="wide">${!isOld && count(newest - server.LastIndex, "entry", "entries")}</td>
       ${areOnDisk && html`<td class=${isNearlyFull(server) ? "critical" : ""}>${disk(server)}</td>
         <td class="wide ${server.FsyncP99Ms > SLOW_SYNC_MS ? "warning" : ""}">${server.FsyncP99Ms ? `≤ ${server.FsyncP99Ms} ms` : "–"}</td>`}
       ${haveBackups && html`<td class=${server.Backup?.Problem ? "warning" : ""} title=${server.Backup?.Problem}>${backup(server.Backup)}</td>`}

@@ -56,11 +56,12 @@ const FAULTS = {
 
 const described = ({ Service, Instance, Node, Fault, Value, For }) => `${Service}: ${Instance} on ${Node}, ${FAULTS[Fault](Value)} for ${span(For)}`;
 
-/** Tell how an experiment stands or ended. "held": the callers' objective was met all the time. */
-function result({ State: state, Reason }) {
+/** Tell how an experiment stands or ended. "passed": the fault hit calls, and the callers' objective was met all the time. */
+function result({ State: state, Reason, Verdict: verdict }) {
   if (state === "checking") return { status: "running", word: "measuring calls before the fault" };
   if (state === "running") return { status: "running", word: "running" };
-  if (!Reason) return { status: "passing", word: "held" };
+  if (verdict === "no-effect") return { status: "warning", word: Reason || "hit no call" };
+  if (!Reason) return verdict === "passed" ? { status: "passing", word: "passed" } : { status: "unknown", word: "ended" };
   return { status: Reason === "objective missed" ? "critical" : "unknown", word: state === "refused" ? `refused: ${Reason}` : Reason };
 }
 
@@ -93,7 +94,7 @@ export function Experiment({ name }) {
 
 function headline(experiment) {
   const { status, word } = result(experiment);
-  const about = [word, experiment.Author && `started by ${experiment.Author}`, moment(experiment.Began)];
+  const about = [word, experiment.Hit > 0 && `the fault hit ${count(experiment.Hit, "call")}`, experiment.Author && `started by ${experiment.Author}`, moment(experiment.Began)];
   return { status, text: described(experiment), about: about.filter(Boolean).join(" · ") };
 }
 
@@ -102,6 +103,7 @@ function Report({ experiment, live }) {
   const seen = useSeen(experiment.Service, live);
   return html`
     ${isOpen(experiment) && html`<${Stop} id=${experiment.ID} />`}
+    ${experiment.Verdict === "no-effect" && html`<p class="note">The fault hit no call, so this experiment shows nothing. Repeat it on an instance that gets calls.</p>`}
     <${Course} experiment=${experiment} seen=${seen} />
     <${Callers} callers=${Object.entries(experiment.Callers)} />`;
 }

@@ -1,12 +1,13 @@
 // Keys: one folder, or one key with an editor that never overwrites a newer value.
 
-import { html, useState } from "../vendor/preact.js";
+import { html, useEffect, useState } from "../vendor/preact.js";
 import { Asking, useWrites } from "../actions.js";
 import { ask, path } from "../api.js";
-import { Page, Some, count, useLive } from "../parts.js";
+import { Page, Search, Some, count, useLive } from "../parts.js";
 import { Lack, useLack } from "../rights.js";
 
 const HEX_BYTES_MAX = 1_024;
+const FACTS_MAX = 50; // keys of a list whose size is read; a transaction has at most 64 operations
 const EMPTY = { Value: null, Flags: 0, ModifyIndex: 0 };
 
 export const Keys = () => html`<${Folder} prefix="" />`;
@@ -14,10 +15,14 @@ export const Keys = () => html`<${Folder} prefix="" />`;
 /** The address of a folder ends with a slash, like its keys' common prefix. */
 export const Key = ({ name }) => (name.endsWith("/") ? html`<${Folder} prefix=${name} />` : html`<${Editor} key=${name} name=${name} />`);
 
+/** The keys and folders in a folder. A search finds the keys in all folders below it. */
 function Folder({ prefix }) {
-  const live = useLive({ path: path`kv/${prefix}?keys&separator=/`, accept: [404] });
+  const [text, setText] = useState("");
+  const live = useLive({ path: path`kv/${prefix}?keys` + (text ? "" : "&separator=/"), accept: [404] });
   const found = live.answers?.[0].data;
-  const names = Array.isArray(found) ? found.filter((name) => name !== prefix) : [];
+  const word = text.toLowerCase();
+  const names = Array.isArray(found) ? found.filter((name) => name !== prefix && name.slice(prefix.length).toLowerCase().includes(word)) : [];
+  const entries = useEntries(names.filter((name) => !name.endsWith("/")).slice(0, FACTS_MAX), live.answers?.[0].index);
   const create = (event) => {
     event.preventDefault();
     location.hash = path`#/keys/${prefix + new FormData(event.target).get("name")}`;
@@ -26,16 +31,33 @@ function Folder({ prefix }) {
     <${Page} what="Keys" live=${live} title=${html`<h1 tabindex="-1">${prefix || "Keys"}</h1>`}>
       ${() => html`
         <section>
+          <div class="row"><${Search} text=${text} change=${setText} what="keys" hint="Part of a key's name" /></div>
           ${names.length
             ? html`<${Some} rows=${names}>${(rows) => html`<ul class="list">${rows.map((name) => html`
-                <li key=${name}><a class=${name.endsWith("/") ? "folder" : ""} href=${path`#/keys/${name}`}>${name.slice(prefix.length)}</a></li>`)}</ul>`}<//>`
-            : html`<p class="empty">No key ${prefix ? "in this folder" : "is stored"}${live.isFiltered ? " is visible" : ""}.</p>`}
+                <li key=${name}><a class=${name.endsWith("/") ? "folder" : ""} href=${path`#/keys/${name}`}>${name.slice(prefix.length)}</a>
+                  ${entries.has(name) && html`<span class="quiet">${facts(entries.get(name))}</span>`}</li>`)}</ul>`}<//>`
+            : html`<p class="empty">No key${prefix && " in this folder"} ${text ? "matches this search" : live.isFiltered ? "is visible" : "is stored"}.</p>`}
         </section>
         <section><form class="row" onSubmit=${create}>
           <label>New key ${prefix}<input name="name" required autocomplete="off" autocapitalize="off" spellcheck="false" /></label>
-          <button>Write its value</button>
+          <button>Create…</button>
         </form></section>`}
     <//>`;
+}
+
+/** Read keys in one request, anew after each change of `index`. Returns them by name; none if the read fails. */
+function useEntries(names, index) {
+  const [entries, setEntries] = useState(new Map());
+  useEffect(() => {
+    const end = new AbortController();
+    const body = JSON.stringify(names.map((Key) => ({ KV: { Verb: "get", Key } })));
+    if (names.length) ask("txn?stale", { method: "PUT", body, signal: end.signal }).then(
+      ({ data }) => setEntries(new Map(data.Results.map(({ KV }) => [KV.Key, KV]))),
+      () => end.signal.aborted || setEntries(new Map()),
+    );
+    return () => end.abort();
+  }, [JSON.stringify(names), index]);
+  return entries;
 }
 
 /** Links to the folders above. */

@@ -3,8 +3,8 @@
 import { html, useState } from "../vendor/preact.js";
 import { path } from "../api.js";
 import {
-  CheckList, Labels, LongBody, Page, Search, Some, State, Verdict, address, count, shellWord, useLive, worst,
-  worstFirst,
+  CheckList, HOST_CHECK, Labels, LongBody, Page, Search, Some, State, Verdict, address, count, lastContact, pairs, shellWord,
+  useLive, worst, worstFirst,
 } from "../parts.js";
 
 /** "critical": a check of the host itself fails, so none of its services can be used. */
@@ -13,7 +13,6 @@ const statusOf = (checks) => {
   return status === "critical" ? status : worst(checks) === "passing" ? "passing" : "warning";
 };
 const WORDS = { critical: "down", warning: "failing checks", passing: "healthy" };
-const meta = (node) => Object.entries(node.Meta ?? {}).filter(([, value]) => value).map(([key, value]) => `${key}=${value}`);
 
 export function Nodes() {
   const [text, setText] = useState("");
@@ -21,10 +20,10 @@ export function Nodes() {
   const [critical, warning, listed] = live.answers ?? [];
   const failing = Map.groupBy([...(critical?.data ?? []), ...(warning?.data ?? [])], (check) => check.Node);
   const nodes = (listed?.data ?? [])
-    .map((node) => ({ ...node, status: statusOf(failing.get(node.Node) ?? []) }))
+    .map((node) => ({ ...node, status: statusOf(failing.get(node.Node) ?? []), contact: lastContact(failing.get(node.Node) ?? []) }))
     .sort(worstFirst);
   const word = text.toLowerCase();
-  const shown = nodes.filter((node) => [node.Node, node.Address, ...meta(node)].some((value) => value.toLowerCase().includes(word)));
+  const shown = nodes.filter((node) => [node.Node, node.Address, ...pairs(node.Meta)].some((value) => value.toLowerCase().includes(word)));
   return html`<${Page} what="Nodes" live=${live} title=${listed?.data && html`<${Verdict} ...${verdictOf(nodes)} />`}>
     ${() => html`<section>
       <div class="row spread"><h2>All nodes</h2><${Search} text=${text} change=${setText} what="nodes" hint="Name, address or metadata" /></div>
@@ -50,8 +49,8 @@ function Table({ rows }) {
     <${LongBody} rows=${rows}>${(node, at) => html`<tr key=${node.Node} aria-rowindex=${at}>
       <th scope="row"><a href=${path`#/nodes/${node.Node}`} title=${node.Node}>${node.Node}</a></th>
       <td><${State} status=${node.status} word=${WORDS[node.status]} /></td>
-      <td>${node.Address}</td>
-      <td class="wide"><${Labels} values=${meta(node)} /></td>
+      <td>${node.Address}${node.contact && html`<div class="quiet small">${node.contact}</div>`}</td>
+      <td class="wide"><${Labels} values=${pairs(node.Meta)} chars=${36} /></td>
     </tr>`}<//>
   </table>`;
 }
@@ -66,13 +65,13 @@ export function Node({ name }) {
     .map((service) => ({ ...service, status: worst(service.checks) }))
     .sort(worstFirst);
   const status = node ? statusOf(checks) : "unknown";
-  const isSilent = checks.some((check) => check.CheckID === "serfHealth" && check.Status === "critical");
+  const isSilent = checks.some((check) => check.CheckID === HOST_CHECK && check.Status === "critical");
   const about = node ? `${WORDS[status]}, ${count(services.length, "instance")}, ${node.Address}` : listed && "not registered";
   return html`
     <p class="path"><a href="#/nodes">Nodes</a></p>
     <${Page} what="Node" live=${live} title=${html`<${Verdict} status=${status} text=${name} about=${about} />`}>
       ${() => node && html`
-        ${meta(node).length > 0 && html`<section><${Labels} values=${meta(node)} most=${20} /></section>`}
+        ${pairs(node.Meta).length > 0 && html`<section><${Labels} values=${pairs(node.Meta)} /></section>`}
         ${isSilent && html`<p class="note">If this host is gone for good, remove it with its services: <code>raftreg forget ${shellWord(name)}</code></p>`}
         <section><h2>Checks of the host</h2><div class="card"><${CheckList} checks=${checks.filter((check) => !check.ServiceID)} /></div></section>
         <section><h2>Instances</h2>
@@ -88,7 +87,7 @@ function Instances({ rows, node, total }) {
     <thead><tr><th>Service</th><th>Status</th><th>Checks</th></tr></thead>
     <tbody>${rows.map((service) => html`<tr key=${service.ID}>
       <th scope="row"><a href=${path`#/services/${service.Service}`}>${service.Service}</a>
-        <div class="quiet">${address(service.Address || node.Address, service.Port)}</div></th>
+        <div class="quiet">${service.ID !== service.Service && `${service.ID} · `}${address(service.Address || node.Address, service.Port)}</div></th>
       <td><${State} status=${service.status} /></td>
       <td><${CheckList} checks=${service.checks} /></td>
     </tr>`)}</tbody>

@@ -99,11 +99,12 @@ function Progress({ rollout }) {
       ${isRunning && next && button(`Promote to ${next} %`, `promote?step=${Step + 1}`, `${New} gets ${next} % of the calls.`)}
       ${isRunning && html`<${Asking} label="Finish" lack=${lack} run=${send("promote?full", `${New} has all calls.`)} sure="Give it all calls"
         question="${New} gets all calls now. It is not compared any more, and not undone by itself." />`}
-      ${(isRunning || state === "done") && html`<${Asking} label="Undo" lack=${lack} run=${send("undo", `${New} gets no calls any more.`)} sure="Undo now"
-        question="${New} loses all calls at once. A new rollout would begin at the first step." />`}
+      ${(isRunning || state === "done") && html`<${Asking} label="Undo" lack=${lack} run=${send("undo", `${New} has no share of the calls any more.`)} sure="Undo now"
+        question="${New} loses its calls at once, and only gets those that no other version can take. A new rollout would begin at the first step." />`}
       <${Lack} text=${lack} />
     </div>
     ${outcome}
+    ${state === "undone" && !rollout.Reason?.endsWith("was restored") && html`<p class="hint">${New} still gets the calls that no other version can take: while their instances are unhealthy, or their breaker is open (by default up to 60 s after they recover). Stop ${New} to end that.</p>`}
   </section>`;
 }
 
@@ -129,7 +130,7 @@ function Comparison({ rollout }) {
       <thead><tr><th>Version</th><th>Calls</th><th>Errors</th><th class="wide">4xx</th><th>Median</th><th title="90 of 100 calls are faster">p90</th></tr></thead>
       <tbody>${row("others", Old)}${row(New, own, tooMany)}</tbody>
     </table>
-    <p class="hint">Too much: ${percent(Limits.Errors)} more errors, or ${percent(Limits.Latency)} more latency (twice that below 10 % of the calls).
+    <p class="hint">${New} is undone if it has over ${percent(Limits.Errors)} more errors than the others, or is over ${percent(Limits.Latency)} slower (twice that below 10 % of the calls). One burst of errors of a few seconds undoes nothing.
       ${UnjudgedShare > 0 && html` ${percent(UnjudgedShare)} of the present calls can't be compared.`}</p>
   </section>`;
 }

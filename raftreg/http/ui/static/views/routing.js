@@ -6,7 +6,7 @@ import { Asking, useWrites } from "../actions.js";
 import { ago, moment } from "../figures.js";
 import { count, shellWord, subsetOf } from "../parts.js";
 import { Lack, useLack } from "../rights.js";
-import { summary, who } from "./changes.js";
+import { shares, summary, target, who } from "./changes.js";
 import { Rate } from "./traffic.js";
 
 const SPLITTER = "service-splitter";
@@ -82,17 +82,8 @@ function Undo({ changes, name, lack, run }) {
     const what = `the last change of the ${changes.map((change) => WORDS[change.Kind]).join(" and ")}`;
     return html`<${Asking} label="Undo ${what}" question="Undo ${what} of ${name}?" sure="Undo it" lack=${lack} run=${run} />`;
   }
-  const shares = split.Entry?.Splits.map((leg) => `${target(leg, name)} ${percentOf(leg)}`).join(", ");
-  return html`<button class="undo" disabled=${lack} onClick=${run}>Undo: back to ${shares ?? "no split"}</button>`;
+  return html`<button class="undo" disabled=${lack} onClick=${run}>Undo: back to ${split.Entry ? shares(split.Entry.Splits, name) : "no split"}</button>`;
 }
-
-/** The target of a part of the split: a subset, or another service. */
-function target({ Service = "", ServiceSubset = "" }, name) {
-  if (Service && Service !== name) return `${Service} ${ServiceSubset}`.trim();
-  return ServiceSubset || "all instances";
-}
-
-const percentOf = ({ Weight = 0 }) => `${Weight} %`;
 
 /** Return the calls to a part of the split. The name of a target begins with subset and service. */
 function callsTo({ Service, ServiceSubset }, name, calls) {
@@ -105,7 +96,7 @@ function Split({ legs, name, calls }) {
   return html`<div class="split">
     <h2>Split</h2>
     <div class="bar" aria-hidden="true">${legs.map((leg, at) => html`<i key=${at} style=${{ flexGrow: leg.Weight ?? 0 }} />`)}</div>
-    <ul>${parts.map(({ leg, rows }, at) => html`<li key=${at}><strong>${target(leg, name)} ${percentOf(leg)}</strong>
+    <ul>${parts.map(({ leg, rows }, at) => html`<li key=${at}><strong>${shares([leg], name)}</strong>
       ${rows.length > 0 && html`<span class="quiet"> <${Rate} rows=${rows} /></span>`}</li>`)}</ul>
   </div>`;
 }

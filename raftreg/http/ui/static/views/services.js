@@ -2,22 +2,29 @@
 
 import { html, useEffect, useMemo, useState } from "../vendor/preact.js";
 import { ask, path } from "../api.js";
+import { troubleOf } from "../calls.js";
 import { CutOff } from "../cutoff.js";
 import { Labels, LongBody, Page, Search, State, Verdict, count, useLive } from "../parts.js";
 
 const MATCHES_MAX = 1_000; // on a page of the API
-const SIDECAR = "connect-proxy";
+const SERVERS = "consul"; // the service of the registry's servers; its version is that of Consul's API
 const ORDER = { critical: 0, warning: 1, passing: 2 };
 const NONE = [];
-const ALL = { path: "health/services", key: (service) => service.Name };
+/** Each service with the checks of its sidecars. */
+export const ALL = { path: "health/services?sidecars", key: (service) => service.Name };
 
-/** "critical": no instance can take calls. One failing instance of ten is no outage. */
+/**
+ * "critical": no instance can take calls. One failing instance of ten is no outage. A service with `trouble` (see
+ * `troubleOf`) is degraded, whatever its checks say.
+ */
 export function statusOf(service) {
-  if (!service.Critical && !service.Warning) return "passing";
-  return service.Passing || service.Warning ? "warning" : "critical";
+  if (service.Critical && !service.Passing && !service.Warning) return "critical";
+  return service.Critical || service.Warning || service.trouble ? "warning" : "passing";
 }
 
 export const WORDS = { critical: "critical", warning: "degraded", passing: "healthy" };
+
+export const versionsOf = ({ Name, Meta }) => (Name === SERVERS ? NONE : (Meta.version ?? NONE));
 
 export function Services({ params }) {
   const [text, setText] = useState(params.get("filter") ?? "");
@@ -29,13 +36,14 @@ export function Services({ params }) {
     history.replaceState(null, "", value ? path`#/services?filter=${value}` : "#/services");
   };
   const services = all?.data ?? NONE;
-  const { bad, shownBad, shownGood } = useMemo(() => sorted(services, text, search.holds), [services, text, search.holds]);
+  const troubles = useTroubles();
+  const { bad, shownBad, shownGood } = useMemo(() => sorted(services, troubles, search.holds), [services, troubles, search.holds]);
   return html`
     <${Page} what="Services" live=${live} title=${all?.data && html`<${Verdict} ...${verdictOf(bad, services, usage?.data, live.isFiltered)} />`}>
       ${() => html`
         <${CutOff} />
-        <div class="tools"><${Search} text=${text} change=${change} what="services" hint="Name, tag or filter"
-          title=${'A word, or a filter such as: "prod" in Tags and "v2" in Meta.version'} /></div>
+        <div class="tools"><${Search} text=${text} change=${change} what="services" hint="Name, tag, version, address or filter"
+          title=${'A word, also of a node or an instance id, or a filter such as: "prod" in Tags and "v2" in Meta.version'} /></div>
         ${search.message && html`<div class="note" role="alert">${search.message}</div>`}
         ${shownBad.length > 0 && html`<${Table} title="Needs attention" rows=${shownBad} />`}
         ${shownGood.length > 0 && html`<${Table} title="Healthy" rows=${shownGood} />`}
@@ -43,47 +51,49 @@ export function Services({ params }) {
     <//>`;
 }
 
+/** Return what is wrong with the calls to services, by name. The result is the same object until that changes. */
+function useTroubles() {
+  const edges = useLive("mesh/traffic").answers?.[0].data?.Edges ?? NONE;
+  const found = [...Map.groupBy(edges, (edge) => edge.Destination)].map(([name, rows]) => [name, troubleOf(rows)]).filter(([, text]) => text);
+  return useMemo(() => new Map(found), [JSON.stringify(found.sort())]);
+}
+
 /** Return the services that need attention, and those that the search selects, in their order. */
-function sorted(services, text, holds) {
-  const unhealthy = services.filter((service) => statusOf(service) !== "passing");
-  const good = services.filter((service) => statusOf(service) === "passing" && (text || service.Kind !== SIDECAR));
-  const bad = withoutEchoes(unhealthy);
-  return { bad, shownBad: (text ? unhealthy : bad).filter(holds).sort(worstFirst), shownGood: good.filter(holds).sort(byName) };
+function sorted(services, troubles, holds) {
+  const all = services.map((service) => (troubles.has(service.Name) ? { ...service, trouble: troubles.get(service.Name) } : service));
+  const bad = all.filter((service) => statusOf(service) !== "passing");
+  const good = all.filter((service) => statusOf(service) === "passing");
+  return { bad, shownBad: bad.filter(holds).sort(worstFirst), shownGood: good.filter(holds).sort(byName) };
 }
 
 /**
- * Search services. Returns `holds`, which selects them, and a `message`. The registry evaluates a filter, at first and
- * after each change of `index`. Until it has done so, and if it refuses the filter, the last search holds.
+ * Search services. Returns `holds`, which selects them, and a `message`. The registry evaluates a filter, and looks for
+ * a word in the instances, at first and after each change of `index`. If it refuses a filter, the last search holds.
  */
 function useSearch(text, index) {
   const isFilter = /[\s"`]/.test(text);
-  const [search, setSearch] = useState({ holds: isFilter ? () => true : hasWord(text), message: "" });
+  const [found, setFound] = useState({ word: isFilter ? "" : text, names: NONE, message: "" });
   useEffect(() => {
-    if (!isFilter) return setSearch({ holds: hasWord(text), message: "" });
+    const word = isFilter ? null : text;
+    if (!isFilter) setFound((old) => (old.word === word ? { ...old, message: "" } : { word, names: NONE, message: "" }));
+    if (!text) return undefined;
     const end = new AbortController();
-    ask(path`health/services?page-size=${MATCHES_MAX}&filter=${text}`, { signal: end.signal }).then(
-      ({ data }) => {
-        const names = new Set(data.Services.map((service) => service.Name));
-        setSearch({ holds: ({ Name }) => names.has(Name), message: data.After && "There may be more services that match." });
-      },
-      (error) => end.signal.aborted || setSearch((old) => ({ ...old, message: error.message })),
+    ask(path`health/services?sidecars&page-size=${MATCHES_MAX}&${isFilter ? "filter" : "search"}=${text}`, { signal: end.signal }).then(
+      ({ data }) => setFound({ word, names: data.Services.map((service) => service.Name), message: data.After && "There may be more services that match." }),
+      (error) => end.signal.aborted || setFound((old) => ({ ...old, message: error.message })),
     );
     return () => end.abort();
-  }, [text, isFilter && index]);
-  return search;
+  }, [text, text && index]);
+  const holds = useMemo(() => {
+    const names = new Set(found.names);
+    return (service) => names.has(service.Name) || (found.word !== null && hasWord(service, found.word.toLowerCase()));
+  }, [found]);
+  return { holds, message: found.message };
 }
 
-/** Look for a word in names, and for a whole tag. */
-function hasWord(text) {
-  const word = text.toLowerCase();
-  return ({ Name, Tags }) => Name.toLowerCase().includes(word) || Tags.some((tag) => tag.toLowerCase() === word);
-}
-
-/** Leave out sidecars whose service is in the list: a sidecar fails with its service. */
-function withoutEchoes(services) {
-  const names = new Set(services.map((service) => service.Name));
-  return services.filter(({ Kind, Name }) => Kind !== SIDECAR || !names.has(Name.replace(/-sidecar-proxy$/, "")));
-}
+/** Look for a word in the name and the versions, and for a whole tag. */
+const hasWord = (service, word) => [service.Name, ...versionsOf(service)].some((text) => text.toLowerCase().includes(word))
+  || service.Tags.some((tag) => tag.toLowerCase() === word);
 
 const byName = (a, b) => (a.Name < b.Name ? -1 : 1);
 
@@ -127,16 +137,17 @@ function Table({ title, rows }) {
 function Row({ service, at }) {
   const status = statusOf(service);
   return html`<tr aria-rowindex=${at}>
-    <th scope="row"><a href=${path`#/services/${service.Name}`} title=${service.Name}>${service.Name}</a></th>
-    <td><${State} status=${status} word=${WORDS[status]} /></td>
+    <th scope="row"><a href=${path`#/services/${service.Name}`} title=${service.Name}>${service.Name}</a>
+      ${service.Name === SERVERS && html`<div class="quiet small">servers of the registry</div>`}</th>
+    <td><${State} status=${status} word=${(status === "warning" && service.trouble) || WORDS[status]} /></td>
     <td><${Instances} service=${service} /></td>
-    <td class="wide"><${Labels} values=${service.Tags} /></td>
-    <td class="wide"><${Labels} values=${service.Meta.version ?? []} /></td>
+    <td class="wide"><${Labels} values=${service.Tags} chars=${20} /></td>
+    <td class="wide"><${Labels} values=${versionsOf(service)} chars=${14} /></td>
   </tr>`;
 }
 
 /** The instances by health, as a bar and as text. */
-export function Instances({ service }) {
+function Instances({ service }) {
   const parts = [["critical", service.Critical], ["warning", service.Warning], ["passing", service.Passing]].filter(([, number]) => number);
   return html`<span class="instances">
     <span class="bar" aria-hidden="true">${parts.map(([status, number]) => html`<i key=${status} class=${status} style=${{ flexGrow: number }} />`)}</span>

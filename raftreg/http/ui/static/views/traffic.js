@@ -1,9 +1,10 @@
 // Tables of calls between services, for the views of a service and of the map.
 
 import { html } from "../vendor/preact.js";
+import { path } from "../api.js";
+import { severity, sum } from "../calls.js";
 import { duration, percent, rate } from "../figures.js";
-import { severity } from "../layout.js";
-import { count } from "../parts.js";
+import { count, shellWord } from "../parts.js";
 
 const CLASSES = ["", "warning", "critical"];
 
@@ -21,7 +22,7 @@ export const ServiceLink = ({ view, name }) => (name && !isOthers(name)
   ? html`<a href="${view}/${encodeURIComponent(name)}">${name}</a>` : nameOf(name));
 
 /** Compare two rows: the worst first, then by name. In the order of their calls, rows would change places all the time. */
-const byErrors = (a, b) => severity(b.ErrorShare) - severity(a.ErrorShare) || isOthers(a.Source) - isOthers(b.Source)
+const byErrors = (a, b) => sum([b]).level - sum([a]).level || isOthers(a.Source) - isOthers(b.Source)
   || a.Source.localeCompare(b.Source) || a.Destination.localeCompare(b.Destination);
 
 /**
@@ -38,13 +39,21 @@ export function CallTable({ edges, ends, view = "#/services", breakers = [] }) {
     <tbody>${edges.toSorted(byErrors).map((edge) => html`<tr key="${edge.Source}\n${edge.Destination}">
       ${Object.keys(ends).map((end, at) => (at
         ? html`<td key=${end} class="left"><${ServiceLink} view=${view} name=${edge[end]} /></td>`
-        : html`<th key=${end} scope="row"><${ServiceLink} view=${view} name=${edge[end]} /><${Breaker} edge=${edge} breakers=${breakers} /></th>`))}
+        : html`<th key=${end} scope="row"><${ServiceLink} view=${view} name=${edge[end]} />
+            <div class="small"><${Refusals} edge=${edge} /><${Breaker} edge=${edge} breakers=${breakers} /></div></th>`))}
       <td>${rate(edge.PerSecond)}</td>
       <td class=${errorClass(edge.ErrorShare)}>${percent(edge.ErrorShare)}</td>
       <td class=${wide}>${duration(edge.P50Ms)}</td><td class=${wide}>${duration(edge.P99Ms)}</td>
       <td class="wide">${rate((edge.Retries * edge.PerSecond) / edge.Count)}</td>
     </tr>`)}</tbody>
   </table>`;
+}
+
+/** The calls that the mesh itself has not let through. Denied ones lead to the intention. */
+function Refusals({ edge: { Source, Destination, Denied, Limited } }) {
+  return html`
+    ${Denied > 0 && html`<div><a class="bad" href=${path`#/intentions?source=${Source}&destination=${Destination}`}>${count(Denied, "call")} denied</a></div>`}
+    ${Limited > 0 && html`<div><span class="bad" title="By a rate limit, or for lack of a route">${count(Limited, "call")} refused</span></div>`}`;
 }
 
 /** Say how many breakers of the callers' sidecars are open; nothing if all are closed. A sidecar has one for each version. */
@@ -57,19 +66,17 @@ function Breaker({ edge, breakers }) {
   return html`<div><a class="bad" href="#/breakers">${open} of ${count(all, "breaker")} open</a></div>`;
 }
 
-/** What stands in place of the calls if there are none. */
-export const NoCalls = ({ command }) =>
-  html`<p class="empty">No calls in 20 seconds. Sidecars report them: <code>${command}</code></p>`;
+/** What stands in place of the calls if there are none. `name`: the service that the view is about, if any. */
+export const NoCalls = ({ name, hasSidecars }) => html`<p class="empty">${hasSidecars
+  ? "No calls in the last 20 seconds."
+  : html`${name ? `${name} has no` : "No service has a"} sidecar, and no client reports calls. Start one: <code>raftreg proxy --service ${shellWord(name ?? "web")}</code>`}</p>`;
 
-/** Calls per second of several rows together, with their share of errors. */
-export function sum(rows) {
-  const PerSecond = rows.reduce((total, row) => total + row.PerSecond, 0);
-  const errors = rows.reduce((total, row) => total + row.PerSecond * row.ErrorShare, 0);
-  return { PerSecond, ErrorShare: PerSecond ? errors / PerSecond : 0 };
-}
+/** A kind of calls that were not served, as `sum` returns it: "10 % denied". */
+export const Loss = ({ word, share }) => html`<span class=${errorClass(share)}>${percent(share > 0.1 && share < 0.99 ? Math.round(share * 100) / 100 : share)} ${word}</span>`;
 
-/** Rate and errors of rows of the traffic in a few words: "12/s, 0.1 % errors". */
+/** Rows of the traffic in a few words: "12/s, 0.1 % errors", or "12/s, 100 % denied". */
 export function Rate({ rows }) {
-  const { PerSecond, ErrorShare } = sum(rows);
-  return html`${rate(PerSecond)}, <span class=${errorClass(ErrorShare)}>${percent(ErrorShare)} errors</span>`;
+  const { PerSecond, losses } = sum(rows);
+  if (!PerSecond) return "no calls";
+  return html`${rate(PerSecond)}${(losses.length ? losses : [{ word: "errors", share: 0 }]).map((loss) => html`, <${Loss} ...${loss} />`)}`;
 }

@@ -1,0 +1,89 @@
+"""The instances of a service in a real browser: their data, their history, and maintenance."""
+
+from __future__ import annotations
+
+import aiohttp
+
+from raftreg.clock import ManualClock
+from raftreg.mesh.stats.history import STEP_S
+from tests.cli.conftest import Dev
+from tests.mesh.report_stand import BAD, OK
+from tests.server.conftest import Running, running
+from tests.ui.browser import Browser
+from tests.ui.test_services import DENIED, MARKUP, register, report
+
+#: The lines of the charts; `left` is in percent of the width.
+_LINES = """[...document.querySelectorAll(".plot path:not(.area)")].map((line) => (
+  { isDashed: getComputedStyle(line).strokeDasharray !== "none", left: line.getBBox().x }))"""
+
+
+async def test_an_instance_is_shown_with_all_its_data(api: Running, browser: Browser) -> None:
+    """Two instances of a host differ by their ids."""
+    tags = [f"tag-{number}" for number in range(6)]
+    check = {"CheckID": "disk", "ServiceID": "api-b", "Status": "warning", "Notes": "ask Ann"}
+    await api.register("box", "api", Service={"ID": "api-a"})
+    own = {"ID": "api-b", "Tags": tags, "Meta": {"zone": MARKUP}}
+    await api.register("box", "api", Service=own, Checks=[check])
+    await browser.open(f"{api.url}/ui/#/services/api")
+    row = await browser.shows("api-b", ".checks tbody tr")
+    for text in (*tags, f"zone={MARKUP}", "ask Ann", "10.0.0.1:80 on box"):
+        assert text in row
+    assert "api-a" in await browser.text(".checks tbody tr:last-child")
+    assert "api has no sidecar" in await browser.text("main")
+
+
+async def test_maintenance_without_an_agent(api: Running, browser: Browser) -> None:
+    """Discovery leaves the instance out meanwhile."""
+    await register(api, "api", "n1", "passing")
+    await browser.open(f"{api.url}/ui/#/services/api")
+    await browser.click(".maintenance summary")
+    await browser.click(".maintenance button")
+    await browser.click(".maintenance .danger")
+    await browser.shows("maintenance", ".checks .state")
+    assert await api.json("GET", "/v1/health/service/api?passing") == []
+    await browser.click(".maintenance button")
+    await browser.shows("1 of 1 instance healthy", ".verdict")
+
+
+async def test_maintenance_on_another_host(api: Running, browser: Browser) -> None:
+    """Only its agent can start it, so the page names the command."""
+    await api.register("n1", "api", Checks=[{"CheckID": "serfHealth", "Status": "passing"}])
+    await browser.open(f"{api.url}/ui/#/services/api")
+    await browser.click(".maintenance summary")
+    await browser.shows("raftreg maint --enable --service api", ".maintenance")
+    assert await browser.js("document.querySelector('.maintenance button')") is None
+
+
+async def test_maintenance_on_the_host_of_the_page(dev: Dev, browser: Browser) -> None:
+    """The agent that serves the page starts and ends it."""
+    async with aiohttp.ClientSession(f"http://{dev.http}", raise_for_status=True) as http:
+        await http.put("/v1/agent/service/register", json={"Name": "paused", "ID": "paused/1"})
+        await browser.open(f"http://{dev.http}/ui/#/services/paused")
+        await browser.click(".maintenance summary")
+        await browser.click(".maintenance button")
+        await browser.click(".maintenance .danger")
+        await browser.shows("maintenance", ".checks .state")
+        async with http.get("/v1/agent/checks") as answer:
+            assert "_service_maintenance:paused/1" in await answer.json()
+        await browser.click(".maintenance button")
+        await browser.shows("1 of 1 instance healthy", ".verdict")
+
+
+async def test_the_last_15_minutes(browser: Browser) -> None:
+    """The time before the leader began is a gap. Lines of one chart differ by more than colour."""
+    async with running(ManualClock()) as api:
+        await register(api, "api", "n1", "passing")
+        await register(api, "api", "n2", "critical")
+        await api.server.history.sample()
+        api.advance(STEP_S)
+        await report(api, "web", {"api": [OK] * 21 + [BAD] * 3 + [DENIED] * 6})
+        api.advance(STEP_S)
+        await browser.open(f"{api.url}/ui/#/services/api")
+        charts = await browser.shows("all callers 2/s", ".charts")
+        for text in ("failed 10 %", "denied 20 %", "healthy 1", "all 2"):
+            assert text in charts
+        lines = await browser.js(_LINES)
+        assert [line["isDashed"] for line in lines] == [False, False, True, False, True]
+        assert all(line["left"] > 90 for line in lines)
+        await browser.click(".figures summary")
+        await browser.shows("not known", ".figures tbody tr:last-child")
