@@ -14,7 +14,7 @@ export function Sessions() {
 }
 
 function Table({ rows, total }) {
-  return html`<table aria-rowcount=${total + 1}>
+  return html`<table class="sessions" aria-rowcount=${total + 1}>
     <thead><tr><th>Session</th><th>Node</th><th>Ends</th><th class="wide">Its keys are then</th></tr></thead>
     <tbody>${rows.map((session) => html`<tr key=${session.ID}>
       <th scope="row">${session.Name}<div class="quiet"><code>${session.ID}</code></div></th>
