@@ -24,6 +24,17 @@ HEAVY = (
 )
 
 
+_SERVER = """
+import os
+from raftreg_cli import imports
+before = dict(os.environ)
+imports.load_server_libraries()
+import aiohttp.connector, raftreg_cli.processes.run_dev
+assert os.environ == before
+assert aiohttp.connector._SSL_CONTEXT_VERIFIED.cert_store_stats()["x509"] == 0
+"""
+
+
 def loaded(verbose_output: str, heavy: Iterable[str] = HEAVY) -> set[str]:
     """Return the heavy modules in the output of `python -v`."""
     modules = set(re.findall(r"^import '([\w.]+)'", verbose_output, re.MULTILINE))
@@ -56,7 +67,21 @@ def test_a_frequent_command_loads_nothing_heavy(
     ],
 )
 def test_the_client_loads_nothing_heavy(program: str) -> None:
-    ran = subprocess.run(
-        [sys.executable, "-v", "-c", program], capture_output=True, text=True, check=True
-    )
-    assert loaded(ran.stderr) == set()
+    assert loaded(_python(program)) == set()
+
+
+@pytest.mark.parametrize(
+    ("program", "unused"),
+    [
+        (_SERVER, ("pygments", "rich.console")),
+        ("import raftreg.dataplane.client", ("psutil", "pygments", "rich", "structlog")),
+    ],
+    ids=["server", "MeshClient"],
+)
+def test_libraries_that_are_not_used_are_not_loaded(program: str, unused: tuple[str, ...]) -> None:
+    assert loaded(_python(program), unused) == set()
+
+
+def _python(program: str) -> str:
+    command = [sys.executable, "-v", "-c", program]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stderr

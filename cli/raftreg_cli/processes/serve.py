@@ -10,7 +10,8 @@ import click
 from raftreg.config import AgentSettings, DevSettings, ServerSettings
 from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.config.processes import ProcessSettings
-from raftreg_cli.processes import logs, process
+from raftreg_cli import imports
+from raftreg_cli.processes import process
 from raftreg_cli.processes.settings_options import settings_options
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ def server(settings: ServerSettings, read_settings: Callable[[], ServerSettings]
     lock. SIGHUP reloads settings, definitions and certificates.
     """
     raise_descriptor_limit()
+    imports.load_server_libraries()
     from raftreg_cli.processes.run_server import run_server  # noqa: PLC0415  # heavy; not for --help
 
     reloader = _prepare(settings, read_settings)
@@ -40,6 +42,7 @@ def agent(settings: AgentSettings, read_settings: Callable[[], AgentSettings]) -
     SIGTERM removes the host from the registry. SIGHUP reloads settings and definitions.
     """
     raise_descriptor_limit()
+    imports.load_server_libraries()
     from raftreg_agent.main import run_agent  # noqa: PLC0415  # heavy; not for --help
 
     if settings.invitation_file:
@@ -56,6 +59,7 @@ def agent(settings: AgentSettings, read_settings: Callable[[], AgentSettings]) -
 def dev(settings: DevSettings, read_settings: Callable[[], DevSettings]) -> None:
     """Run one in-memory server with an agent, for development. No data is kept."""
     raise_descriptor_limit()
+    imports.load_server_libraries()
     from raftreg_cli.processes.run_dev import run_dev  # noqa: PLC0415  # heavy; not for --help
 
     reloader = _prepare(settings, read_settings)
@@ -65,6 +69,7 @@ def dev(settings: DevSettings, read_settings: Callable[[], DevSettings]) -> None
 def _prepare(settings: ProcessSettings, read: Callable[[], ProcessSettings]) -> SettingsReloader:
     """Configure the log, and return a reloader that applies a new level of the log."""
     from raftreg_agent.reloading import SettingsReloader  # noqa: PLC0415  # heavy; not for --help
+    from raftreg_cli.processes import logs  # noqa: PLC0415
 
     logs.configure(settings.log_format, settings.log_level)
     reloader = SettingsReloader(settings, read)
