@@ -19,7 +19,6 @@ from raftreg.client.kv import KVAPI
 from raftreg.client.lock import Lock, LockOptions
 from raftreg.client.own_health import Health
 from raftreg.client.prepared_queries import QueryAPI
-from raftreg.client.registration import registered
 from raftreg.client.requester import Requester
 from raftreg.client.retry import DEFAULT_HTTPS_PORT, DEFAULT_PORT, AddressPool, Backoff
 from raftreg.client.semaphore import Semaphore
@@ -167,4 +166,6 @@ class RegistryClient(Requester):
         Returns:
             A context manager that gives the id of the instance.
         """
+        from raftreg.client.registration import registered  # noqa: PLC0415  # not for commands
+
         return registered(self, definition, health=health, agent_name=" ".join(self._addresses))

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Coroutine, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import click
 import msgspec
@@ -29,8 +29,10 @@ _OUTPUT_CHARS_MAX: Final = 100
 _MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance")
 #: Time limit for one part of the output, so that the others are still shown.
 _PART_S_MAX: Final = 3.0
+_HEAD_START_S: Final = 0.05
 _WORST_FIRST: Final = {"critical": 0, "warning": 1}
 _MONTHS: Final = "JanFebMarAprMayJunJulAugSepOctNovDec"
+_T = TypeVar("_T")
 
 
 @click.command()
@@ -87,7 +89,7 @@ def _only_problems(report: HostReport, error: RaftregError, leader_address: str)
 async def _observe_all(
     call: Call, own: Mapping[str, Any], report: HostReport | None
 ) -> Observation:
-    """Request all other parts at once; a part that fails is left empty.
+    """Request all other parts; a part that fails is left empty.
 
     Args:
         call: Context of the command.
@@ -96,7 +98,7 @@ async def _observe_all(
     """
     async with asyncio.TaskGroup() as group:
         tasks = [
-            group.create_task(_get(call, path, stale=stale))
+            await _begun(group, _get(call, path, stale=stale))
             for path, stale in (
                 ("/v1/status/leader", False),
                 ("/v1/catalog/nodes", True),
@@ -105,8 +107,8 @@ async def _observe_all(
                 ("/v1/health/state/warning", True),
             )
         ]
-        members = group.create_task(servers(call))
-        own_host = group.create_task(_host(call))
+        members = await _begun(group, servers(call))
+        own_host = await _begun(group, _host(call))
     leader, nodes, names, critical, warning = (task.result() for task in tasks)
     host, here_s = own_host.result()
     rows = [*_json(critical, []), *_json(warning, [])]
@@ -133,6 +135,13 @@ async def _observe_all(
         clock_ahead_s=ahead_s,
         clock_of=clock_of,
     )
+
+
+async def _begun(group: asyncio.TaskGroup, part: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
+    """Start a part and give it a moment: quick parts share a connection, slow ones overlap."""
+    task = group.create_task(part)
+    await asyncio.wait([task], timeout=_HEAD_START_S)
+    return task
 
 
 async def servers(call: Call) -> tuple[Member, ...]:
