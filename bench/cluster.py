@@ -282,7 +282,7 @@ async def cluster(
     system = system or Raftreg()
     directory = Path(tempfile.mkdtemp(prefix="raftreg-bench-", dir=parent))
     try:
-        layout = _free_layout(directory, agents)
+        layout = free_layout(directory, agents)
         system.write_files(layout)
         async with aiohttp.ClientSession() as session:
             made = Cluster(system, layout, session)
@@ -297,7 +297,7 @@ async def cluster(
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def _free_layout(directory: Path, agents: int) -> Plan:
+def free_layout(directory: Path, agents: int) -> Plan:
     """Return the first layout of three servers and some agents whose addresses are free."""
     problem = ""
     for block in range(1, 255):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bench.measurement import Scenario
 from bench.scenarios import (
+    commands,
     costs,
     discovery,
     disk,
@@ -39,6 +40,7 @@ SCENARIOS: dict[str, Scenario] = {
     "host": failures.host_killed,
     "leader": failures.leader_lost,
     "starts": starts.run,
+    "commands": commands.run,
     "holds": holds.run,
     "fleet": fleet.run,
     "ui": ui.run,
