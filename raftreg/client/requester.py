@@ -521,6 +521,7 @@ class Requester:
         )
 
         async def connect(server: str) -> Stream:
+            await stack.aclose()  # the response of a failed attempt
             try:
                 async with asyncio.timeout(silence_s):
                     answer = await stack.enter_async_context(self._transport.open(server, request))

@@ -19,7 +19,7 @@ from raftreg.client.connection import HEAD_BYTES_MAX, PIECE_BYTES_MAX
 from raftreg.client.http import HttpTransport, Request
 from raftreg.client.tls import TlsOptions, client_tls
 from raftreg.errors import ConnectionLost, InvalidRequest, TooLarge, Unreachable
-from tests.client.rigs import NOBODY, client_of, drops, running, says
+from tests.client.rigs import NOBODY, client_of, drops, fails, running, says
 from tests.support.streams import stream_server
 from tests.support.waiting import eventually
 
@@ -211,6 +211,15 @@ async def test_requests_wait_for_a_free_connection() -> None:
     async with canned(*[HELLO] * 5) as server, opened(connections_max=1) as transport:
         await asyncio.gather(*(transport.send(server.url, GET) for _ in range(5)))
     assert (len(server.heads), len(server.writers)) == (5, 1)
+
+
+async def test_a_refused_attempt_of_a_stream_gives_its_connection_back() -> None:
+    async with (
+        running(fails(503, "busy"), says(1)) as server,
+        client_of(server.address, connections_max=1) as client,
+        client.stream("/") as stream,
+    ):
+        assert await stream.head(9) == b"1"
 
 
 async def test_a_refusal_ends_an_endless_upload() -> None:
