@@ -68,8 +68,11 @@ class Holder:
             yield True
             return
         (path, descriptor), self._file = self._file, None
+        is_cleaned_up = not os.path.lexists(path)  # not by a holder, as this one has the lock
         fcntl.flock(descriptor, fcntl.LOCK_UN)
-        is_last = _locked(descriptor, fcntl.LOCK_EX) and os.fstat(descriptor).st_nlink > 0
+        is_last = _locked(descriptor, fcntl.LOCK_EX) and (
+            os.fstat(descriptor).st_nlink > 0 or is_cleaned_up
+        )
         try:
             yield is_last
         finally:

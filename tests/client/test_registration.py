@@ -75,6 +75,12 @@ async def test_a_killed_holder_does_not_count(client, address):
     assert not await client.agent.service("web")
 
 
+async def test_the_last_holder_deregisters_after_a_cleaner_removed_the_lock(client, tmp_path):
+    async with client.registered(WEB):
+        next(tmp_path.glob("*.lock")).unlink()
+    assert not await client.agent.service("web")
+
+
 async def test_it_works_without_a_directory_for_the_lock(client, monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
     async with client.registered(WEB):
