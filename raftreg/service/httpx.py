@@ -50,9 +50,9 @@ class MeshTransport(httpx.BaseTransport, httpx.AsyncBaseTransport):
         if not relay.names_service(url):
             return self._blocking.handle_request(request)
         client = relay.client_of(self._caller)
-        try:
-            body = request.content or None
-        except httpx.RequestNotRead:
+        if isinstance(request.stream, httpx.ByteStream):  # also after a redirect
+            body = request.read() or None
+        else:
             body = async_body(iter(cast(Iterable[bytes], request.stream)))
         call = relay.send(client, request.method, url, request.headers, body, _silence_s(request))
         with _errors_of_httpx():
@@ -65,9 +65,9 @@ class MeshTransport(httpx.BaseTransport, httpx.AsyncBaseTransport):
             return await self._async.handle_async_request(request)
         client = relay.client_of(self._caller)
         body: bytes | AsyncIterator[bytes] | None
-        try:
-            body = request.content or None
-        except httpx.RequestNotRead:
+        if isinstance(request.stream, httpx.ByteStream):
+            body = request.read() or None
+        else:
             body = _from_loop(
                 asyncio.get_running_loop(), cast(AsyncIterable[bytes], request.stream)
             )

@@ -126,6 +126,7 @@ def _request_headers(given: Mapping[str, str]) -> dict[str, str]:
     headers = {k.lower(): v for k, v in given.items() if k.lower() not in _CONNECTION_HEADERS}
     offered = headers.get("accept-encoding", "").split(",")
     usable = [each.strip() for each in offered if each.strip().startswith(_DECODED[:2])]
+    headers.setdefault("content-type", "")  # or else the client would add one
     return headers | {"accept-encoding": ", ".join(usable) or "identity"}
 
 

@@ -100,7 +100,11 @@ class _Raw(HTTPResponse):
 def _raw(
     loop: BackgroundLoop, reply: relay.Reply, request: requests.PreparedRequest
 ) -> HTTPResponse:
-    source, headers, chunks = reply
+    source, chunks = reply.source, reply.chunks
+    headers = [  # as `http.client` decodes them
+        (name, value.encode(errors="surrogateescape").decode("latin-1"))
+        for name, value in reply.headers
+    ]
     body = io.BytesIO(source.body or b"") if chunks is None else _Stream(loop, chunks)
     message = HTTPMessage()
     for name, value in headers:
@@ -121,7 +125,11 @@ def _raw(
 
 
 def _text(value: str | bytes) -> str:
-    return value.decode("latin-1") if isinstance(value, bytes) else value
+    """Return the text of a header. The client sends UTF-8, so such bytes arrive as they are."""
+    try:
+        return (value if isinstance(value, bytes) else value.encode("latin-1")).decode()
+    except UnicodeError:
+        return value.decode("latin-1") if isinstance(value, bytes) else value
 
 
 def _read_timeout_s(timeout: Any) -> float | None:

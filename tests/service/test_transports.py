@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gzip
 import io
+from collections import deque
 
 import httpx
 import pytest
@@ -17,8 +18,11 @@ from raftreg.dataplane.client.sync import MeshClient
 from raftreg.service import relay
 from raftreg.service.httpx import MeshTransport
 from raftreg.service.requests import MeshAdapter
-from tests.client.rigs import NOBODY, running, says
+from tests.client.rigs import NOBODY, drops, listening, running, says
+from tests.dataplane.agent_stand import document
+from tests.dataplane.authority_stand import authority_stand
 from tests.dataplane.client.rigs import EAGER, at_rest, breaks_off, echoes
+from tests.dataplane.client.test_agent import at, proven
 from tests.support.waiting import eventually
 
 LARGE = b"x" * (relay.BUFFER_BYTES + 1)
@@ -35,7 +39,11 @@ class Library:
     def use(self, *addresses, settings=EAGER):
         """Create the client; `api` has these instances."""
         entry = {"Kind": "service-defaults", "Name": "api", "Raftreg": settings}
-        self.mesh = MeshClient.local({"api": addresses}, entries=[entry])
+        self.use_client(MeshClient.local({"api": addresses}, entries=[entry]))
+
+    def use_client(self, mesh):
+        """Create the client on top of a `MeshClient`."""
+        self.mesh = mesh
         if self.is_requests:
             self.http = requests.Session()
             self.http.trust_env = False
@@ -152,6 +160,59 @@ async def test_cookies_redirects_and_compression_work(call):
         assert (await call("GET", "http://api/", **follow)).text == "a=1; b=2"
 
 
+async def test_a_redirected_get_has_no_body_and_is_retried(call):
+    async def moved(request):
+        return web.Response(status=302, headers={"Location": "/next"})
+
+    async with running(moved, drops, echoes) as server:
+        call.use(server.address)
+        follow = {} if call.is_requests else {"follow_redirects": True}
+        seen = (await call("GET", "http://api/", **follow)).json()
+    assert "transfer-encoding" not in seen["headers"]
+
+
+@pytest.mark.parametrize(
+    ("method", "status", "options"),
+    [
+        ("HEAD", 200, {}),
+        ("DELETE", 204, {}),
+        ("GET", 304, {}),
+        ("POST", 500, {}),
+        ("POST", 200, {"body": b"{}"}),
+        ("POST", 200, {"json": {}}),
+        ("GET", 200, {"headers": {"X-Name": "é€".encode()}}),
+    ],
+)
+async def test_both_sides_see_what_they_would_without_the_mesh(call, method, status, options):
+    received = []
+
+    async def handle(request):
+        names = ("Content-Type", "Transfer-Encoding", "X-Name")
+        received.append([await request.read(), *map(request.headers.get, names)])
+        return web.Response(status=status, text="text", headers={"X-Name": "é€"})
+
+    async with listening(handle) as address:
+        call.use(address)
+        direct, meshed = [
+            await call(method, f"http://{host}/", **options) for host in (address, "api")
+        ]
+    assert received[1] == received[0]
+    assert (meshed.status_code, meshed.content) == (direct.status_code, direct.content)
+    for name in ("X-Name", "Content-Length"):
+        assert meshed.headers.get(name) == direct.headers.get(name)
+
+
+@pytest.mark.parametrize("call", ["blocking", "requests"], indirect=True)
+@pytest.mark.parametrize(
+    ("kind", "content", "text"),
+    [(deque, [b"a", b"b"], "ab"), (io.BytesIO, b"ab", "ab"), (io.BytesIO, b"", "")],
+)
+async def test_files_and_iterables_are_bodies(call, kind, content, text):
+    async with running(echoes) as server:
+        call.use(server.address)
+        assert (await call("PUT", "http://api/", kind(content))).json()["body"] == text
+
+
 async def test_large_bodies_are_streamed_both_ways(call):
     async def mirror(request):
         return web.Response(body=await request.read())
@@ -204,6 +265,23 @@ async def test_a_stream_that_breaks_off_is_an_error(call):
         call.use(server.address)
         with pytest.raises((httpx.ReadError, requests.exceptions.ChunkedEncodingError)):
             await call("GET", "http://api/")
+
+
+async def test_a_write_without_a_response_is_not_reported_as_unsent(call):
+    async with running(drops) as server:
+        call.use(server.address)
+        with pytest.raises((httpx.ReadError, requests.ConnectionError)) as caught:
+            await call("POST", "http://api/", b"x")
+    assert caught.value.__cause__.may_have_taken_effect
+    assert len(server.requests) == 1
+
+
+async def test_an_instance_with_a_sidecar_is_called_by_mutual_tls(call):
+    async with authority_stand() as stand, proven(stand, "api") as api:
+        await stand.give(document("r1", {"api": at(api.address, secure=True)}))
+        call.use_client(MeshClient("web", agent=stand.address))
+        assert (await call("GET", "http://api/")).json() == 1
+    assert api.callers == {"web"}
 
 
 async def test_other_hosts_are_called_as_usual(call):

@@ -53,7 +53,7 @@ class SocketOptions(TypedDict, total=False):
 
     Attributes:
         params: Added to the query.
-        headers: Request headers; names in any letter case.
+        headers: Request headers; names in any letter case. An empty Content-Type sends none.
         timeout_s: Time limit for the whole call, retries included; for a WebSocket, for its
             handshake. The service's settings may set a shorter one.
     """

@@ -236,10 +236,15 @@ class Request:
             left_s: Remaining time of the call in seconds.
         """
         idle_s = min(self.machine.timeouts.idle_s or math.inf, self.silence_s)
+        headers = self.headers_for(step, left_s)
+        has_no_type = headers.get("content-type") == ""
+        if has_no_type:
+            headers = CIMultiDict(pair for pair in headers.items() if pair != ("content-type", ""))
         self.response = response = await pool.session.request(
             self.call.method,
             self.url_for(step),
-            headers=self.headers_for(step, left_s),
+            headers=headers,
+            skip_auto_headers=("content-type",) if has_no_type else None,
             data=self.upload.for_attempt(),
             allow_redirects=False,
             ssl=await pool.tls(step),

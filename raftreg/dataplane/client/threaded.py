@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextvars import Context
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
+from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Final
 
-from raftreg.client.blocking import BackgroundLoop
+from aiohttp import FormData
+
+from raftreg.client.blocking import BackgroundLoop, in_thread
 from raftreg.client.forks import forks
 from raftreg.dataplane.client.api import MeshClient
 
@@ -58,14 +60,18 @@ def async_body(data: Any) -> Any:
 
     Other bodies are returned as they are.
     """
+    if isinstance(data, bytes | bytearray | str | Mapping | AsyncIterable | FormData):
+        return data
+    if isinstance(data, memoryview):
+        return bytes(data)
     if hasattr(data, "read"):
         return _in_threads(iter(lambda: data.read(_CHUNK_BYTES) or None, None))
-    if isinstance(data, Iterator | list | tuple):
+    if isinstance(data, Iterable):
         return _in_threads(data)
     return (lambda: async_body(data())) if callable(data) else data
 
 
 async def _in_threads(chunks: Iterable[bytes | str]) -> AsyncIterator[bytes]:
-    remaining = iter(chunks)
-    while (chunk := await asyncio.to_thread(next, remaining, None)) is not None:
+    remaining, context = iter(chunks), copy_context()
+    while (chunk := await in_thread(lambda: context.run(next, remaining, None))) is not None:
         yield chunk.encode() if isinstance(chunk, str) else chunk
