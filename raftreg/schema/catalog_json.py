@@ -118,6 +118,12 @@ class HealthEntryJson(TypedDict):
     Checks: list[CheckJson]
 
 
+class SidecarEntryJson(HealthEntryJson, total=False):
+    """An instance with its node and checks. `?sidecars` adds the id of its sidecar; "": none."""
+
+    Sidecar: str
+
+
 class CatalogNodeJson(TypedDict):
     """A node with its instances by id."""
 

@@ -63,6 +63,7 @@ ROWS = [
     "mesh.stats.report.PROXY_REPORT_BYTES_MAX",
     "server.call_records.WAITING_MAX WAITING_BYTES_MAX",
     "mesh.stats.report_pace.ROUTINE_PER_S URGENT_PER_S",
+    "mesh.stats.history.SERVICES_MAX",
     "server.rollouts.json.ROLLOUTS_MAX server.chaos.leader.EXPERIMENTS_MAX",
     "core.access.writes.TOKENS_MAX POLICIES_MAX ROLES_MAX",
     "core.access.rules.RULES_BYTES_MAX server.acl.json.LINKS_MAX",

@@ -6,14 +6,18 @@ import re
 
 from tests.packaging.test_tree import SHIPPED
 
+LIBRARIES = {("raftreg", "client"), ("raftreg", "service")}
+
 
 def test_log_events_are_named_in_snake_case() -> None:
     """One form for servers and agents makes logs easy to search.
 
-    "Request finished" is the line of Consul's log that `agent/monitor` repeats.
+    "Request finished" is the line of Consul's log that `agent/monitor` repeats. The Python client
+    and `raftreg.service` write sentences, for the log of the user's program.
     """
     call = re.compile(r'log\.(?:debug|info|warning|error|exception)\(\s*"([^"]+)"')
-    events = {event for file in SHIPPED for event in call.findall(file.read_text())}
+    files = [file for file in SHIPPED if file.parts[-3:-1] not in LIBRARIES]
+    events = {event for file in files for event in call.findall(file.read_text())}
     assert len(events) > 50
     sentences = {event for event in events if not re.fullmatch(r"[a-z0-9_]+", event)}
     assert sorted(sentences - {"Request finished"}) == []

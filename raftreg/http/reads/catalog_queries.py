@@ -19,7 +19,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.http.params import ReadOptions
 from raftreg.model import Check, Node, Status
 from raftreg.schema import catalog_json
-from raftreg.schema.catalog_json import CheckJson, HealthEntryJson
+from raftreg.schema.catalog_json import CheckJson, HealthEntryJson, SidecarEntryJson
 from raftreg.schema.filter import Predicate, compile_filter, required_value, selected
 from raftreg.schema.filter_fields import CATALOG_SERVICE, CHECK, HEALTH_ENTRY, NODE, SERVICE
 from raftreg.schema.json import Members
@@ -28,12 +28,6 @@ _INSTANCES: tuple[Topic, ...] = (("instances", ""),)
 _Name = tuple[str, list[str]]
 FindInstances = Callable[[Catalog, str, Sequence[str], MetaFilter], Found[list[ServiceEntry]]]
 FindHealth = Callable[[Catalog, str, Sequence[str], bool, MetaFilter], Found[list[ServiceEntry]]]
-
-
-class SidecarEntryJson(HealthEntryJson, total=False):
-    """An instance with its node and checks. `?sidecars` adds the id of its sidecar; "": none."""
-
-    Sidecar: str
 
 
 class Rows(msgspec.Struct, frozen=True):

@@ -29,7 +29,6 @@ from raftreg.http.operation import Flag, Operation, Param, describe, operation
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.catalog_queries import (
     CatalogQuery,
-    SidecarEntryJson,
     catalog_connect_query,
     health_checks_query,
     health_connect_query,
@@ -58,6 +57,7 @@ from raftreg.schema.catalog_json import (
     HealthEntryJson,
     NodeJson,
     NodeServicesJson,
+    SidecarEntryJson,
 )
 from raftreg.schema.json import dumps, pieces
 from raftreg.slices import awaited, then
