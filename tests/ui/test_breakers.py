@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.mesh.resilience.breaker import State
 from tests.mesh.report_stand import Proxy, breaker
@@ -20,18 +22,21 @@ async def tell(api: Running, *rows: object, node: str = "n1") -> None:
 
 async def test_open_breakers_are_one_click_away(api: Running, browser: Browser) -> None:
     """With the services, the hosts and the time; hosts with the same problem share a row."""
-    failing = breaker(State.OPEN, age_s=190.0, ejected=1, ejected_keys=("n3/api",))
+    failing = breaker(State.OPEN, age_s=190.0, ejected=1, ejected_keys=("n3/api-sidecar-proxy",))
     full = breaker(service="db", in_flight=100, waiting=7)
     for node in ("n1", "n2"):
-        await tell(api, failing, full, breaker(service="mail"), node=node)
+        own = replace(failing, instance=f"web-{node}")
+        await tell(api, own, full, breaker(service="mail"), node=node)
     await browser.open(f"{api.url}/ui/")
     await browser.shows("Calls to api are refused", ".note")
     await browser.click(".note a")
     await browser.shows("Breakers for api are open", "h1")
     assert "6 breakers: 2 open, 4 closed" in await browser.text(".verdict")
     first = await browser.text("tbody tr")
-    for text in ("Breaker open", ", 3 min", "1 of 2 instances ejected: n3/api", "n1", "n2"):
+    for text in ("Breaker open", ", 3 min", "1 of 2 instances ejected: api on n3"):
         assert text in first
+    assert "web-n1 on n1" in first
+    assert "web-n2 on n2" in first
     second = await browser.text("tbody tr:nth-child(2)")
     assert "100 of 100 calls in progress, 7 waiting" in second
     await browser.click("tbody tr a[href='#/services/api']")

@@ -12,6 +12,8 @@ _SET_STATE = """(state => {
   Object.defineProperty(document, "visibilityState", { value: state, configurable: true });
   document.dispatchEvent(new Event("visibilitychange"));
 })(arguments[0])"""
+_IS_GREY = """getComputedStyle(document.querySelector("tbody .mark.passing")).color
+  === getComputedStyle(document.querySelector("main .quiet")).color"""
 
 
 async def test_a_hidden_page_sends_no_request(api: Running, browser: Browser) -> None:
@@ -52,9 +54,12 @@ async def test_the_list_lives_on_after_a_restart(browser: Browser) -> None:
         for number in range(5):  # so that indexes of the next server, which is empty, are lower
             await api.json("PUT", f"/v1/kv/{number}")
         await register(api, "api", "n1", "critical")
+        await register(api, "cart", "n1", "passing")
         await browser.open(f"{api.url}/ui/")
         await browser.shows("1 service critical", "h1")
+        assert await browser.js(_IS_GREY) is False
     await browser.shows("No contact with the registry since", "[role=alert]")
+    assert await browser.js(_IS_GREY) is True
     assert "api" in await browser.text("tbody")
     async with running(SystemClock(), http_port=port) as api:
         await register(api, "web", "n1", "passing")

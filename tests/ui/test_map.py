@@ -104,3 +104,17 @@ async def test_health_versions_and_rates(api: Running, browser: Browser) -> None
     )
     await browser.type("/DB")
     await browser.until(lambda text: "db" in text and "web" not in text, ".map")
+
+
+async def test_the_map_keeps_its_calls_without_a_leader(api: Running, browser: Browser) -> None:
+    """Calls that can't be read have not ended."""
+    await report(api, "web", {"api": [OK] * 9 + [BAD]})
+    await browser.open(f"{api.url}/ui/#/map")
+    await browser.shows("Calls to api fail", "h1")
+    refusal = "new Response('No cluster leader', {status: 500})"
+    failing = f"async (url, options) => /traffic/.test(url) ? {refusal} : send(url, options)"
+    await browser.js(f"void (send => (window.fetch = {failing}))(fetch)")
+    await register(api, "api", "n1", "passing")
+    await browser.shows("Old data", ".age")
+    assert await browser.text("h1") == "Calls to api fail"
+    assert "no calls" not in await browser.text(".map")

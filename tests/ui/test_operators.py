@@ -35,7 +35,7 @@ async def test_a_host_without_contact(api: Running, browser: Browser) -> None:
     silent = {"Name": "Serf Health Status", "CheckID": "serfHealth", "Status": "critical"}
     heard = datetime.now(UTC) - timedelta(hours=3, minutes=20)
     silent["Output"] = f"Agent not live or unreachable; last contact {heard:%FT%TZ}"
-    await api.register("n1; ls", Checks=[silent])
+    await api.register("n1; ls", "api", Checks=[silent])
     await browser.open(f"{api.url}/ui/#/nodes")
     await browser.shows("1 node down", "h1")
     assert "last contact 3 h ago" in await browser.text("tbody")
@@ -43,6 +43,7 @@ async def test_a_host_without_contact(api: Running, browser: Browser) -> None:
     text = await browser.shows("raftreg forget 'n1; ls'", "main")
     assert "last contact 3 h ago" in text
     assert "Serf" not in text
+    assert await browser.text(".checks .state") == "critical"
 
 
 async def test_a_disk_is_nearly_full(

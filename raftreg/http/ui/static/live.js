@@ -30,11 +30,22 @@ export const NO_LEADER = "The servers have no leader";
 export function follow(reads, publish) {
   const end = new AbortController();
   const { signal } = end;
-  const tell = (changes) => signal.aborted || publish(changes);
   const [first, ...others] = reads.map((each) => (each.path ? each : { path: each }));
   const answersOf = first.key ? eventsOf(first, signal) : changesOf(first, signal);
   const readOthers = (more) => Promise.all(others.map((other) => read(other, more, signal).catch(asAnswer)));
   let at = 0; // the last time without an outage
+  const kept = []; // the last answers of the other reads that need a leader
+
+  /** Publish changes. During an outage, the leader's last answers stand in for those that are missing. */
+  function tell(changes) {
+    others.forEach(({ path }, index) => {
+      const answer = changes.answers?.[index + 1];
+      if (!answer || !OF_LEADER.test(path)) return;
+      if (!answer.isOutage) kept[index] = answer;
+      else if (changes.outage) changes.answers[index + 1] = kept[index] ?? answer;
+    });
+    if (!signal.aborted) publish(changes);
+  }
 
   async function run() {
     let retryMs = RETRY_MS;

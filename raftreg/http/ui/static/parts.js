@@ -11,6 +11,7 @@ const TYPING_MS = 150;
 const HALF_DAY_MS = 43_200_000;
 const ROWS_STEP = 10;
 const ROW_PX = 58; // until it is measured
+const SIDECAR_CHECK = "Sidecar at work"; // a name that would deny the failure of its check
 const CLOSED = "raftreg-question-closed";
 const NOTHING_YET = { answers: null, at: 0, outage: null };
 const numbers = new Intl.NumberFormat("en");
@@ -264,7 +265,7 @@ export function CheckList({ checks, sidecar }) {
 }
 
 function Check({ check, isOfSidecar }) {
-  const name = check.CheckID === HOST_CHECK ? "Agent of the host" : check.Name || check.CheckID;
+  const name = check.CheckID === HOST_CHECK ? "Agent of the host" : check.Name === SIDECAR_CHECK ? "Heartbeat" : check.Name || check.CheckID;
   const contact = lastContact([check]);
   return html`<div class="check"><${Mark} status=${check.Status} />
     <div><span class="unseen">${check.Status}: </span>${isOfSidecar && html`<strong>Sidecar: </strong>`}${name}

@@ -117,11 +117,14 @@ function details(problem, proxies) {
   const most = proxies.toSorted((a, b) => b.Ejected - a.Ejected)[0];
   if (most.Ejected) {
     const more = most.Ejected - NAMES_SHOWN;
-    const names = most.EjectedInstances.slice(0, NAMES_SHOWN).join(", ");
+    const names = most.EjectedInstances.slice(0, NAMES_SHOWN).map(instanceOf).join(", ");
     texts.push(`${most.Ejected} of ${count(most.Instances, "instance")} ejected: ${names}${more > 0 ? ` and ${more} more` : ""}`);
   }
   return texts;
 }
+
+/** Return "api-1 on host-1" for the key "host-1/api-1". An instance with a sidecar has the key of its sidecar. */
+const instanceOf = (key) => key.replace(/^([^/]*)\/(.*?)(-sidecar-proxy)?$/s, "$2 on $1");
 
 /** Return "since 14:02, 3 min" for the first of several times in ms. */
 function since(times) {

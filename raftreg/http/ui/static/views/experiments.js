@@ -103,7 +103,7 @@ function Report({ experiment, live }) {
   const seen = useSeen(experiment.Service, live);
   return html`
     ${isOpen(experiment) && html`<${Stop} id=${experiment.ID} />`}
-    ${experiment.Verdict === "no-effect" && html`<p class="note">The fault hit no call, so this experiment shows nothing. Repeat it on an instance that gets calls.</p>`}
+    ${experiment.Verdict === "no-effect" && html`<p class="note">The fault hit no call, so this experiment shows nothing. Repeat it on an instance that gets calls, for longer, or with a larger share of the calls.</p>`}
     <${Course} experiment=${experiment} seen=${seen} />
     <${Callers} callers=${Object.entries(experiment.Callers)} />`;
 }

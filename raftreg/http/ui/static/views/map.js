@@ -18,6 +18,9 @@ const FADE_MS = 60_000; // an edge without calls stays so long
 const LEVELS = ["under 1 % fail or are denied", "1 to 5 %", "over 5 %"];
 const TABLE = "calls";
 
+/** Servers of version 0.2 don't count sidecars. */
+const mayHaveSidecars = (service) => service && service.Sidecars !== 0;
+
 /** Follow the health of all services and their calls. `edges` have the fields of their `sum`. */
 function useCalls(target) {
   const live = useLive(ALL, target);
@@ -36,7 +39,7 @@ export function Neighbours({ name }) {
     <${Page} what="Calls" live=${live} title=${html`<div><h1 tabindex="-1">${name}</h1><a href=${path`#/services/${name}`}>Instances and checks</a></div>`}>
       ${() => html`
         <${Drawing} edges=${edges} draw=${(now) => neighbours(now, name)} live=${live} services=${services} centre=${name}
-          empty=${html`<${NoCalls} name=${name} hasSidecars=${services.get(name)?.Sidecars} />`} />
+          empty=${html`<${NoCalls} name=${name} hasSidecars=${mayHaveSidecars(services.get(name))} />`} />
         <section class="columns" id=${TABLE} tabindex="-1">${Object.entries({ Source: "Called by", Destination: "Calls" }).map(([end, title]) => sides[end].length > 0 && html`
           <div key=${end}><h2>${title}</h2>
             <${Some} rows=${sides[end]}>${(rows) => html`<${CallTable} edges=${rows} ends=${{ [end]: "Service" }} view="#/map" />`}<//></div>`)}
@@ -52,7 +55,7 @@ export function Graph() {
   const title = all.length ? html`<${Verdict} ...${verdictOf(all, services)} />` : html`<h1 tabindex="-1">Which services call each other?</h1>`;
   const empty = all.length
     ? html`<p class="empty">No calls match this search.</p>`
-    : html`<${NoCalls} hasSidecars=${[...services.values()].some((service) => service.Sidecars)} />`;
+    : html`<${NoCalls} hasSidecars=${[...services.values()].some(mayHaveSidecars)} />`;
   return html`<${Page} what="Calls" live=${live} title=${title}>
     ${() => html`
       ${all.length > 0 && html`<div class="tools"><${Search} text=${text} change=${setText} what="the map" hint="Name of a service" /></div>`}

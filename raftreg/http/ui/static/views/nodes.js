@@ -60,8 +60,9 @@ export function Node({ name }) {
   const [health, listed] = live.answers ?? [];
   const checks = health?.data ?? [];
   const node = listed?.data?.Node;
+  // A failing check of the host counts for each of its instances.
   const services = (listed?.data?.Services ?? [])
-    .map((service) => ({ ...service, checks: checks.filter((check) => check.ServiceID === service.ID) }))
+    .map((service) => ({ ...service, checks: checks.filter((check) => (check.ServiceID ? check.ServiceID === service.ID : check.Status !== "passing")) }))
     .map((service) => ({ ...service, status: worst(service.checks) }))
     .sort(worstFirst);
   const status = node ? statusOf(checks) : "unknown";

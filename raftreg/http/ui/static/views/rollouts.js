@@ -104,7 +104,7 @@ function Progress({ rollout }) {
       <${Lack} text=${lack} />
     </div>
     ${outcome}
-    ${state === "undone" && !rollout.Reason?.endsWith("was restored") && html`<p class="hint">${New} still gets the calls that no other version can take: while their instances are unhealthy, or their breaker is open (by default up to 60 s after they recover). Stop ${New} to end that.</p>`}
+    ${state === "undone" && !rollout.Reason?.endsWith("was restored") && html`<p class="hint">${New} still gets the calls that no other version can take: while their instances are unhealthy, or their breaker is open (by default up to a minute after they recover). Stop ${New} to end that.</p>`}
   </section>`;
 }
 
@@ -119,7 +119,7 @@ function Comparison({ rollout }) {
     return html`<section><h2>Comparison</h2><p class="empty">${reason}</p></section>`;
   }
   const { Old, New: own, Verdict: verdict, CallsNeeded, UnjudgedShare = 0 } = compared;
-  const tooMany = (field) => (own[field] - Old[field] >= Limits.Errors ? "critical" : "");
+  const tooMany = (field) => (own[field] - Old[field] > Limits.Errors ? "critical" : "");
   const row = (name, calls, mark = () => "") => html`<tr><th scope="row">${name}</th>
     <td>${calls.Calls.toLocaleString("en")}</td>
     <td class=${mark("ErrorShare")}>${percent(calls.ErrorShare)}</td><td class="wide ${mark("ClientErrorShare")}">${percent(calls.ClientErrorShare)}</td>
@@ -130,7 +130,7 @@ function Comparison({ rollout }) {
       <thead><tr><th>Version</th><th>Calls</th><th>Errors</th><th class="wide">4xx</th><th>Median</th><th title="90 of 100 calls are faster">p90</th></tr></thead>
       <tbody>${row("others", Old)}${row(New, own, tooMany)}</tbody>
     </table>
-    <p class="hint">${New} is undone if it has over ${percent(Limits.Errors)} more errors than the others, or is over ${percent(Limits.Latency)} slower (twice that below 10 % of the calls). One burst of errors of a few seconds undoes nothing.
+    <p class="hint">${New} may have ${percent(Limits.Errors)} more errors than the others, and be ${percent(Limits.Latency)} slower (twice that while it has under 10 % of the calls). It is undone if it is over a limit by more than chance, a short burst of errors or a slow host can explain.
       ${UnjudgedShare > 0 && html` ${percent(UnjudgedShare)} of the present calls can't be compared.`}</p>
   </section>`;
 }

@@ -107,7 +107,7 @@ function History({ changes }) {
       <td class="quiet" title=${moment(row.Time)}>${row.Time ? ago(row.Time) : "unknown time"}</td>
       <td>${who(row)}</td>
       <td><a href=${path`#/changes/${row.Kind}/${row.Name}/${row.Revision}`}>${WORDS[row.Kind]} ${summary(row.Kind === SPLITTER ? { ...row, Fields: [] } : row)}</a>
-        ${row.Message && html`<span class="quiet"> ${row.Message}</span>`}</td>
+        ${row.Message && html`<span class="quiet"> · ${row.Message}</span>`}</td>
     </tr>`)}</tbody>
   </table>`;
 }

@@ -31,7 +31,7 @@ export function Service({ name }) {
   const calls = (traffic?.data?.Instances ?? []).filter((row) => row.Destination === name);
   const splitter = found?.data?.Kind ? found.data : null;
   const changes = routingChanges(versions?.data ?? [], name);
-  const hasSidecars = instances.some((instance) => instance.Sidecar);
+  const hasSidecars = instances.some((instance) => instance.Sidecar !== ""); // or may have: servers of version 0.2 don't tell
   const known = instances.map((instance) => instance.Service.Meta?.version ?? "").sort();
   return html`
     <p class="path"><a href="#/services">Services</a></p>

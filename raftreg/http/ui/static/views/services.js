@@ -79,7 +79,7 @@ function useSearch(text, index) {
     if (!text) return undefined;
     const end = new AbortController();
     ask(path`health/services?sidecars&page-size=${MATCHES_MAX}&${isFilter ? "filter" : "search"}=${text}`, { signal: end.signal }).then(
-      ({ data }) => setFound({ word, names: data.Services.map((service) => service.Name), message: data.After && "There may be more services that match." }),
+      ({ data }) => setFound({ word, ...matchesOf(data, isFilter) }),
       (error) => end.signal.aborted || setFound((old) => ({ ...old, message: error.message })),
     );
     return () => end.abort();
@@ -89,6 +89,14 @@ function useSearch(text, index) {
     return (service) => names.has(service.Name) || (found.word !== null && hasWord(service, found.word.toLowerCase()));
   }, [found]);
   return { holds, message: found.message };
+}
+
+/** Return `names` and `message` of a search. A server of version 0.2 ignores the word and sends all rows, without `Sidecars`. */
+function matchesOf({ Services: rows, After }, isFilter) {
+  if (!isFilter && rows.some((row) => row.Sidecars === undefined)) {
+    return { names: NONE, message: "Until all servers are upgraded, a word finds only names, tags and versions." };
+  }
+  return { names: rows.map((row) => row.Name), message: After && "There may be more services that match." };
 }
 
 /** Look for a word in the name and the versions, and for a whole tag. */
