@@ -11,7 +11,7 @@ from bench.generator.http_response import CHUNKED, body_bytes, end_of_head
 from raftreg.client.http import Request
 
 #: The headers that aiohttp adds to the requests of an agent.
-_USUAL = {"Accept": "*/*", "Accept-Encoding": "gzip, deflate", "User-Agent": "raftreg-bench"}
+_USUAL = {"Accept": "*/*", "Accept-Encoding": "gzip", "User-Agent": "raftreg-bench"}
 
 
 class Receiver(Protocol):

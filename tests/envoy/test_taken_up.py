@@ -40,8 +40,12 @@ async def test_instances_with_a_sidecar_and_without(
         await intend(env, callee, {"Name": "*", "Action": "allow"})
 
 
-async def test_a_sidecar_comes_and_goes(caller: Sidecar, env: Environment, api: str) -> None:
+async def test_a_sidecar_comes_and_goes(
+    caller: Sidecar, env: Environment, api: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Beside the only instance, under calls that nobody may repeat."""
+    # The agent shares this process: after a stall of a second, the caller would not know yet.
+    monkeypatch.setattr(dataplane, "NOTICE_S", 4.0)
     await env.configure("service-defaults", api, Protocol="http")
     behind = await env.instance(api)
     await caller.call(api)
