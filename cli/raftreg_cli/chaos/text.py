@@ -42,6 +42,8 @@ def _deed(fault: str) -> str:
 def headline(found: Mapping[str, Any]) -> str:
     """Return an experiment and its result in one line."""
     fault = f"{found['Fault']} {found['Value']}".strip()
+    if found.get("Percent", 100) < 100:
+        fault += f" for {found['Percent']:g} % of the calls"
     begin = f"{found['Service']}, {fault} at {found['Instance']}, {found['For']}"
     return f"{begin}: {verdict(found)}"
 

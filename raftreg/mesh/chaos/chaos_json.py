@@ -103,6 +103,7 @@ class ExperimentJson(TypedDict):
     Instance: str
     Fault: FaultName
     Value: str
+    Percent: float
     For: str
     State: Literal["checking", "refused", "running", "after", "done"]
     Reason: str
@@ -208,6 +209,7 @@ def experiment_json(number: str, found: Experiment) -> ExperimentJson:
         Instance=found.instance,
         Fault=found.fault.kind.value,
         Value=fault_value(found.fault),
+        Percent=found.fault.percent,
         For=format_duration(found.for_s),
         State=found.state.value,
         Reason=found.reason or ("hit no call" if result == "no-effect" else ""),

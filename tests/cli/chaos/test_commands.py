@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from raftreg_cli.chaos.text import report_lines
+from raftreg_cli.chaos.text import headline, report_lines
 from tests.cli.conftest import Ran
 
 ATTEMPTS = 1000
@@ -77,3 +77,10 @@ def test_a_report_tells_who_noticed_the_fault() -> None:
     assert (time.split()[1::2], hit) == (["-5", "0", "5"], "The fault hit 230 calls.")
     assert first == "api, delay 300ms at api-2, 1m0s: passed"
     assert last == "web: 12 of 12,600 calls failed."
+
+
+def test_a_headline_names_the_share_of_the_calls():
+    found = {"Service": "api", "Instance": "a", "Fault": "errors", "Value": "503", "For": "10s"}
+    found |= {"State": "done", "Reason": ""}
+    assert "errors 503 for 0.01 % of the calls at a" in headline(found | {"Percent": 0.01})
+    assert "errors 503 at a" in headline(found)

@@ -54,7 +54,8 @@ const FAULTS = {
   maintenance: () => "taken out of discovery",
 };
 
-const described = ({ Service, Instance, Node, Fault, Value, For }) => `${Service}: ${Instance} on ${Node}, ${FAULTS[Fault](Value)} for ${span(For)}`;
+const fault = ({ Fault, Value, Percent, For }) => `${FAULTS[Fault](Value)}${Percent < 100 ? ` (${Percent} % of them)` : ""} for ${span(For)}`;
+const described = (row) => `${row.Service}: ${row.Instance} on ${row.Node}, ${fault(row)}`;
 
 /** Tell how an experiment stands or ended. "passed": the fault hit calls, and the callers' objective was met all the time. */
 function result({ State: state, Reason, Verdict: verdict }) {
@@ -71,7 +72,7 @@ function Table({ rows, total }) {
     <tbody>${rows.map((row) => html`<tr key=${row.ID}>
       <th scope="row"><a href="#/experiments/${row.ID}">${row.Service}<span class="unseen">, experiment ${row.ID}</span></a></th>
       <td><${State} ...${result(row)} /></td>
-      <td class="wide">${row.Instance}: ${FAULTS[row.Fault](row.Value)} for ${span(row.For)}</td>
+      <td class="wide">${row.Instance}: ${fault(row)}</td>
       <td class="wide">${moment(row.Began) || "never"}</td>
       <td class="wide">${row.Author || "unknown"}</td>
     </tr>`)}</tbody>
