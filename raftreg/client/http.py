@@ -90,7 +90,7 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
     def age_s(self) -> float:
         """Age of stale data, by `X-Consul-LastContact`; 0 if they are current.
 
-        It is infinite if the server has heard from no leader since its start.
+        The age is infinite if the server has heard from no leader since its start.
         """
         text = self.headers.get("X-Consul-LastContact", "")
         age_ms = int(text[:20]) if text.isdecimal() else 0

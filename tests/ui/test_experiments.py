@@ -63,7 +63,7 @@ async def test_a_report(stage: Stage, browser: Browser) -> None:
 
 
 async def test_an_experiment_that_hit_nothing(stage: Stage, browser: Browser) -> None:
-    """It has not passed."""
+    """The experiment has not passed."""
     called(stage, "n2/api-n2")
     await stage.running(Instance="api-n1")
     await stage.second(22)

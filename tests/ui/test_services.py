@@ -60,7 +60,7 @@ async def test_the_first_screen_says_what_is_wrong(api: Running, browser: Browse
 
 
 async def test_a_dead_sidecar_belongs_to_its_instance(api: Running, browser: Browser) -> None:
-    """It is no service of its own, and the view of the service names it."""
+    """The sidecar is no service of its own, and the view of the service names it."""
     for node, status in (("n1", "critical"), ("n2", "passing")):
         await register(api, "api", node, "passing")
         await register_sidecar(api, "api", node, status)

@@ -80,8 +80,8 @@ def step(experiment: Experiment, facts: Facts) -> Experiment | None:
 def verdict(experiment: Experiment) -> Verdict:
     """Return what an experiment has shown; "" while its fault is not over.
 
-    It has no effect if it has hit no call. But an instance that is killed, paused or taken out of
-    discovery only needs to have had calls before: that none fails is the best result.
+    A fault that has hit no call has no effect. But an instance that is killed, paused or taken out
+    of discovery only needs to have had calls before: that none fails is the best result.
     """
     if experiment.is_open:
         return ""

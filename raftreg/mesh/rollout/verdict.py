@@ -8,8 +8,9 @@ The new version is **worse** in a measure (errors, 4xx responses, p50, p90) if a
 3. Limit: the measured difference is over the user's limit, with and without these seconds.
 4. Instances: for latency, it is also more than so few hosts can differ by; see `slow_calls`.
 
-It is **alike** if the calls show that its errors and its median are within the limits, and its p90
-is not over the limit. Otherwise the verdict is **unclear**. `bench.rollouts` measures the result.
+The version is **alike** if the calls show that its errors and its median are within the limits, and
+its p90 is not over the limit. Otherwise the verdict is **unclear**. `bench.rollouts` measures the
+result.
 """
 
 from __future__ import annotations
