@@ -72,7 +72,7 @@ async def create(
 ) -> None:
     """Print an invitation, with which `raftreg join` adds a host to this cluster.
 
-    It is a secret, shown only once. `raftreg invite list` shows the invitations, and
+    The invitation is a secret, shown only once. `raftreg invite list` shows the invitations, and
     `raftreg invite revoke ID` ends one.
     """
     body = InviteBody(
