@@ -30,6 +30,8 @@ SERVER_SERVICE = "consul"  #: service under which the servers register
 #: Each key below has the name of a bridge to Consul, and as its value the time (seconds since 1970)
 #: at which both registries were last equal.
 BRIDGE_TIMES = "raftreg/bridge/.equal/"
+#: The same for the node of each Kubernetes registrar, with the time of its last comparison.
+KUBERNETES_TIMES = "raftreg/kubernetes/compared/"
 #: Node metadata: seconds from the end of the host's lease until the servers remove the host.
 FORGET_AFTER_META = "raftreg-forget-after-s"
 NODE_MAINTENANCE = "_node_maintenance"

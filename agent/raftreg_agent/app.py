@@ -32,6 +32,7 @@ from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.http.middleware import answer_errors
 from raftreg.http.operation import undocumented
 from raftreg.http.problems import path_not_found
+from raftreg.http.readiness import Readiness
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.ui.routes import page_routes
 from raftreg.tls.reloading import CertificateCollector
@@ -40,7 +41,7 @@ from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.discovery import ViewSource, agent_discovery_routes
 from raftreg_agent.dns_backends import IngressGatewayClient, PreparedQueryClient, ViewFreshness
 from raftreg_agent.fastpath import agent_router
-from raftreg_agent.host_problems import host_problems
+from raftreg_agent.host_problems import host_problems, why_not_ready
 from raftreg_agent.host_rights import HostRights
 from raftreg_agent.joining import check_server, http_address
 from raftreg_agent.lease import ATTEMPT_SHARE
@@ -78,6 +79,7 @@ class AgentApp:
         servers: Finds the servers.
         access: Decides what callers may do.
         proxy: Forwards all other requests to servers.
+        readiness: Answers readiness probes.
         dns_ready: Set once the DNS listener is open.
 
     Raises:
@@ -191,6 +193,7 @@ class AgentApp:
             self.local.problems.add_source(self._dns_identity.problems)
         self._dns_view = VisibleView(lambda: self.view.catalog, self._dns_identity.rights)
         self._dns = self._dns_server(clock, rng, freshness)
+        self.readiness = Readiness(partial(why_not_ready, self.local, self.view))
         self.dns_ready = asyncio.Event()
         self._loops: list[asyncio.Task[None]] = []
         self._router: FastRouter | None = None
@@ -439,6 +442,7 @@ class AgentApp:
             )
         )
         app.add_routes(MetricsPage(self.metrics, clock, self.view.hub).routes())
+        app.add_routes(self.readiness.routes())
         app.router.add_post("/v1/internal/acl/authorize", self.proxy.handle)
         app.router.add_route("*", "/v1/internal/ui/{tail:(?s:.*)}", self.proxy.handle)
         app.router.add_route("*", "/v1/agent/{tail:(?s:.*)}", _unknown)

@@ -51,6 +51,22 @@ def host_problems(
         yield Problem("token_file_unusable", fact, "Correct it: the next start fails with it.")
 
 
+def why_not_ready(local: LocalAgent, view: CatalogView) -> str:
+    """Return why an agent is not ready, in words that everybody may read; "" if it is.
+
+    An old copy of the catalog is enough: an outage of the servers must not make all hosts unready.
+    """
+    row = view.catalog.nodes.get(local.node.name)
+    if not view.ready.is_set():
+        fact = "This agent has no copy of the catalog yet."
+    elif row is None or row.id != local.node.id or _not_admitted(local) is not None:
+        fact = "This host is not registered."
+    else:
+        return ""
+    cause = _token_refused(local, view) or _cut_off(local, view)
+    return f"{fact} {cause.fact}" if cause is not None and cause.public else fact
+
+
 def _no_leader(reason: str) -> Problem | None:
     if not reason:
         return None

@@ -97,6 +97,7 @@ async def _run(
         ending = await endings.get()
     finally:
         begin_stop()
+        app.readiness.is_stopping = True
         sd_notify(STOPPING)
         for task in tasks_here:
             task.cancel()

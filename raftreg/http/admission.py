@@ -35,8 +35,9 @@ REASON: Final = "it gets more requests than it can answer"
 #: Label of refusals in the metrics of requests.
 ROUTE: Final = "overloaded"
 
-#: Starts of the paths that keep hosts alive. They come first, and wait as long as it takes.
-_VITAL: Final = ("/v1/internal/renew", "/v1/internal/link")
+#: Starts of the paths that keep hosts alive, and this server in service. They come first, and wait
+#: as long as it takes.
+_VITAL: Final = ("/v1/internal/renew", "/v1/internal/link", "/v1/status/ready")
 #: Those that come next: they keep sessions, checks and views alive, or show the overload.
 _URGENT: Final = (
     "/v1/agent/check/pass/",

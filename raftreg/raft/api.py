@@ -60,6 +60,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     last_snapshot_index: int
     servers: tuple[Server, ...]
     leader_contact_age_s: float | None  #: None: no contact since start; 0.0 on the leader
+    is_caught_up: bool = True  #: see `raftreg.raft.catch_up`
     peers: dict[str, PeerStatus] = {}
     level: int = 0  #: feature level of the cluster, as this server's configuration has it
     removed: bool = False  #: the cluster has removed this server, so its state is no longer updated

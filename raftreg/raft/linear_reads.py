@@ -56,6 +56,8 @@ class LinearReads:
         self._echo_order = EchoOrder()
         self._pinged_at = 0.0
         self._pinged_all = True
+        #: The configuration at the start of the last round. Echoes count only while it is in force.
+        self._round_of: Configuration | None = None
         self.handlers: dict[str, Callable[[str, Message], None]] = {
             "read_ping": self._on_ping,
             "read_echo": self._on_echo,
@@ -89,7 +91,10 @@ class LinearReads:
             return
         for done in self._requests.take_all():
             self._rounds.ask(self._when_applied(done))
+        if self._rounds.open_sequence is not None and self._round_of != self._configuration():
+            self._rounds.abandon()
         if self._leads() and self._rounds.idle_with_work:
+            self._round_of = self._configuration()
             self._rounds.start(self._engine.commit_index)
             self._ping_first(now)
             self._rounds.close_if(self._configuration().majority())
@@ -201,8 +206,9 @@ class LinearReads:
     def _on_echo(self, sender: str, message: Message) -> None:
         """Count the echo of a voter in the round in progress."""
         current = message["term"] == self._engine.term and self._engine.role is Role.LEADER
-        if current and sender in self._configuration().voters():
-            sequence, majority = message["sequence"], self._configuration().majority()
+        configuration = self._configuration()
+        if current and configuration == self._round_of and sender in configuration.voters():
+            sequence, majority = message["sequence"], configuration.majority()
             if self._rounds.echo(sender, sequence, majority):
                 self._echo_order.echoed(sender, sequence)
 

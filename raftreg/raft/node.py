@@ -21,6 +21,7 @@ import msgspec
 
 from raftreg.errors import NoLeader, StoreFull, TooLarge
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
+from raftreg.raft.catch_up import CatchUp
 from raftreg.raft.compaction import Compaction, CompactionLimits, Worker
 from raftreg.raft.configuration_tracker import Changed, ConfigurationTracker
 from raftreg.raft.contacts import Contacts
@@ -154,6 +155,7 @@ class RaftNode:
         self._proposals = ProposalQueue(of_server(incarnation), timing.retry_s)
         self._outbox: deque[tuple[int, str, Message]] = deque()
         self._contacts = Contacts(clock)
+        self._catch_up = CatchUp()
         self._resolved: list[tuple[Pending, Any]] = []
         self._role_callbacks: list[Callable[[Role, int], None]] = []
         self._reported: tuple[Role, int] = (Role.FOLLOWER, 0)
@@ -437,10 +439,12 @@ class RaftNode:
         """
         engine, now = self._engine, self._clock()
         voted_before = (engine.term, engine.voted_for)
+        committed = message.get("commit_index", 0)  # the engine lowers it to what this log proves
         engine.receive(sender, message)
         if message["type"] == "append_entries":
             if engine.leader_id == sender and message["term"] == engine.term:
                 self._election.leader_heard(now)
+                self._catch_up.committed(committed, now)
         elif engine.voted_for == sender and voted_before != (engine.term, sender):
             self._election.postpone(now)
         if engine.role is Role.LEADER:
@@ -567,6 +571,9 @@ class RaftNode:
         self._reads.release()
         self.metrics.read_rounds_total = self._reads.rounds_total
         self._report_role()
+        if self.leads:
+            self._catch_up.committed(self._engine.commit_index, now)
+        self._catch_up.applied(self._engine.applied_index)
         self._compaction.start_if_due(self._engine.applied_index, self.configuration_tracker.at)
         self._note_commit(now)
         self._journal.flush()
@@ -669,6 +676,7 @@ class RaftNode:
             last_snapshot_index=self._compaction.last_index,
             servers=servers,
             leader_contact_age_s=0.0 if leads else self._election.leader_contact_age_s(now),
+            is_caught_up=self._catch_up.is_caught_up(now),
             peers=self._contacts.status(servers, engine),
             level=self.configuration_tracker.current.level,
         )

@@ -101,6 +101,10 @@ class ReadRounds:
             for reader in done:
                 reader(self._open_index)
 
+    def abandon(self) -> None:
+        """Leave the reads of the round in progress to the next one, as the members have changed."""
+        self._open, self._waiting = [], self._open + self._waiting
+
     def fail(self) -> None:
         """Fail all reads because leadership was lost."""
         readers = self._open + self._waiting

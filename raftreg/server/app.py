@@ -28,6 +28,7 @@ from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.http.middleware import answer_errors
 from raftreg.http.overload import OverloadSigns
+from raftreg.http.readiness import Readiness
 from raftreg.http.reads.delta_queries import catalog_follower
 from raftreg.http.reads.delta_streams import DeltaStreams, Followed
 from raftreg.http.reads.discovery import discovery_routes
@@ -61,7 +62,7 @@ from raftreg.server.api.renew import Renewals
 from raftreg.server.api.session import Sessions
 from raftreg.server.api.shared_keys import SharedKeyRoutes
 from raftreg.server.api.snapshot import Snapshots
-from raftreg.server.api.status import Operator
+from raftreg.server.api.status import Operator, why_not_ready
 from raftreg.server.api.txn import Transactions
 from raftreg.server.api.ui import UserInterface
 from raftreg.server.backups import Backups
@@ -128,6 +129,7 @@ class RegistryServer:
         overload: Signs that this server is overloaded.
         queries: Executes prepared queries.
         quota: Quota of the store.
+        readiness: Answers readiness probes.
         port: The HTTP port, once started. The settings may ask for any free port.
     """
 
@@ -152,11 +154,13 @@ class RegistryServer:
         self.port = settings.http_port
         self.meter = HttpMeter()
         self.overload = OverloadSigns(clock.monotonic)
+        self.readiness = Readiness(lambda: why_not_ready(replica.status()))
         leader = LeaderChannel(replica)
         self.leases = Leases(
             replica,
             machine,
             clock,
+            address=settings.address,
             node_ttl_s=settings.lease_ttl_s,
             reap_after_s=settings.reap_after_s,
             session_ttl_multiplier=settings.session_ttl_multiplier,
@@ -398,6 +402,7 @@ class RegistryServer:
             CoordinateRoutes(context, self._coordinates),
             Transactions(context),
             Operator(context),
+            self.readiness,
             Autopilot(context, self._disks),
             Keyring(context),
             AccessModes(context, self.access_reports),

@@ -15,9 +15,10 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from raftreg.clock import Clock, SystemClock
+from raftreg.comparisons import ages_s
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.url_tokens import UrlTokens
-from raftreg.model import BRIDGE_TIMES, SERF_HEALTH, SERVER_SERVICE, Status
+from raftreg.model import BRIDGE_TIMES, KUBERNETES_TIMES, SERF_HEALTH, SERVER_SERVICE, Status
 from raftreg.raft.api import ReplicaAPI, ReplicaStatus, Role
 from raftreg.raft.metrics import Distribution, NodeMetrics
 from raftreg.server.api.autopilot import health_json, settings_of
@@ -27,7 +28,15 @@ from raftreg.server.expiry.leases import Leases
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.quota import Quota
 
-_TIME_DIGITS_MAX: Final = 12
+#: For each kind of program that compares: the prefix of its times, its label, and the help text.
+_COMPARISONS: Final = {
+    "bridge": (
+        BRIDGE_TIMES,
+        "bridge",
+        "Time since a bridge last had all hosts of Consul and raftreg on both sides",
+    ),
+    "kubernetes": (KUBERNETES_TIMES, "node", "Time since a registrar last compared its cluster"),
+}
 
 
 class ServerCollector(Collector):
@@ -66,7 +75,7 @@ class ServerCollector(Collector):
         yield from self._raft()
         yield from self._registry()
         yield from self._silence()
-        yield from self._bridges()
+        yield from self._comparisons()
         in_urls = CounterMetricFamily(
             "raftreg_url_tokens", "Requests with a token in the URL", labels=("client",)
         )
@@ -187,18 +196,14 @@ class ServerCollector(Collector):
         members.add_metric(("client",), len(leased) - len(servers))
         yield members
 
-    def _bridges(self) -> Iterator[Metric]:
-        """Yield the age of the copies of each bridge to Consul, whether or not one runs."""
-        age = GaugeMetricFamily(
-            "raftreg_bridge_age_seconds",
-            "Time since a bridge last had all hosts of Consul and raftreg on both sides",
-            labels=("bridge",),
-        )
-        for row in self._machine.state.kv.under(BRIDGE_TIMES):
-            if row.value.isdigit() and len(row.value) <= _TIME_DIGITS_MAX:
-                name = row.key.removeprefix(BRIDGE_TIMES)
-                age.add_metric((name,), max(0.0, self._clock.wall() - int(row.value)))
-        yield age
+    def _comparisons(self) -> Iterator[Metric]:
+        """Yield the age of the copies of each bridge and registrar, whether or not it runs."""
+        for kind, (prefix, label, text) in _COMPARISONS.items():
+            age = GaugeMetricFamily(f"raftreg_{kind}_age_seconds", text, labels=(label,))
+            rows = self._machine.state.kv.under(prefix)
+            for name, age_s in ages_s(rows, prefix, self._clock.wall()).items():
+                age.add_metric((name,), age_s)
+            yield age
 
 
 class QuotaCollector(Collector):

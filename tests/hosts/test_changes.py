@@ -68,8 +68,8 @@ async def test_all_servers_get_new_addresses(cluster, load):
     await load.works()
     await cluster["host-1"].until("raftreg status", "5 of 5 alive")
     assert await load.lost_writes() == []
-    # An agent that tries the old addresses for longer than its lease is missing for a moment.
-    assert [each for each in load.faults("cached", "dns") if each.error] == []
+    assert await load.lost_locks() == []
+    assert load.faults("cached", "dns") == []
 
 
 async def test_the_cluster_starts_two_years_later(cluster, load):

@@ -208,3 +208,14 @@ async def test_paced_work_can_be_cancelled_while_it_waits_for_time():
     assert tasks.pop(3).cancelled()
     assert [task.result() for task in tasks] == [0, 1, 2, 4]
     assert (sorted(ended), len(steps)) == ([0, 1, 2, 3, 4], 0)
+
+
+async def test_a_readiness_probe_is_not_refused_among_urgent_requests(monkeypatch):
+    monkeypatch.setattr(admission, "WAITING_KEPT", 0)
+    monkeypatch.setattr(admission, "BURST_S", 0.0)
+    monkeypatch.setattr(admission, "WAIT_S", 0.0)
+    async with serving(fast_path=True) as server:
+        load = Load(server, 0.02)
+        load.send(FAST, 20)
+        urgent = load.send(request("GET /v1/status/leader"))
+        assert await load.answers(urgent + load.send(request("GET /v1/status/ready"))) == [429, 200]

@@ -30,16 +30,20 @@ class Rig:
     def __init__(self) -> None:
         self.sent: list[tuple[str, int]] = []
         self.read: list[int | None] = []
-        servers = tuple(Server(id=name, name=name, address=f"{name}:1") for name in "abc")
+        self.members = "abc"
         self.reads = LinearReads(
             engine=cast(Engine, Leader()),
             server_id="a",
-            configuration=lambda: Configuration(servers),
+            configuration=self._configuration,
             leads=lambda: True,
             connected={"b", "c"},
             send=self._send,
             retry_s=RETRY_S,
         )
+
+    def _configuration(self) -> Configuration:
+        servers = (Server(id=name, name=name, address=f"{name}:1") for name in self.members)
+        return Configuration(tuple(servers))
 
     def _send(self, peer: str, message: dict[str, Any]) -> bool:
         assert message["type"] == "read_ping"
@@ -103,3 +107,28 @@ def test_without_enough_connections_all_voters_are_asked() -> None:
     rig = Rig()
     rig.reads._connected = set()
     assert rig.begin(10.0) == ["b", "c"]
+
+
+def test_a_round_ends_when_the_only_peer_is_removed() -> None:
+    """That peer will never echo, and all later reads wait behind the round."""
+    rig = Rig()
+    rig.members = "ab"
+    rig.begin(10.0)
+    rig.members = "a"
+    rig.drive(10.0)
+    assert rig.read == [7]
+
+
+def test_the_echo_of_a_removed_server_does_not_count() -> None:
+    """With it, `a` and `c` would pass for a majority of five."""
+    rig = Rig()
+    rig.members = "abcdef"
+    rig.begin(10.0)
+    rig.echo("b", 1)
+    rig.members = "acdef"
+    rig.echo("c", 1)
+    rig.drive(10.0)
+    rig.echo("c", 2)
+    assert rig.read == []
+    rig.echo("d", 2)
+    assert rig.read == [7]

@@ -110,6 +110,58 @@ async def test_advertised_names_outlive_a_swap_with_stale_records(
         await _is_whole(cluster, b"moved")
 
 
+@pytest.mark.parametrize("advertises_names", [False, True])
+async def test_pods_that_exchange_addresses_while_dns_lags_keep_a_majority(
+    tmp_path: Path, zone: Zone, advertises_names: bool
+) -> None:
+    """The stale name of a leads to b, and then to c. Later a and b need each other."""
+    port = free_port()
+    async with cluster_in(tmp_path, seeds=tuple(f"{n}.test:{port}" for n in "abc")) as cluster:
+
+        async def restart(**last_bytes: int) -> None:
+            for name in last_bytes.keys() & cluster.replicas.keys():
+                await cluster.kill(name)
+            _place(cluster, port, **last_bytes)
+            for name in last_bytes:
+                host = f"{name}.test" if advertises_names else ""
+                await cluster.start(name, expect=3, advertise_host=host)
+
+        def update_dns() -> None:
+            zone.records = {f"{name}.test": [host] for name, (host, _) in cluster.hosts.items()}
+
+        await restart(a=1, b=2, c=3)
+        update_dns()
+        await _is_whole(cluster, b"founded")
+        await restart(a=2, b=1)
+        await _is_whole(cluster, b"swapped")
+        await restart(a=4, c=1, b=2)
+        await zone.asked_again("a.test")
+        await cluster.kill("c")
+        await restart(a=5)
+        update_dns()
+        await _is_whole(cluster, b"two of three")
+
+
+@pytest.mark.parametrize("wrong", "ac")
+async def test_a_name_that_leads_nowhere_and_then_to_a_wrong_server_is_not_given_up(
+    zone: Zone, wrong: str
+) -> None:
+    """The wrong one is the dialling server itself, or a peer that is connected already."""
+    a, b, c = (Node(name, limits=PATIENT) for name in "abc")
+    port, hosts = free_port(), {"a": "127.0.23.1", "b": "127.0.23.2", "c": "127.0.23.3"}
+    for node in (a, b, c):
+        node.transport.address = Address(hosts[node.name], port)
+    async with running(a, b, c):
+        zone.records["c.test"] = [hosts["c"]]
+        a.transport.set_peers({name: Address(f"{name}.test", port) for name in "bc"})
+        await eventually(lambda: a.is_connected(c))
+        zone.records["b.test"] = [hosts[wrong]]
+        await zone.asked_again("b.test")
+        zone.records["b.test"] = [hosts["b"]]
+        await eventually(lambda: a.is_connected(b))
+        assert a.events == [("connected", "c"), ("connected", "b")]
+
+
 async def test_moved_servers_that_know_only_one_other_all_meet(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         await cluster.begin("a", "b", "c")

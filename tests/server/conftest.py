@@ -85,7 +85,12 @@ class Running:
 
 @asynccontextmanager
 async def running(clock: Clock, **given: Any) -> AsyncIterator[Running]:
-    """Starts a server with these settings, its own and those of HTTP, and ends it."""
+    """Starts a server with these settings, its own and those of HTTP, and ends it.
+
+    On the system's clock leases last an hour: nobody renews those of the hosts that tests make up.
+    """
+    if isinstance(clock, SystemClock):
+        given.setdefault("lease_ttl_s", 3600)
     own = {name: given.pop(name) for name in ServerSettings.__struct_fields__ if name in given}
     settings = ServerSettings(
         node="s1",
@@ -100,7 +105,6 @@ async def running(clock: Clock, **given: Any) -> AsyncIterator[Running]:
     server = RegistryServer(settings, replica, machine, clock, Random(7))
     async with asyncio.TaskGroup() as tasks:
         await server.start(tasks)
-        server.overload.stop()  # a busy machine must not change the responses
         server.overload.stop()  # a busy machine must not change the responses
         await replica.start()
         connector = aiohttp.TCPConnector(limit=0)

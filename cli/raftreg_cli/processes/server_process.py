@@ -135,7 +135,7 @@ async def run_server_process(parts: ServerParts) -> None:
         keep_sockets(agent.settings)
         hangup = asyncio.Event()
         with stop_on_signals(hangup.set, also=(RESTART_SIGNAL,)) as stop:
-            await _start(stack, parts, agent, own, own_token, tasks)
+            server = await _start(stack, parts, agent, own, own_token, tasks)
             reloading: Callable[[], Awaitable[None]] = partial(_reload_on, hangup, agent)
             for name, run in {"reload": reloading, **parts.loops}.items():
                 stack.callback(tasks.create_task(keep_running(name, run)).cancel)
@@ -151,6 +151,7 @@ async def run_server_process(parts: ServerParts) -> None:
             parts.ready()
             failure = await _wait_for_end(stop, agent, parts.failed)
             begin_stop()
+            server.readiness.is_stopping = True
             sd_notify(STOPPING)
             if stop.number is not None and failure is None and not agent.left.is_set():
                 await _end_host(ending_of(stop.number, agent.settings), agent, parts.replica)
@@ -168,7 +169,7 @@ async def _start(
     own: _OwnServer,
     own_token: str,
     tasks: asyncio.TaskGroup,
-) -> None:
+) -> RegistryServer:
     """Start the parts in the order of their dependencies; the stack stops them in reverse."""
     settings, replica, machine = parts.settings, parts.replica, parts.machine
     reloader = parts.reloader or SettingsReloader(settings)
@@ -236,6 +237,7 @@ async def _start(
         await _start_part(stack, dns.start, dns.stop)
         reloader.on(DNS, lambda new: dns.configure(reloaded_dns(settings.dns, new.dns)))
     replica.begin()
+    return server
 
 
 async def _catch_up(replica: ReplicaAPI, done: asyncio.Event) -> None:

@@ -178,6 +178,17 @@ class Operator(Endpoints):
         raise NoSuchServer(f"{named} was not found in the Raft configuration")
 
 
+def why_not_ready(status: ReplicaStatus) -> str:
+    """Return why a server can't stand in for another one that stops now; "" if it can."""
+    if status.leader_id is None or status.removed:
+        return f"This server hears no leader: {status.why_no_leader or 'an election is due'}."
+    if not status.is_caught_up:
+        return f"This server is catching up: it has applied the log up to {status.applied_index}."
+    if not any(server.voter and server.id == status.id for server in status.servers):
+        return "This server does not vote yet."
+    return ""
+
+
 async def leaders_status(context: Context, options: ReadOptions) -> ReplicaStatus:
     """Return the leader's status; this server's own for a stale read.
 

@@ -11,6 +11,7 @@ Guarantees, and why they hold:
 * A leader that was stalled expires nothing before it could hear renewals again (`ExpiryTimer`).
 * While many hosts are silent, their leases end late (`raftreg.core.hold`). The TTL of a session is
   not prolonged: its holder gives up the lock after that time anyway.
+* A leader at an address that the catalog does not list gives agents `SEARCH_S` to find it.
 * The longer lease of a planned restart holds under every leader. It is confirmed only once the
   output of the node's `serfHealth` records it. The next process's renewal removes that record.
   Meanwhile the node's sessions last as much longer, since their holders may be unable to renew.
@@ -45,7 +46,7 @@ from raftreg.core.twins import Twins, TwinWatch
 from raftreg.durations import timestamp
 from raftreg.errors import NoLeader, RaftregError, UnknownOutcome
 from raftreg.http.overload import OverloadSigns
-from raftreg.model import SERF_HEALTH, Node, Session, Status
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Node, Session, Status
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.expiry.host_log import HostLog
 from raftreg.server.expiry.renewals import Batch, LeaseStatus, NodeRenewal, Renewal, RenewalResponse
@@ -56,6 +57,9 @@ from raftreg.server.writes import propose_in_term
 
 NODE_TTL_MIN_S, NODE_TTL_MAX_S = 0.5, 3600.0
 SESSION_GRACE_S = 0.5  #: minimum: clients count the TTL from the response, not from their request
+#: Longest time from one search of an agent for servers (`raftreg_agent.servers`) to its renewal
+#: after the next one.
+SEARCH_S = 15.0
 REAP_RETRY_S = 30.0
 REVIVE_RETRY_S = 0.5
 IDLE_S = 1.0
@@ -76,6 +80,7 @@ class Leases:
         replica: Reports the role, confirms leadership, takes proposals.
         machine: Holds the state.
         clock: Source of time.
+        address: Address of this host for other hosts.
         node_ttl_s: Term of a node's lease until its first renewal, which names the term.
         reap_after_s: Seconds after which a node that stays critical is deregistered, unless its
             metadata name another time.
@@ -94,6 +99,7 @@ class Leases:
         machine: RegistryMachine,
         clock: Clock,
         *,
+        address: str,
         node_ttl_s: float,
         reap_after_s: float,
         session_ttl_multiplier: float,
@@ -103,6 +109,7 @@ class Leases:
         self._replica = replica
         self._machine = machine
         self._clock = clock
+        self._address = address
         self._node_ttl_s = node_ttl_s
         self._reap_after_s = reap_after_s
         self._session_ttl_multiplier = session_ttl_multiplier
@@ -162,10 +169,14 @@ class Leases:
             return
         self._term = term if role is Role.LEADER else None
         self.silence.restart()
-        self._restart_terms()
+        self._restart_terms(elected=True)
 
-    def _restart_terms(self) -> None:
-        """Start a full term for every lease; forget all leases when this server does not lead."""
+    def _restart_terms(self, *, elected: bool = False) -> None:
+        """Start a full term for every lease; forget all leases when this server does not lead.
+
+        After its election at a new address, the terms of agents last at least `SEARCH_S`. Those of
+        servers don't: a server that replaces another one waits for its lease to end.
+        """
         now = self._clock.monotonic()
         nodes: dict[str, float] = {}
         sessions: dict[str, float] = {}
@@ -183,6 +194,10 @@ class Leases:
                     nodes[name] = self._restarts_s[name] = restart_s
                 elif status is not None:
                     nodes[name] = self._node_ttls_s.get(name, self._node_ttl_s)
+            servers = {row.node for row in state.catalog.instances(SERVER_SERVICE)}
+            listed = {state.catalog.nodes[name].address for name in servers}
+            if elected and listed and self._address not in listed:
+                nodes |= {name: max(nodes[name], SEARCH_S) for name in nodes.keys() - servers}
             sessions = {
                 session.id: self._session_term_s(session)
                 for session in state.sessions.values()

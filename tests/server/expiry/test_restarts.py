@@ -1,11 +1,11 @@
-"""The lease of a planned restart, at the leader."""
+"""Longer leases at the leader: for a planned restart, and after the servers have moved."""
 
 from __future__ import annotations
 
 import pytest
 
 from raftreg.core.lease import RESTART_DIGEST, restart_lease_s
-from raftreg.model import SERF_HEALTH, Status
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Status
 from raftreg.raft.api import Role
 from tests.server.conftest import Running
 
@@ -112,3 +112,26 @@ async def test_the_lease_has_limits(timed: Running, asked_s: float, given_s: int
     await host(timed, "web")
     await renew(timed, "web", **RESTART | {"ttl_s": asked_s})
     assert recorded_s(timed, "web") == given_s
+
+
+async def server_at(server: Running, name: str, address: str) -> None:
+    check = {"CheckID": SERF_HEALTH, "Name": "lease", "Status": "passing"}
+    await server.register(name, SERVER_SERVICE, Address=address, Check=check)
+
+
+@pytest.mark.parametrize("moved", [False, True])
+async def test_agents_get_time_to_find_a_moved_leader(timed: Running, moved: bool) -> None:
+    await server_at(timed, "s1", "10.0.0.9" if moved else timed.server.settings.address)
+    await server_at(timed, "s2", "10.0.0.2")
+    for name in ("searching", "found", "restarting"):
+        await host(timed, name)
+    await renew(timed, "restarting", **RESTART)
+    elect_anew(timed)
+    await renew(timed, "found")
+    await let_pass(timed, 13)
+    assert is_alive(timed, "searching") is moved
+    assert not is_alive(timed, "found")
+    assert not is_alive(timed, "s2")  # a server that replaces it waits for the name
+    await let_pass(timed, 3)
+    assert not is_alive(timed, "searching")
+    assert is_alive(timed, "restarting")

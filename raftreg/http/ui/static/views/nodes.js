@@ -60,9 +60,12 @@ export function Node({ name }) {
   const [health, listed] = live.answers ?? [];
   const checks = health?.data ?? [];
   const node = listed?.data?.Node;
+  const checksOf = Map.groupBy(checks, (check) => check.ServiceID);
+  const ofHost = checksOf.get("") ?? [];
   // A failing check of the host counts for each of its instances.
+  const failing = ofHost.filter((check) => check.Status !== "passing");
   const services = (listed?.data?.Services ?? [])
-    .map((service) => ({ ...service, checks: checks.filter((check) => (check.ServiceID ? check.ServiceID === service.ID : check.Status !== "passing")) }))
+    .map((service) => ({ ...service, checks: [...failing, ...(checksOf.get(service.ID) ?? [])] }))
     .map((service) => ({ ...service, status: worst(service.checks) }))
     .sort(worstFirst);
   const status = node ? statusOf(checks) : "unknown";
@@ -74,7 +77,7 @@ export function Node({ name }) {
       ${() => node && html`
         ${pairs(node.Meta).length > 0 && html`<section><${Labels} values=${pairs(node.Meta)} /></section>`}
         ${isSilent && html`<p class="note">If this host is gone for good, remove it with its services: <code>raftreg forget ${shellWord(name)}</code></p>`}
-        <section><h2>Checks of the host</h2><div class="card"><${CheckList} checks=${checks.filter((check) => !check.ServiceID)} /></div></section>
+        <section><h2>Checks of the host</h2><div class="card"><${CheckList} checks=${ofHost} /></div></section>
         <section><h2>Instances</h2>
           ${services.length
             ? html`<${Some} rows=${services}>${(rows) => html`<${Instances} rows=${rows} node=${node} total=${services.length} />`}<//>`

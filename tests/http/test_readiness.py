@@ -1,0 +1,99 @@
+"""`/v1/status/ready` at servers and agents, and the health check of the image that uses it."""
+
+from __future__ import annotations
+
+import asyncio
+import runpy
+import signal
+from pathlib import Path
+
+import aiohttp
+import pytest
+from msgspec.structs import replace
+
+from raftreg.config import AccessSettings
+from raftreg.config.acl import AclTokens
+from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg_cli.processes import server_process as process
+from tests.agent.mesh import running
+from tests.agent.registry import agent_of, registry
+from tests.server.access_rig import MANAGEMENT, turn_on
+from tests.server.process_rig import server_process
+from tests.support.ports import free_port
+from tests.support.waiting import eventually
+
+HEALTHCHECK = Path(__file__).parents[2] / "deploy" / "docker" / "healthcheck.py"
+ENFORCED = {"acl": AccessSettings(enabled=True), "lease_ttl_s": 60.0}
+
+
+async def probe(address: str) -> tuple[int, str]:
+    """Ask as a kubelet does, without a token."""
+    url, headers = f"http://{address}/v1/status/ready", {"Host": "10.244.0.7:8500"}
+    async with aiohttp.request("GET", url, headers=headers) as response:
+        return response.status, await response.text()
+
+
+async def unhealthy(command: str, address: str) -> str:
+    """Run the health check of a container with this command."""
+    lines = [b"sh\0", f"/sbin/docker-init -- raftreg {command} ".replace(" ", "\0").encode()]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("RAFTREG_HTTP_ADDR", address)
+        return await runpy.run_path(str(HEALTHCHECK))["why_unhealthy"](lines)
+
+
+async def test_a_server_without_a_leader_is_healthy_but_not_ready(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with registry(**ENFORCED) as found:
+        await turn_on(found)
+        assert await probe(found.address) == (200, "ready")
+        status = InMemoryReplica.status
+        lost = {"leader_id": None, "why_no_leader": "missing: b, c"}
+        monkeypatch.setattr(InMemoryReplica, "status", lambda own: replace(status(own), **lost))
+        assert await probe(found.address) == (503, "This server hears no leader: missing: b, c.")
+        assert await unhealthy("server", found.address) == ""
+
+
+async def test_a_server_is_not_ready_while_it_stops(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer: asyncio.Future[tuple[int, str]] = asyncio.Future()
+
+    async def end_host(*_: object) -> None:
+        answer.set_result(await probe(parts.settings.local_http))
+
+    monkeypatch.setattr(process, "_end_host", end_host)
+    async with server_process(tmp_path) as (parts, _):
+        signal.raise_signal(signal.SIGTERM)
+        assert await answer == (503, "This process is stopping.")
+
+
+async def test_an_agent_answers_for_itself_and_stays_ready_without_servers() -> None:
+    async with registry(**ENFORCED) as found:
+        await turn_on(found)
+        async with running(agent_of(found, lease_ttl_s=60.0)) as app:
+            await eventually(lambda: app.view.refusal)
+            status, text = await probe(app.http_address)
+            assert (status, "has no token" in text) == (503, True)
+            assert await unhealthy("agent", app.http_address) == text
+        acl = AccessSettings(tokens=AclTokens(agent=MANAGEMENT))
+        settings = agent_of(found, acl=acl, lease_ttl_s=60.0)
+        async with running(settings) as app:
+            await eventually(lambda: "n1" in app.view.catalog.nodes and app.local.lease.held)
+            assert await probe(app.http_address) == (200, "ready")
+            async with running(settings) as namesake:
+                await eventually(lambda: namesake.local.lease.admission.obstacle)
+                await namesake.view.ready.wait()
+                status, text = await probe(namesake.http_address)
+                assert (status, "is not registered" in text) == (503, True)
+            await found.server.stop()
+            await eventually(lambda: not app.view.address)
+            assert await probe(app.http_address) == (200, "ready")
+            assert await unhealthy("agent", app.http_address) == ""
+
+
+async def test_only_containers_that_should_have_an_api_are_unhealthy_without_it() -> None:
+    nobody = f"127.0.0.1:{free_port()}"
+    for command in ("proxy --service server", "envoy --service agent", "containers"):
+        assert await unhealthy(command, nobody) == ""
+    assert nobody in await unhealthy("--debug dev", nobody)
