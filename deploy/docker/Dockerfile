@@ -15,6 +15,9 @@ COPY pyproject.toml README.md LICENSE ./
 COPY raftreg raftreg
 COPY agent agent
 COPY cli cli
+COPY deploy/config deploy/config
+COPY deploy/systemd deploy/systemd
+COPY deploy/man deploy/man
 RUN /opt/raftreg/bin/pip install --no-deps --no-build-isolation . \
     && /opt/raftreg/bin/pip uninstall --yes hatchling editables setuptools wheel pip
 
@@ -23,20 +26,21 @@ RUN groupadd --system --gid 8300 raftreg \
     && useradd --system --uid 8300 --gid raftreg --home-dir /var/lib/raftreg --shell /usr/sbin/nologin raftreg \
     && install -d -o raftreg -g raftreg -m 0700 /var/lib/raftreg
 COPY --from=build /opt/raftreg /opt/raftreg
+COPY deploy/docker/healthcheck.py /opt/raftreg/
+# Not RAFTREG_CLIENT: a sidecar would obey it, and let the whole network call as its service.
 ENV PATH=/opt/raftreg/bin:$PATH \
     PYTHONUNBUFFERED=1 \
     PYTHONDONTWRITEBYTECODE=1 \
     RAFTREG_DATA_DIR=/var/lib/raftreg \
     RAFTREG_BIND=0.0.0.0 \
-    RAFTREG_CLIENT=0.0.0.0 \
+    RAFTREG_DEFAULT_CLIENT=0.0.0.0 \
     RAFTREG_LOG_FORMAT=json
-USER raftreg
+# Numbers, so that Kubernetes can verify runAsNonRoot.
+USER 8300:8300
 VOLUME /var/lib/raftreg
-EXPOSE 8300/tcp 8500/tcp 8600/tcp 8600/udp
-# Healthy: this process answers from its own state. Not: the cluster has a leader; restarting a container
-# that waits for its peers would help nobody.
+EXPOSE 8300/tcp 8500/tcp 8501/tcp 8600/tcp 8600/udp
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 \
-    CMD ["raftreg", "nodes", "--stale", "--timeout", "3"]
+    CMD ["python", "/opt/raftreg/healthcheck.py"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["raftreg"]
 CMD ["dev"]

@@ -47,15 +47,17 @@ def load(
         env: Environment; only names that begin with `RAFTREG_` are read.
         file: Settings file; None reads none.
         base_file: Settings file for what `file` leaves open.
-        warn: Called with a sentence for settings without effect, and if other hosts will not reach
-            the process.
+        warn: Called with a sentence for settings without effect, if other hosts will not reach
+            the process, and if they can call through a sidecar.
 
     Raises:
         ConfigurationError: A value can't be used; the text names it and where it came from.
     """
     source = Sources(kind, warn)
     values = source.read_all(flags, env, file, base_file)
-    if not issubclass(kind, ProcessSettings):
+    if not issubclass(kind, ProcessSettings):  # a sidecar
+        if not is_loopback(client := values.get("client", "127.0.0.1")):
+            warn(f"client is {client}: everybody who reaches that address calls as this service")
         return _built(kind, values)
     if source.consuls & {"auto_encrypt.tls", "ports.https"} and not values.get("tls.cert_file"):
         _drop_https(values, warn)

@@ -18,6 +18,10 @@ from raftreg.config.values import converted
 from raftreg.errors import ConfigurationError
 
 ENV_PREFIX = "RAFTREG_"
+#: `client` of servers and agents unless another source sets it. Sidecars do not read it.
+DEFAULT_CLIENT_VARIABLE = "RAFTREG_DEFAULT_CLIENT"
+#: Starts of the values that Kubernetes gives to NAME_PORT for each Service NAME ("service links").
+_LINKS = ("tcp://", "udp://", "sctp://")
 _MISPLACED = "a setting of this name belongs above the first table"
 
 #: Settings by name, those of nested structs with a dot (`dns.domain`).
@@ -61,18 +65,32 @@ class Sources:
         values: Values = {}
         for file in filter(None, files):
             values = self._read(file, may_define=False) | values
-        for name in self.known:
-            if (variable := env_name(name)) in env:
-                text = env[variable].removesuffix("\r")  # from a file of variables with CRLF
-                values[name] = self._converted(name, text, variable, is_text=True)
+        values |= self._variables(env)
         for name, value in flags.items():
             if value is not None and value != ():
                 values[name] = self._converted(name, value, f"--{name.replace('_', '-')}")
-        beside: Values = {}
+        beside = self._defaults(env)
         for path in _definition_files(values.get("config_dir", "")):
             beside |= self._read(path, may_define=True)
         found = (beside | values).items()
         return {name: value for name, value in found if value or name not in ADDRESS_SETTINGS}
+
+    def _variables(self, env: Mapping[str, str]) -> Values:
+        """Read the settings in the environment, without the service links of Kubernetes."""
+        values: Values = {}
+        for name in self.known:
+            if (variable := env_name(name)) in env:
+                text = env[variable].removesuffix("\r")  # from a file of variables with CRLF
+                if not (name.endswith("port") and text.startswith(_LINKS)):
+                    values[name] = self._converted(name, text, variable, is_text=True)
+        return values
+
+    def _defaults(self, env: Mapping[str, str]) -> Values:
+        """Read the default that an image sets for servers and agents."""
+        text = env.get(DEFAULT_CLIENT_VARIABLE, "")
+        if not (text and self._takes_consul):
+            return {}
+        return {"client": self._converted("client", text, DEFAULT_CLIENT_VARIABLE, is_text=True)}
 
     def _converted(self, name: str, value: object, source: str, *, is_text: bool = False) -> Any:
         """Convert a value to the type of its setting; see `converted`."""

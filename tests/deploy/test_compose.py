@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
+import zipfile
 from pathlib import Path
 from typing import Any
 
 import yaml
 
 from raftreg.config import AgentSettings, ServerSettings, load
+from raftreg.dataplane.sidecar.settings import SidecarSettings
 from tests.support.tools import find
+from tests.support.wheel import python
 
 ROOT = Path(__file__).parents[2]
 DOCKER = ROOT / "deploy" / "docker"
@@ -60,18 +64,34 @@ def test_every_container_is_locked_down() -> None:
 
 
 def test_the_image_runs_as_nobody_special_from_hashed_requirements() -> None:
-    """The image installs only hashed packages, runs unprivileged, and copies what exists."""
+    """The image installs only hashed packages, runs unprivileged, and opens no sidecar."""
     text = (DOCKER / "Dockerfile").read_text()
     installs = re.findall(r"pip install (.+?)(?: \\|\n)", text)
     assert all("--require-hashes" in one or "--no-deps" in one for one in installs)
     assert len(installs) == 3
     final = text[text.rindex("FROM ") :]
-    assert "\nUSER raftreg\n" in final
+    assert "\nUSER 8300:8300\n" in final
     assert "\nHEALTHCHECK " in final
     variables = dict(re.findall(r"(RAFTREG_\w+)=(\S+)", final))
     assert load(ServerSettings, flags={"advertise": "10.0.0.1"}, env=variables).client == "0.0.0.0"
-    for line in re.findall(r"^COPY (?!--from)(.+) \S+$", text, re.MULTILINE):
-        assert all((ROOT / source).exists() for source in line.split()), line
+    assert load(SidecarSettings, flags={}, env=variables).client == "127.0.0.1"
+
+
+def test_the_wheel_builds_from_the_files_that_the_dockerfile_copies(tmp_path: Path) -> None:
+    """The ignore file lets exactly these files through."""
+    lines = re.findall(r"^COPY (?!--from)(.+) \S+$", (DOCKER / "Dockerfile").read_text(), re.M)
+    sources = {source for line in lines for source in line.split()}
+    allowed = re.findall(r"^!(.+)$", (DOCKER / "Dockerfile.dockerignore").read_text(), re.M)
+    assert sources == set(allowed)
+    for source in sources:
+        (tmp_path / source).parent.mkdir(parents=True, exist_ok=True)
+        (shutil.copytree if (ROOT / source).is_dir() else shutil.copy)(
+            ROOT / source, tmp_path / source
+        )
+    python("-m", "hatchling", "build", "--target", "wheel", cwd=tmp_path)
+    (wheel,) = tmp_path.glob("dist/*.whl")
+    with zipfile.ZipFile(wheel) as built:
+        assert "raftreg_cli/deploy/config/server.toml" in built.namelist()
 
 
 def test_compose_accepts_the_file() -> None:
