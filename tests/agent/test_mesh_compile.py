@@ -9,6 +9,7 @@ import pytest
 
 from raftreg.core.commands import ConfigSet
 from raftreg.errors import InvalidRequest
+from raftreg.mesh.local_upstreams import parse_upstream
 from raftreg.mesh.proxy_config import (
     UPSTREAMS_MAX,
     ConfigRequest,
@@ -24,6 +25,7 @@ from raftreg.model import ConfigEntry, Node, ServiceInstance
 from raftreg.slices import at_once
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext
 from raftreg_agent.mesh.ignored_settings import ignored_settings
+from raftreg_agent.xds.session import with_ports
 from tests.core.registry_rig import Registry
 
 HERE = Node(name="here", address="10.0.0.9", datacenter="dc1", meta={"zone": "z9"})
@@ -128,6 +130,41 @@ def test_a_sidecar_calls_what_it_was_registered_for(mesh: Mesh) -> None:
         "more": ("127.0.0.1", 0, "http"),
     }
     assert config.endpoints["far.default.default.dc2"] == ()
+
+
+def test_a_registered_upstream_may_name_a_subset(mesh: Mesh) -> None:
+    """A sidecar registers `--upstream v2.api:9191` under that name."""
+    mesh.configure("service-resolver", "api", Subsets={"v2": {"Filter": "Service.Port == 82"}})
+    proxy = sidecar_of(ServiceInstance(node="here", id="shop-1", name="shop", port=80))
+    proxy.proxy["Upstreams"] = [{"DestinationName": "v2.api", "LocalBindPort": 9191}]
+    found = mesh.config("v2.api", sidecar=proxy).upstreams["v2.api"]
+    assert (found.port, list(found.chain["Targets"])) == (9191, [f"v2.{API}"])
+    defined = mesh.config(sidecar=proxy).upstreams["v2.api"]
+    assert [target["Service"] for target in defined.chain["Targets"].values()] == ["v2.api"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "added"),
+    [
+        ("db:80 db:81 db:127.0.0.9:81", []),
+        ("api:80 api:80", [("api", "127.0.0.1", 80)]),
+        ("db:127.0.0.9:82 api:82", [("db", "127.0.0.9", 82), ("api", "127.0.0.1", 82)]),
+        ("api:127.1.0.1:80 api:80", [("api", "127.1.0.1", 80), ("api", "127.0.0.1", 80)]),
+    ],
+)
+def test_envoy_gets_each_port_of_its_flags_once(
+    mesh: Mesh, flags: str, added: list[tuple[str, str, int]]
+) -> None:
+    """Also if another upstream has that port at another address."""
+    proxy = sidecar_of(ServiceInstance(node="here", id="shop-1", name="shop", port=80))
+    proxy.proxy["Upstreams"] = [
+        {"DestinationName": "db", "LocalBindAddress": "127.0.0.9", "LocalBindPort": port}
+        for port in (80, 81)
+    ]
+    config = with_ports(mesh.config("api", sidecar=proxy), map(parse_upstream, flags.split()))
+    ports = [(key.split(":")[0], up.address, up.port) for key, up in config.upstreams.items()]
+    registered = [("db", "127.0.0.9", 80), ("db", "127.0.0.9", 81)]
+    assert sorted(each for each in ports if each[2]) == sorted(registered + added)
 
 
 def test_a_caller_may_speak_http_with_a_service_of_bytes(mesh: Mesh) -> None:

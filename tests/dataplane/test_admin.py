@@ -28,6 +28,10 @@ class Told:
         """It is."""
         return ""
 
+    def not_started(self) -> str:
+        """Return no reason: the sidecar has started."""
+        return ""
+
     def config(self) -> object:
         """None."""
         return None
@@ -57,6 +61,7 @@ async def opened(told: Told) -> AsyncIterator[int]:
     ("method", "path", "headers", "status"),
     [
         ("GET", "/ready", {}, 200),
+        ("GET", "/started", {}, 200),
         ("GET", "/ready", {"Host": "localhost:19000"}, 200),
         ("GET", "/mesh", {"Host": "rebound.example"}, 403),
         ("GET", "/ready", {"Origin": "http://other.example"}, 200),

@@ -183,7 +183,9 @@ async def test_no_get_fails_while_workers_and_instances_are_killed(host):
 
 async def test_workers_of_uvicorn(host):
     """The instance outlives a reload, and ends with the server."""
-    server = await host.serve("ping", 10, "uvicorn", "--workers", "2")
+    # By default uvicorn aborts a reload if a worker needs 5 s to start, as on a busy machine.
+    patient = ("--timeout-worker-healthcheck", "60")
+    server = await host.serve("ping", 10, "uvicorn", "--workers", "2", *patient)
     await host.has("ping", 10)
     await replaced(server, [], 2)
     (before,) = await host.client.health.service("ping")

@@ -16,7 +16,8 @@ from tests.examples.programs import EXAMPLES, Program, Programs
 from tests.support.tools import find
 from tests.support.waiting import until
 
-UNITS = sorted(EXAMPLES.rglob("*.service"))
+#: The unit in `by-name` is that of a user's program; tests/hosts runs it.
+UNITS = sorted(unit for unit in EXAMPLES.rglob("*.service") if unit.parent.name != "by-name")
 
 
 def at(member: Member, *arguments: str) -> list[str]:

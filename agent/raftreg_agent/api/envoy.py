@@ -12,10 +12,11 @@ import msgspec
 from aiohttp import web
 
 from raftreg.decoding import JsonDecoder
-from raftreg.errors import Forbidden, InvalidRequest
+from raftreg.errors import ConfigurationError, Forbidden, InvalidRequest
 from raftreg.http.access import BY_HANDLER
 from raftreg.http.authorizer import Token, admit_by
 from raftreg.http.operation import undocumented
+from raftreg.mesh.local_upstreams import LocalUpstream, parse_upstream
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
 from raftreg.schema.fields import name_of
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
@@ -99,22 +100,23 @@ def _decode(kind: Kind, body: bytes) -> tuple[EnvoyNode, DiscoveryRequest]:
     name_of(found.node.cluster, "node.cluster")
     if len(found.resource_names) > NAMES_MAX:
         raise InvalidRequest(f"resource_names: at most {NAMES_MAX}")
-    ports = _ports(found.node)
+    upstreams = _upstreams(found.node)
+    names = dict.fromkeys(each.name for each in upstreams)
     request = ConfigRequest(
         service=found.node.cluster,
-        upstreams=tuple(Wanted(name=name) for name in ports),
+        upstreams=tuple(Wanted(name=name) for name in names),
         proxy_id=found.node.id[:TEXT_CHARS_MAX],
         instance=_text(found.node, "instance"),
         admin=_text(found.node, "admin"),
     )
     token, log_path = _text(found.node, "token"), _text(found.node, "version_log")
-    return EnvoyNode(request, ports, token, log_path), DiscoveryRequest(
+    return EnvoyNode(request, upstreams, token, log_path), DiscoveryRequest(
         kind=kind, names=found.resource_names, version=found.version_info
     )
 
 
-def _ports(node: _Node) -> dict[str, int]:
-    """Return the ports of upstreams that are not part of the registration, by name.
+def _upstreams(node: _Node) -> tuple[LocalUpstream, ...]:
+    """Return the upstreams that Envoy has in addition to those of its registration.
 
     Raises:
         InvalidRequest: There are too many, or one is malformed.
@@ -124,9 +126,8 @@ def _ports(node: _Node) -> dict[str, int]:
     if len(texts) > NAMES_MAX:
         raise InvalidRequest(f"node.metadata.upstreams: at most {NAMES_MAX}")
     try:
-        found = [upstream.rpartition(":") for upstream in texts]
-        return {name: int(port) for name, _, port in found}
-    except (AttributeError, ValueError) as error:
+        return tuple(map(parse_upstream, texts))
+    except (TypeError, ConfigurationError) as error:
         raise InvalidRequest('node.metadata.upstreams: texts like "api:9191"') from error
 
 

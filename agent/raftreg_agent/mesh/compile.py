@@ -138,6 +138,7 @@ class _Compilation:
         self._context = context
         self._entries = context.entries
         self._request = request
+        self._requested = {each.name for each in request.upstreams}
         self._sidecar = sidecar
         self._stamp = (context.entries.writes, context.datacenter, context.trust_domain)
         self._upstreams: dict[str, Part[UpstreamBody]] = {}
@@ -155,7 +156,8 @@ class _Compilation:
                 self._errors[f"registered settings of {service}"] = given
             else:
                 self._registered[service] = given
-        yield from self._add_all([] if sidecar is None else registered_upstreams(sidecar))
+        registered = () if sidecar is None else registered_upstreams(sidecar)
+        yield from self._add_all(map(self._with_subset, registered))
         yield from self._add_all(
             self._named(each.name, each.protocol) for each in self._request.upstreams
         )
@@ -254,6 +256,17 @@ class _Compilation:
         """Return the upstream for a name, which may have a subset before the service."""
         entries = self._entries_of(name.partition(".")[2]) if "." in name else self._entries
         return upstream_named(name, entries, protocol=protocol.lower())
+
+    def _with_subset(self, upstream: Upstream) -> Upstream:
+        """Return a registered upstream with the subset that its name may have, as in `v2.api`.
+
+        That applies only to names that the proxy also requests, as it does those of `--upstream`.
+        In a service's definition, the whole name is that of a service.
+        """
+        if upstream.service not in self._requested:
+            return upstream
+        named = self._named(upstream.service)
+        return msgspec.structs.replace(upstream, service=named.service, subset=named.subset)
 
     def _body(self, upstream: Upstream, entries: ConfigTable) -> UpstreamBody:
         """Compile an upstream. Upstreams that differ only in their listener share the chain."""

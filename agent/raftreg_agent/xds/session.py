@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 import msgspec
@@ -12,8 +12,10 @@ import structlog
 
 from raftreg.errors import RaftregError
 from raftreg.http.problems import TooManyWatches
+from raftreg.mesh.local_upstreams import LocalUpstream
 from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfig
 from raftreg.schema.certificate_json import LeafJson
+from raftreg.schema.proxies import LOCAL_ADDRESS
 from raftreg.slices import finish
 from raftreg_agent.certificates import Roots
 from raftreg_agent.local import LocalAgent
@@ -39,13 +41,13 @@ class EnvoyNode(msgspec.Struct, frozen=True):
 
     Attributes:
         config_request: Request for its configuration.
-        ports: Listen ports for upstreams that are not part of its registration, by name.
+        upstreams: Upstreams in addition to those of its registration.
         token: Its token; "" for none.
         log_path: File for the calls to services in a rollout; "" for none.
     """
 
     config_request: ConfigRequest
-    ports: Mapping[str, int] = {}
+    upstreams: tuple[LocalUpstream, ...] = ()
     token: str = ""
     log_path: str = ""
 
@@ -74,7 +76,7 @@ class EnvoySession:
         self._heard_s = local.now()
         self._open = 0
         self._node = node.config_request
-        self._ports = node.ports
+        self._upstreams = node.upstreams
         self._log_path = node.log_path
         self._configs = configs
         self._local = local
@@ -219,7 +221,7 @@ class EnvoySession:
         if self._config is None:
             return
         try:
-            config = with_ports(self._config, self._ports)
+            config = with_ports(self._config, self._upstreams)
             wall_s = self._local.wall()
             built = await finish(resources(config, self._secrets(), SOURCE, wall_s, self._log_path))
             await finish(self._order.update(built, self._local.now()))
@@ -255,17 +257,27 @@ class EnvoySession:
         return min(self._order.due_s(), self._local.now() + left_s)
 
 
-def with_ports(config: ProxyConfig, ports: Mapping[str, int]) -> ProxyConfig:
-    """Return the configuration with the ports from Envoy's bootstrap, for upstreams without one."""
-    upstreams = {
-        name: msgspec.structs.replace(each, port=each.port or ports.get(name, 0))
-        for name, each in config.upstreams.items()
-    }
-    return msgspec.structs.replace(config, upstreams=upstreams) if ports else config
+def with_ports(config: ProxyConfig, added: Iterable[LocalUpstream]) -> ProxyConfig:
+    """Return the configuration with the ports from Envoy's bootstrap, unless it has them already.
+
+    A further port of an upstream gets a name of its own, as in `registered_upstreams`.
+    """
+    upstreams = dict(config.upstreams)
+    for each in dict.fromkeys(added):
+        body = upstreams.get(each.name)
+        is_registered = any(
+            other is not None and other.port == each.port and each.address in ("", other.address)
+            for other in map(config.upstreams.get, (each.name, f"{each.name}:{each.port}"))
+        )
+        if body is not None and not is_registered:
+            upstreams[str(each) if body.port else each.name] = msgspec.structs.replace(
+                body, address=each.address or LOCAL_ADDRESS, port=each.port
+            )
+    return msgspec.structs.replace(config, upstreams=upstreams)
 
 
 #: An Envoy that restarts with another bootstrap or token gets a new session.
-_Key = tuple[ConfigRequest, frozenset[tuple[str, int]], str, str]
+_Key = tuple[ConfigRequest, tuple[LocalUpstream, ...], str, str]
 
 
 class EnvoySessions:
@@ -296,8 +308,7 @@ class EnvoySessions:
             NotProposed: The agent is starting or stopping.
             TooManyWatches: There are too many Envoys.
         """
-        ports = frozenset(node.ports.items())
-        key = (node.config_request, ports, caller.token, node.log_path)
+        key = (node.config_request, node.upstreams, caller.token, node.log_path)
         session = self._sessions.get(key)
         if session is None:
             if len(self._sessions) >= ENVOYS_MAX:

@@ -31,7 +31,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
         service: Service behind the sidecar.
         proxy_id: Id of the sidecar's registration.
         instance: Distinguishes several Envoys with one registration.
-        upstreams: Upstreams in addition to those of the registration, as "name:port".
+        upstreams: Upstreams in addition to those of the registration, as for `--upstream`.
         version_log: Path of the file for the calls to services in a rollout; "": none.
     """
 

@@ -13,6 +13,7 @@ from raftreg_agent.notify import READY, STOPPING, sd_notify
 from raftreg_cli.envoy.binary import find_envoy
 from raftreg_cli.envoy.sidecar import EnvoySidecar, admin_address, bootstrap_of, token_of
 from raftreg_cli.processes import logs, process
+from raftreg_cli.processes.hosts_option import echo_hosts, hosts_option
 from raftreg_cli.processes.settings_options import settings_options
 
 
@@ -38,9 +39,14 @@ class EnvoySettings(SidecarSettings, frozen=True, kw_only=True):
     is_flag=True,
     help="Print Envoy's bootstrap configuration, which holds the token, and exit.",
 )
+@hosts_option
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def envoy(
-    settings: EnvoySettings, envoy_binary: str, bootstrap: bool, arguments: tuple[str, ...]
+    settings: EnvoySettings,
+    envoy_binary: str,
+    bootstrap: bool,
+    print_hosts: bool,
+    arguments: tuple[str, ...],
 ) -> None:
     """Run Envoy as the sidecar proxy of a service.
 
@@ -52,6 +58,9 @@ def envoy(
     configuration and each change. Arguments after `--` are for Envoy. After SIGTERM Envoy finishes
     open requests, then exits. docs/envoy.md lists the differences to `raftreg proxy`.
     """  # noqa: D301  # click reads the \b
+    if print_hosts:
+        echo_hosts(settings)
+        return
     if not settings.service:
         raise click.UsageError("--service is missing: write the name of the service")
     if bootstrap:

@@ -23,9 +23,10 @@ from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.agent_token import TokenSource, token_source
 from raftreg.dataplane.reporter import REPORT_EVERY_S, Reporter
 from raftreg.dataplane.sidecar.app import NOTICE_S, QUIET_S
+from raftreg.dataplane.sidecar.port_advice import ANOTHER_PORT, OwnService
 from raftreg.dataplane.sidecar.registration import Registration
 from raftreg.dataplane.sidecar.settings import ADMIN_PORT_FIRST, SidecarSettings
-from raftreg.dataplane.sockets import bound_from, reserve
+from raftreg.dataplane.sockets import bound, bound_from, reserve, system_error
 from raftreg.dataplane.tcp.proxy import REST_S
 from raftreg.errors import ConfigurationError, Forbidden, RaftregError
 from raftreg_agent.xds.resources.messages import INBOUND
@@ -101,6 +102,7 @@ class EnvoySidecar:
             registering = tasks.create_task(self._register())
             code = 0
             if await _wait_for_either(tasks, self._registered, stop):
+                self._check_ports()
                 async with started(self._command(), grace_s=_GRACE_S, forwards=False) as child:
                     opened()
                     code = await self._supervise(child, tasks, stop)
@@ -125,6 +127,26 @@ class EnvoySidecar:
         if proxy_id:  # "": the service is not registered, which is logged
             self._proxy_id = proxy_id
             self._registered.set()
+
+    def _check_ports(self) -> None:
+        """Log the ports of upstreams that are not free, as Envoy does not.
+
+        It even shares a port with another Envoy of the same user (SO_REUSEPORT).
+        """
+        own = OwnService(self._settings.service, self._registration.service_place)
+        for place, name in self._settings.upstream_places.items():
+            own.warn_of_clash(name, place)
+            try:
+                bound(*place).close()
+            except OSError as error:
+                _log.error(
+                    "port_not_open",
+                    address=place[0],
+                    port=place[1],
+                    upstream=name,
+                    reason=system_error(error),
+                    remedy=own.remedy(error, name, place) or ANOTHER_PORT,
+                )
 
     def _command(self) -> list[str]:
         """Return Envoy's command line. Envoy listens on the port that the registration reserved."""
@@ -292,7 +314,7 @@ def bootstrap_of(
     identity = Identity(
         service=settings.service,
         proxy_id=proxy_id,
-        upstreams=tuple(f"{each.name}:{each.port}" for each in settings.called),
+        upstreams=tuple(map(str, settings.called)),
         version_log=version_log,
     )
     options = TlsOptions.from_environment()

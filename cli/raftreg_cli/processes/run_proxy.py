@@ -16,6 +16,7 @@ from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg_agent.notify import READY, RELOADING, STOPPING, sd_notify
 from raftreg_cli.processes import logs, process
+from raftreg_cli.processes.hosts_option import echo_hosts, hosts_option
 from raftreg_cli.processes.settings_options import settings_options
 from raftreg_cli.supervise import child
 
@@ -30,8 +31,9 @@ _log = structlog.get_logger(__name__)
 
 @click.command()
 @settings_options(SidecarSettings)
+@hosts_option
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
-def proxy(settings: SidecarSettings, command: tuple[str, ...]) -> None:
+def proxy(settings: SidecarSettings, print_hosts: bool, command: tuple[str, ...]) -> None:
     """Run the sidecar proxy of a service.
 
     The sidecar encrypts and load-balances the calls of the service, and receives calls for it.
@@ -40,6 +42,7 @@ def proxy(settings: SidecarSettings, command: tuple[str, ...]) -> None:
     raftreg proxy --service web --upstream api:9191
     curl http://127.0.0.1:9191/                    # calls api
     curl -x http://127.0.0.1:18000 http://api/     # the same, without --upstream
+    raftreg proxy --service web --upstream api:127.1.0.1:80  # http://api/, see --print-hosts
     raftreg proxy --service api --local-port 8081 -- ./api   # also runs the service
 
     The sidecar registers itself with the agent, unless the service was registered with a sidecar.
@@ -47,6 +50,9 @@ def proxy(settings: SidecarSettings, command: tuple[str, ...]) -> None:
     A program after `--` is started with the sidecar and stopped with it; raftreg then exits with
     the program's exit code.
     """  # noqa: D301  # click reads the \b
+    if print_hosts:
+        echo_hosts(settings)
+        return
     if not settings.service:
         raise click.UsageError("--service is missing: write the name of the service")
     if not command:  # the program would inherit the limit

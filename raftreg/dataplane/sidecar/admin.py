@@ -3,6 +3,7 @@
 GET  /          this list
 GET  /metrics   metrics for Prometheus
 GET  /ready     200 if the sidecar accepts calls; else 503 with the reason
+GET  /started   200 if the service can call others; else 503 with the reason
 GET  /healthy   200 while the process works
 GET  /config    the configuration in use
 GET  /mesh      ports, targets with their circuit breakers, certificate, agent
@@ -47,6 +48,10 @@ class AdminSource(Protocol):
         """Return the reason for which calls are not accepted; "" if they are."""
         ...
 
+    def not_started(self) -> str:
+        """Return the reason for which the service can't call others; "" if it can."""
+        ...
+
     def config(self) -> object:
         """Return the configuration in use; None before the first one."""
         ...
@@ -79,6 +84,7 @@ class AdminPort:
                 web.get("/", self._pages),
                 web.get("/metrics", self._metrics),
                 web.get("/ready", self._ready),
+                web.get("/started", self._started),
                 web.get("/healthy", self._healthy),
                 web.get("/config", self._config),
                 web.get("/mesh", self._mesh),
@@ -144,8 +150,11 @@ class AdminPort:
 
     async def _ready(self, request: web.Request) -> web.Response:
         del request
-        why = self._source.not_ready()
-        return web.Response(status=503 if why else 200, text=f"{why or 'ready'}\n")
+        return _verdict(self._source.not_ready(), "ready")
+
+    async def _started(self, request: web.Request) -> web.Response:
+        del request
+        return _verdict(self._source.not_started(), "started")
 
     async def _healthy(self, request: web.Request) -> web.Response:
         del request
@@ -164,6 +173,10 @@ class AdminPort:
         del request
         self._source.drain()
         return web.Response(status=202, text="draining\n")
+
+
+def _verdict(problem: str, good: str) -> web.Response:
+    return web.Response(status=503 if problem else 200, text=f"{problem or good}\n")
 
 
 def _json(value: object, *, status: int = 200) -> web.Response:

@@ -25,6 +25,7 @@ from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.reporter import Reporter
 from raftreg.dataplane.sidecar.admin import AdminPort
 from raftreg.dataplane.sidecar.isolated_tasks import IsolatedTaskGroup, always
+from raftreg.dataplane.sidecar.port_advice import OwnService
 from raftreg.dataplane.sidecar.ports import Ports, Use, uses_of
 from raftreg.dataplane.sidecar.registration import Registration
 from raftreg.dataplane.sidecar.service_probe import ServiceProbe
@@ -47,7 +48,7 @@ from raftreg.mesh.steps import Refusal
 from raftreg.mesh.target import TargetState
 from raftreg.mesh.types import Reason
 
-#: Time for which the start waits for the first configuration.
+#: Time for which the start waits for the first configuration and certificate.
 START_S: Final = 5.0
 #: Time for which calls are still accepted after other sidecars were told to stop calling.
 NOTICE_S: Final = 1.0
@@ -77,7 +78,7 @@ class Sidecar:
     def __init__(self, settings: SidecarSettings, clock: Clock, rng: Random) -> None:
         self._settings = settings
         self._clock = clock
-        self._started = asyncio.Event()  # there is a configuration, or the shutdown has begun
+        self._started = asyncio.Event()  # see `_note_start`; also set at the shutdown
         self._stopping = asyncio.Event()
         self._admin_socket = _listening(settings.client, settings.admin_port, ADMIN_PORT_FIRST)
         self.admin = _place(self._admin_socket)
@@ -121,7 +122,7 @@ class Sidecar:
         self._empty_upstreams: set[str] = set()
         self._own_calls = 0  # calls of the service at the last look of `_quiet_s`
         self._called_s = clock.monotonic()
-        self._own_ports = {(settings.client, each.port): each.name for each in settings.called}
+        self._own_ports = settings.upstream_places
 
     @property
     def instance(self) -> str:
@@ -162,6 +163,7 @@ class Sidecar:
             admin = AdminPort(self, connections)
             await admin.open(self._admin_socket)
             working = [tasks.create_task(each) for each in self._endless_work()]
+            working.append(tasks.create_task(self._note_start()))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(START_S):
                     await self._started.wait()
@@ -220,6 +222,12 @@ class Sidecar:
             self._sweep,
         )
         return [always(part) for part in parts]
+
+    async def _note_start(self) -> None:
+        """Set `_started` when there are a configuration and a certificate: calls need both."""
+        await self._follower.first()
+        await self._identity.first()
+        self._started.set()
 
     async def _sweep(self) -> None:
         """Do the periodic work of the proxies every `SWEEP_S` seconds, until cancelled."""
@@ -282,7 +290,6 @@ class Sidecar:
         self._outbound.configured()
         self._tcp.configured()
         self._update()
-        self._started.set()
 
     def _log_empty_upstreams(self, config: ProxyConfig) -> None:
         """Warn of upstreams with a port and without instances: their names may be wrong."""
@@ -309,11 +316,13 @@ class Sidecar:
         config = self._engine.config
         if config is None or self._stopping.is_set():
             return
+        place = self._registration.service_place
         if config.inbound is not None:
-            self._probe.set_place((config.inbound.local_address, config.inbound.local_port))
+            place = (config.inbound.local_address, config.inbound.local_port)
+            self._probe.set_place(place)
         plain = config.inbound is not None and config.inbound.plain
         needed = uses_of(config, self._own_ports, bind=self._settings.bind)
-        self._ports.update(needed, plain=plain)
+        self._ports.update(needed, OwnService(config.service, place), plain=plain)
         serving = config.inbound is not None and not self.not_ready()
         if serving != self._registration.serving:
             self._registration.serving = serving
@@ -340,16 +349,23 @@ class Sidecar:
 
     def not_ready(self) -> str:
         """Return the reason for which calls are not accepted; "" if they are."""
+        away = "" if self._registration.no_service else self._probe.away
+        return self._not_configured() or away or self._failed_ports()
+
+    def not_started(self) -> str:
+        """Return the reason for which the service can't call others; "" if it can."""
+        return self._not_configured() or self._failed_ports()
+
+    def _not_configured(self) -> str:
         if self._stopping.is_set():
             return "draining"
         if self._engine.config is None:
             return "there is no configuration yet"
         if self._engine.config.inbound is None and not self._registration.no_service:
             return "the service is not registered yet"
-        if not self._identity.valid_before:
-            return "there is no certificate yet"
-        if self._probe.away and not self._registration.no_service:
-            return self._probe.away
+        return "" if self._identity.valid_before else "there is no certificate yet"
+
+    def _failed_ports(self) -> str:
         failed = [f"{join_host_port(*place)}: {why}" for place, why in self._ports.failed.items()]
         return "; ".join(failed)
 

@@ -13,14 +13,13 @@ from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.connections import SocketHandler
 from raftreg.dataplane.listener import Listener
 from raftreg.dataplane.log import get_logger
+from raftreg.dataplane.sidecar.port_advice import ANOTHER_PORT, OwnService, Place
 from raftreg.dataplane.sockets import bound, system_error
 from raftreg.mesh.proxy_config import ProxyConfig, exposed_at
 
 TCP: Final = "tcp"
 
 _log = get_logger(__name__)
-
-Place = tuple[str, int]
 
 
 class Use(msgspec.Struct, frozen=True):
@@ -83,7 +82,7 @@ class Ports:
         reserved: Returns a socket that already listens on the public port, or None.
 
     Attributes:
-        failed: Ports that can't be opened, with the reason.
+        failed: Ports that can't be opened, with the reason, and its remedy if that is known.
     """
 
     def __init__(
@@ -99,33 +98,26 @@ class Ports:
         self._identity = identity
         self._reserved = reserved
         self._open: dict[Place, tuple[Use, Listener]] = {}
+        self._compared: set[tuple[Place, OwnService]] = set()
 
-    def update(self, needed: Mapping[Place, Use], *, plain: bool = False) -> None:
+    def update(self, needed: Mapping[Place, Use], own: OwnService, *, plain: bool = False) -> None:
         """Open and close ports. The next call tries again to open those that failed.
 
         Args:
             needed: All ports that must be open.
+            own: The sidecar's service.
             plain: The public port accepts connections without TLS too.
         """
+        self._warn_of_clashes(needed, own)
         for place, (use, listener) in list(self._open.items()):
             if needed.get(place) != use:
                 listener.close()
                 del self._open[place]
-        failed = {}
-        for place, use in needed.items():
-            if place not in self._open and (problem := self._try_open(place, use)):
-                failed[place] = problem
-                if self.failed.get(place) != problem:
-                    _log.error(
-                        "port_not_open",
-                        address=place[0],
-                        port=place[1],
-                        upstream=use.upstream,
-                        reason=problem,
-                        remedy="use another port, or stop the program that has this one; "
-                        "the sidecar keeps trying",
-                    )
-        self.failed = failed
+        self.failed = {
+            place: problem
+            for place, use in needed.items()
+            if place not in self._open and (problem := self._try_open(place, use, own))
+        }
         for use, listener in self._open.values():
             listener.plain = plain and use.public
 
@@ -152,8 +144,15 @@ class Ports:
             for use, listener in self._open.values()
         ]
 
-    def _try_open(self, place: Place, use: Use) -> str:
-        """Open a port; return the reason if that fails, else ""."""
+    def _warn_of_clashes(self, needed: Mapping[Place, Use], own: OwnService) -> None:
+        """Warn once of each upstream that has the service's port."""
+        for place, use in needed.items():
+            if (place, own) not in self._compared:
+                own.warn_of_clash(use.upstream, place)
+        self._compared = {(place, own) for place in needed}
+
+    def _try_open(self, place: Place, use: Use, own: OwnService) -> str:
+        """Open a port and return "". If that fails, return the problem, and log it if it is new."""
         listening = self._reserved() if use.public else None
         if listening is not None and listening.getsockname()[:2] != place:
             listening.close()
@@ -161,7 +160,18 @@ class Ports:
         try:
             listening = listening or bound(*place)
         except OSError as error:
-            return system_error(error)
+            reason, remedy = system_error(error), own.remedy(error, use.upstream, place)
+            problem = f"{reason}: {remedy}" if remedy else reason
+            if self.failed.get(place) != problem:
+                _log.error(
+                    "port_not_open",
+                    address=place[0],
+                    port=place[1],
+                    upstream=use.upstream,
+                    reason=reason,
+                    remedy=f"{remedy or ANOTHER_PORT}; the sidecar keeps trying",
+                )
+            return problem
         listener = Listener(self._handler(use), self._tasks, self._identity if use.public else None)
         listener.open(listening)
         self._open[place] = use, listener

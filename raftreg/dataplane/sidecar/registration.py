@@ -90,6 +90,7 @@ class Registration:
         self._own_service = ServiceRegistration(agent, settings)
         self._id = sidecar_id(settings.instance_id)
         self._port = settings.port
+        self._registered_port = 0  # of the service
         #: Distinguishes this process from earlier and later sidecars of the same instance.
         self._process_id = new_id()
         self._body: dict[str, Any] = {}  # the registration, if it is the sidecar's own
@@ -98,6 +99,11 @@ class Registration:
         self._was_registered = False
         self._due = asyncio.Event()
         self._logged = ""
+
+    @property
+    def service_place(self) -> tuple[str, int]:
+        """Address and port at which the service listens; the port is 0 while it is unknown."""
+        return self._settings.local_address, self._settings.local_port or self._registered_port
 
     async def run(self) -> None:
         """Keep the sidecar registered until cancelled, also when the agent has lost its state."""
@@ -200,6 +206,7 @@ class Registration:
         service = await self._service()
         if service is not None:
             self._id = sidecar_id(service["ID"])
+            self._registered_port = service.get("Port", 0)
         found = await self._instance(self._id)
         if found is not None and found.get("Kind") != CONNECT_PROXY:
             raise ConfigurationError(f"{self._id!r} is registered, but not as a sidecar")
@@ -350,12 +357,8 @@ class Registration:
             "LocalServiceAddress": settings.local_address,
             "Config": {"bind_address": address, "life": self._process_id, **MARK},
             "Upstreams": [
-                {
-                    "DestinationName": each.name,
-                    "LocalBindAddress": settings.client,
-                    "LocalBindPort": each.port,
-                }
-                for each in settings.called
+                {"DestinationName": name, "LocalBindAddress": local, "LocalBindPort": port}
+                for (local, port), name in settings.upstream_places.items()
             ],
         }
         checks = [self._check()]

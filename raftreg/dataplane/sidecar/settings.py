@@ -7,18 +7,11 @@ from typing import Annotated, Final
 import msgspec
 
 from raftreg.config import Flag, LogFormat, LogLevel, OptionalPort, Port, Seconds
-from raftreg.errors import ConfigurationError
+from raftreg.mesh.local_upstreams import LocalUpstream, parse_upstreams
 
 PUBLIC_PORT_FIRST: Final = 20_000
 ADMIN_PORT_FIRST: Final = 19_000
 PROXY_PORT_FIRST: Final = 18_000
-
-
-class LocalUpstream(msgspec.Struct, frozen=True):
-    """An upstream, and the local port through which it is called."""
-
-    name: str
-    port: int
 
 
 class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,8 +24,8 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
     upstreams: Annotated[
         tuple[str, ...],
         Flag(
-            help="Call NAME at http://127.0.0.1:PORT. Repeatable.",
-            metavar="NAME:PORT",
+            help="Call NAME at PORT of 127.0.0.1, or of another loopback ADDRESS. Repeatable.",
+            metavar="NAME[:ADDRESS]:PORT",
             name="--upstream",
         ),
     ] = ()
@@ -120,21 +113,14 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
         """The upstreams with their local ports.
 
         Raises:
-            ConfigurationError: An upstream is not NAME:PORT, or two have the same port.
+            ConfigurationError: An upstream is invalid, or two conflict.
         """
-        found: dict[int, LocalUpstream] = {}
-        for each in map(_upstream, self.upstreams):
-            if found.setdefault(each.port, each) != each:
-                both = f"{found[each.port].name!r} and {each.name!r}"
-                raise ConfigurationError(f"upstreams {both} have the same port {each.port}")
-        return tuple(found.values())
+        return parse_upstreams(self.upstreams, self.client)
+
+    @property
+    def upstream_places(self) -> dict[tuple[str, int], str]:
+        """Names of the upstreams, by their listen address and port."""
+        return {(each.address or self.client, each.port): each.name for each in self.called}
 
     def __repr__(self) -> str:
         return f"SidecarSettings(service={self.service!r}, http_addr={self.http_addr!r})"
-
-
-def _upstream(text: str) -> LocalUpstream:
-    name, _, port = text.rpartition(":")
-    if not name or not (port.isascii() and port.isdecimal()) or not 0 < int(port[:6]) <= 65_535:
-        raise ConfigurationError(f"upstream {text!r}: write NAME:PORT, as in api:9191")
-    return LocalUpstream(name, int(port))

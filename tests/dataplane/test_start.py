@@ -1,0 +1,36 @@
+"""A sidecar reports its start only when its service can call others."""
+
+from __future__ import annotations
+
+from random import Random
+
+from raftreg.clock import SystemClock
+from raftreg.dataplane.certificates import ServiceCertificates
+from raftreg.dataplane.sidecar import app
+from raftreg.dataplane.sidecar.settings import SidecarSettings
+from tests.envoy.environment import environment
+from tests.support.waiting import until
+
+
+async def test_the_start_waits_for_a_late_certificate(monkeypatch) -> None:
+    follow_certificates = ServiceCertificates.run
+    serials = []
+
+    async def is_configured() -> bool:
+        return sidecar.config() is not None
+
+    async def follow_late(certificates: ServiceCertificates) -> None:
+        await until("the configuration", is_configured)
+        await follow_certificates(certificates)
+
+    def opened() -> None:
+        serials.append(sidecar.mesh()["CertificateSerial"])
+        sidecar.stop()
+
+    monkeypatch.setattr(ServiceCertificates, "run", follow_late)
+    monkeypatch.setattr(app, "START_S", 200.0)
+    async with environment() as found:
+        settings = SidecarSettings(service="web", http_addr=found.agent.http_address, drain_s=0.1)
+        sidecar = app.Sidecar(settings, SystemClock(), Random(1))
+        await sidecar.run(opened)
+    assert [bool(serial) for serial in serials] == [True]
