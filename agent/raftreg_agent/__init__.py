@@ -4,6 +4,7 @@
     local            services and checks of this host; combines the next four
     registration/    changes, storage and synchronization with the servers
     checks/          probes and health
+    docker_api       connections to Docker, for checks and `raftreg containers`
     lease            shows the servers that this host is alive
     problems         what is wrong on this host, from host_problems, host_rights and other parts
     coordinates      network distance to the servers

@@ -99,8 +99,8 @@ def encode_params(params: Params | None) -> str:
 
 
 def segment(name: str) -> str:
-    """Percent-encode a name as one segment of a path."""
-    return quote(name, safe="")
+    """Percent-encode a name as one segment of a path. Servers would resolve a plain "." or ".."."""
+    return name.replace(".", "%2E") if name in {".", ".."} else quote(name, safe="")
 
 
 def key_path(key: str) -> str:
@@ -111,7 +111,4 @@ def key_path(key: str) -> str:
     """
     *folders, last = typed("key", key, str).split("/")
     plain = not {"", ".", ".."}.intersection(folders) and last not in {".", ".."}
-    path = quote(key, safe="/" if plain else "")
-    if key in {".", ".."}:
-        path = path.replace(".", "%2E")
-    return f"/v1/kv/{path}"
+    return f"/v1/kv/{quote(key) if plain else segment(key)}"

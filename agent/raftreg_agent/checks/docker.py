@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -19,9 +20,7 @@ from raftreg.schema.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import critical, output_bytes_max, reason, timeout_s
 from raftreg_agent.checks.script import STATUS, Tail, timed_out
-
-HOST_DEFAULT = "unix:///var/run/docker.sock"
-_ANSWER_BYTES_MAX = 65_536
+from raftreg_agent.docker_api import BODY_BYTES_MAX, connector_for, docker_host, read_body
 
 
 class DockerRunner:
@@ -34,7 +33,7 @@ class DockerRunner:
 
     def __init__(self, *, allowed: bool, environ: Mapping[str, str] = os.environ) -> None:
         self._allowed = allowed
-        self._host = environ.get("DOCKER_HOST") or HOST_DEFAULT
+        self._host = docker_host(environ)
 
     async def run(self, check: CheckDefinition) -> CheckResult:
         """See `Runner`."""
@@ -63,7 +62,7 @@ class DockerRunner:
             aiohttp.ClientError, OSError, EOFError: The connection to Docker failed.
             ValueError: Docker refuses the request, or the program has closed its output but runs.
         """
-        connector, base = _connector(self._host)
+        connector, base = connector_for(self._host)
         async with aiohttp.ClientSession(connector=connector) as session:
             command = {"AttachStdout": True, "AttachStderr": True, "Cmd": check.args}
             path = f"{base}/containers/{quote(check.container_id, safe='')}/exec"
@@ -82,34 +81,17 @@ class DockerRunner:
         return code
 
 
-def _connector(host: str) -> tuple[aiohttp.BaseConnector, str]:
-    """Return a connector and the base URL for a value of `DOCKER_HOST`."""
-    kind, _, address = host.partition("://")
-    if kind == "unix":
-        return aiohttp.UnixConnector(address, force_close=True), "http://docker"
-    if kind in {"tcp", "http"}:
-        return aiohttp.TCPConnector(force_close=True), f"http://{address.rstrip('/')}"
-    raise ValueError("DOCKER_HOST must begin with unix:// or tcp://")
-
-
 async def _json(response: aiohttp.ClientResponse, expected: int) -> dict[str, Any]:
     """Read the JSON object of a response.
 
     Raises:
         ValueError: The status is not `expected`, or there is no object.
     """
-    body = b""
-    while len(body) < _ANSWER_BYTES_MAX and (
-        data := await response.content.read(_ANSWER_BYTES_MAX)
-    ):
-        body += data
-    try:
-        found = msgspec.json.decode(body, type=dict[str, Any])
-    except msgspec.DecodeError:
-        found = {}
-    if response.status != expected or not found:
-        raise ValueError(str(found.get("message") or f"Docker answered {response.status}"))
-    return found
+    body = await read_body(response, expected)
+    with suppress(msgspec.DecodeError):
+        if found := msgspec.json.decode(body, type=dict[str, Any]):
+            return found
+    raise ValueError(f"Docker answered {response.status}")
 
 
 async def _drain(stream: aiohttp.StreamReader, tail: Tail) -> None:
@@ -123,6 +105,6 @@ async def _drain(stream: aiohttp.StreamReader, tail: Tail) -> None:
         except asyncio.IncompleteReadError:
             return
         left = int.from_bytes(head[4:])
-        while left and (data := await stream.read(min(left, _ANSWER_BYTES_MAX))):
+        while left and (data := await stream.read(min(left, BODY_BYTES_MAX))):
             tail.add(data)
             left -= len(data)

@@ -9,9 +9,10 @@ import click
 from raftreg.client.options import Read, segment
 from raftreg.core.vivaldi import round_trip_s
 from raftreg.errors import Conflict, NotFound
-from raftreg.model import SERF_HEALTH, Coordinate, NodeCoordinate
+from raftreg.model import KUBERNETES_TIMES, SERF_HEALTH, Coordinate, NodeCoordinate
 from raftreg.schema.joining import HOSTS_PATH
 from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.kubernetes.names import CLUSTER_META, LOCKS, NODE_PREFIX
 from raftreg_cli.output import columns
 
 #: Consul's codes for the status of a member.
@@ -66,8 +67,12 @@ async def forget(call: Call, host: str) -> None:
     """Remove a dead HOST and its services from the registry now, not after 72 hours.
 
     The tokens that it got by `raftreg join` are revoked, and its name is free. Exit code 5 if the
-    host is alive: run `raftreg leave` there, or stop its agent.
+    host is alive: run `raftreg leave` there, or stop its agent. For the node of a Kubernetes
+    registrar, such as k8s-prod, uninstall the registrar first.
     """
+    if await _forget_registrar(call, host):
+        call.show({"node": host, "forgotten": True}, f"Removed {host} from the registry.")
+        return
     checks = await call.get(f"/v1/health/node/{segment(host)}")
     lease = next((check for check in checks if check["CheckID"] == SERF_HEALTH), None)
     if lease is not None:
@@ -83,6 +88,28 @@ async def forget(call: Call, host: str) -> None:
         raise NotFound(f"no host {host!r} with an agent is registered; `raftreg nodes` lists hosts")
     text = f"Removed {host} from the registry{', and revoked its tokens' if revoked else ''}."
     call.show({"node": host, "forgotten": True}, text)
+
+
+async def _forget_registrar(call: Call, host: str) -> bool:
+    """Remove the node of a Kubernetes registrar and its keys; False if `host` is no such node.
+
+    Raises:
+        Conflict: A registrar holds the lock.
+    """
+    entry = await call.client.catalog.node(host) if host.startswith(NODE_PREFIX) else None
+    if entry is None or CLUSTER_META not in entry.node.meta:
+        return False
+    name = entry.node.name
+    lock = await call.client.kv.get(LOCKS + name)
+    if lock is not None and lock.session:
+        raise Conflict(
+            f"the registrar of {name} runs ({lock.value.decode(errors='replace')}): stop it first. "
+            "A killed one counts as running for 20 s"
+        )
+    # The node is last, so that the command can be repeated after a failure.
+    for prefix in (LOCKS, KUBERNETES_TIMES):
+        await call.client.kv.delete(prefix + name)
+    return await call.client.catalog.deregister(name)
 
 
 @click.command()

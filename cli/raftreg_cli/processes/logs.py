@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import sys
-from typing import Literal
+from collections.abc import Callable
+from typing import Any, Literal
 
+import click
 import structlog
 from structlog.typing import EventDict, Processor
 
@@ -60,6 +63,33 @@ def configure(log_format: Literal["text", "json"], log_level: str) -> None:
     )
     logging.getLogger().handlers[:] = [handler]
     use_level(log_level)
+
+
+def with_log_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the log options of servers to a command without settings, and configure the log."""
+
+    @_option("format", ["text", "json"], "text", "Format of log lines.")
+    @_option("level", list(_LEVELS), "info", "Lowest level of log lines on stderr.")
+    @functools.wraps(command)
+    def run(log_format: Literal["text", "json"], log_level: str, **options: Any) -> None:
+        configure(log_format, log_level)
+        command(**options)
+
+    return run
+
+
+def _option(
+    name: str, choices: list[str], default: str, text: str
+) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    return click.option(
+        f"--log-{name}",
+        type=click.Choice(choices),
+        default=default,
+        show_default=True,
+        envvar=f"RAFTREG_LOG_{name.upper()}",
+        show_envvar=True,
+        help=text,
+    )
 
 
 def use_level(log_level: str) -> None:

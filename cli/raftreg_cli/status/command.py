@@ -11,14 +11,17 @@ from typing import Any, Final, TypeVar
 import click
 import msgspec
 
+from raftreg.client import records
 from raftreg.client.http import Response
 from raftreg.client.options import flag
+from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest, NoLeader, RaftregError
-from raftreg.model import SERF_HEALTH
+from raftreg.model import KUBERNETES_TIMES, SERF_HEALTH
 from raftreg.quota import StoreUsage
 from raftreg_cli.call import Call, with_client
+from raftreg_cli.kubernetes.names import CLUSTER_META
 from raftreg_cli.output import coloured, printable
 from raftreg_cli.status import report as status_report
 from raftreg_cli.status.host import HostReport, host_report, problems_in_stats
@@ -130,11 +133,22 @@ async def _observe_all(
         services=len(_json(names, {})),
         checks=_failing(rows),
         maintenance=tuple(_subject(row) for row in rows if row["CheckID"].startswith(_MAINTENANCE)),
+        registrars=await _registrars(call, hosts),
         age_s=0.0 if nodes is None else nodes.age_s,
         disk_free=_disk_free(host),
         clock_ahead_s=ahead_s,
         clock_of=clock_of,
     )
+
+
+async def _registrars(call: Call, hosts: list[dict[str, Any]]) -> dict[str, float | None]:
+    """Return the age of the last comparison for the node of each Kubernetes registrar."""
+    nodes = [row["Node"] for row in hosts if CLUSTER_META in (row.get("Meta") or {})]
+    path = f"/v1/kv/{KUBERNETES_TIMES}"
+    response = await _get(call, path, stale=True, recurse="") if nodes else None
+    rows = [] if response is None else records.kv_entries(response)
+    ages = ages_s(rows, KUBERNETES_TIMES, call.client.clock.wall())
+    return {node: ages.get(node) for node in nodes}
 
 
 async def _begun(group: asyncio.TaskGroup, part: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
@@ -163,13 +177,13 @@ async def servers(call: Call) -> tuple[Member, ...]:
     return tuple(sorted(members, key=lambda member: member.name))
 
 
-async def _get(call: Call, path: str, *, stale: bool = False) -> Response | None:
+async def _get(call: Call, path: str, *, stale: bool = False, **params: str) -> Response | None:
     """Return a response with data; None after an error. Unhealthy servers are no error."""
     try:
         response = await call.client.request(
             "GET",
             path,
-            params={"stale": flag(stale)},
+            params={"stale": flag(stale), **params},
             accept=(200, 429) if path == _HEALTH else (200,),
             deadline_s=min(call.client.timeout_s, _PART_S_MAX),
         )

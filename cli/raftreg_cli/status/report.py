@@ -20,6 +20,8 @@ from raftreg_cli.status.host import NO_LEADER, HostProblem
 SILENT_S: Final = 2.0
 CLOCK_OFF_S: Final = 5.0
 DISK_FREE_MIN: Final = 0.1
+#: A Kubernetes registrar compares every 10 s, and another replica takes over within 30 s.
+COMPARED_S_MAX: Final = 60.0
 PROBLEMS_MAX: Final = 15
 #: More silent hosts share one line.
 HOSTS_NAMED_MAX: Final = 5
@@ -144,6 +146,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         services: Number of services.
         checks: Checks that are critical or warning, the worst first.
         maintenance: Instances and hosts in maintenance mode.
+        registrars: Age of the last comparison for the node of each Kubernetes registrar, in
+            seconds; None: unknown.
         age_s: Age of the data on hosts and services, in seconds; see `Response.age_s`.
         disk_free: Free share of the disk of `asked`, 0 to 1; None: unknown.
         clock_ahead_s: Seconds by which the clock of `asked` is ahead of another clock; None:
@@ -165,6 +169,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     services: int = 0
     checks: tuple[FailingCheck, ...] = ()
     maintenance: tuple[str, ...] = ()
+    registrars: dict[str, float | None] = {}
     age_s: float = 0.0
     disk_free: float | None = None
     clock_ahead_s: float | None = None
@@ -214,6 +219,7 @@ def problems(seen: Observation) -> list[str]:
         *_age_problems(seen),
         *_store_problems(seen),
         *_silent_hosts(seen),
+        *_registrar_problems(seen),
         *_host_problems(seen),
         *_address_problems(seen),
         *_check_lines(seen, "critical"),
@@ -345,6 +351,17 @@ def _silent_hosts(seen: Observation) -> Iterator[str]:
         )
 
 
+def _registrar_problems(seen: Observation) -> Iterator[str]:
+    """Yield the Kubernetes registrars that have stopped comparing, although they could write."""
+    for node, age_s in seen.registrars.items():
+        if seen.is_current and age_s is not None and age_s > COMPARED_S_MAX:
+            yield (
+                f"The registrar of {node} has not compared for {duration_text(age_s)}: its "
+                f"instances may be out of date. See its log, or run `raftreg forget {node}` if it "
+                "was uninstalled."
+            )
+
+
 def _host_problems(seen: Observation) -> Iterator[str]:
     """Yield the problems of disks and clock."""
     others = ((each.name, each.disk_free) for each in seen.servers if each.name != seen.asked)
@@ -436,6 +453,7 @@ def _parts(seen: Observation) -> Iterator[str]:
     warned = [*warnings(seen), *_check_lines(seen, "warning")]
     for label, texts in (
         ("Backup", _backup(seen)),
+        ("Registrar", [_registrar(*each) for each in seen.registrars.items()]),
         ("Warnings", warned),
         ("Paused", seen.maintenance),
     ):
@@ -448,6 +466,11 @@ def _backup(seen: Observation) -> list[str]:
     if newest := newest_backup(seen.servers):
         return [f"{duration_text(newest[0])} old, on {newest[1]}"]
     return ["none yet"] if any(server.backup is not None for server in seen.servers) else []
+
+
+def _registrar(node: str, age_s: float | None) -> str:
+    when = "at an unknown time" if age_s is None else f"{duration_text(round(age_s))} ago"
+    return f"{node}, compared {when}"
 
 
 def _asked(seen: Observation) -> Iterator[str]:
@@ -497,6 +520,7 @@ def shape(seen: Observation) -> dict[str, Any]:
         "backup_age_s": None if newest is None else newest[0],
         "checks": [msgspec.structs.asdict(check) for check in seen.checks],
         "maintenance": seen.maintenance,
+        "registrar_ages_s": seen.registrars,
         "age_s": seen.age_s,
         "current": seen.is_current and not seen.failure_code,
         "asked": {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 
 from raftreg.quota import StoreUsage
@@ -222,3 +223,12 @@ def test_many_failing_instances_of_a_service_share_a_line() -> None:
     ]
     assert any("3 instances of c are warning" in line for line in lines(seen))
     assert len(shape(seen)["checks"]) == 15
+
+
+def test_a_registrar_that_has_stopped_comparing_is_a_problem() -> None:
+    ages = {"k8s-a": 3.2, "k8s-b": 600.0, "k8s-c": None}
+    seen = msgspec.structs.replace(_ALL_WELL, registrars=ages)
+    assert [text.split(":")[0] for text in problems(seen)] == [
+        "The registrar of k8s-b has not compared for 10m"
+    ]
+    assert "Registrar k8s-a, compared 3s ago" in lines(seen)

@@ -1,0 +1,1 @@
+"""`raftreg kubernetes`: the registrar, and the commands that the Helm chart needs."""

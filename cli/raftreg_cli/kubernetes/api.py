@@ -1,0 +1,205 @@
+"""Client of Kubernetes' API: requests, and copies of collections by list and watch.
+
+https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+from http import HTTPStatus
+from pathlib import Path
+from typing import Final, Generic, TypeVar
+
+import aiohttp
+import msgspec
+from aiohttp.http import HttpProcessingError
+
+from raftreg.config import token_in
+from raftreg.errors import RaftregError
+from raftreg_cli.kubernetes.objects import Key, Metadata, Object
+
+SERVICES: Final = "/api/v1{}/services"
+SLICES: Final = "/apis/discovery.k8s.io/v1{}/endpointslices"
+NODES: Final = "/api/v1{}/nodes"
+#: The server ends each watch after this time. A request that lasts longer than `_REQUEST_S` has a
+#: dead connection.
+_WATCH_S: Final = 15
+_REQUEST_S: Final = 30.0
+_CONNECT_S: Final = 5.0
+_WATCH_PERIOD_S_MIN: Final = 1.0
+_PAGE_OBJECTS: Final = 200
+_BODY_BYTES_MAX: Final = 128 * 1024 * 1024
+_BUFFER_BYTES: Final = 4 * 1024 * 1024  #: an event may have twice this size
+_REASONS: Final[dict[type[Exception], str]] = {
+    TimeoutError: "no response in time",
+    aiohttp.ClientPayloadError: "the connection broke",
+}
+
+_T = TypeVar("_T", bound=Object)
+
+
+class KubernetesError(RaftregError):
+    """A request to Kubernetes has failed. `status` is that of the response; 0 without one."""
+
+    code = "kubernetes"
+
+    def __init__(self, message: str, status: int = 0) -> None:
+        super().__init__(f"Kubernetes: {message}")
+        self.status = status
+
+
+class _Page(msgspec.Struct, Generic[_T]):
+    metadata: Metadata
+    items: list[_T] | None = None
+
+
+class _Event(msgspec.Struct):
+    type: str
+    object: msgspec.Raw
+
+
+class _Status(msgspec.Struct):
+    message: str = ""
+    code: int = 0
+
+
+def path_of(collection: str, namespace: str = "") -> str:
+    """Return the path of a collection in a namespace; "": in all."""
+    return collection.format(namespace and f"/namespaces/{namespace}")
+
+
+class Kubernetes:
+    """A client of the API server. All failures are `KubernetesError`.
+
+    Args:
+        session: Has the address and the CA.
+        token_file: Is read for each request, since the kubelet replaces it. None: send no token.
+    """
+
+    def __init__(self, session: aiohttp.ClientSession, token_file: Path | None) -> None:
+        self._session = session
+        self._token_file = token_file
+
+    async def cluster_id(self) -> str:
+        """Return the UID of the namespace `kube-system`, which lasts as long as its cluster."""
+        async with self._request("GET", "/api/v1/namespaces/kube-system") as response:
+            return msgspec.json.decode(await _body(response), type=Object).metadata.uid
+
+    async def write(self, method: str, path: str, body: object) -> None:
+        """Create, replace or delete an object."""
+        async with self._request(method, path, body=msgspec.json.encode(body)) as response:
+            await _body(response)
+
+    async def follow(
+        self, path: str, kind: type[_T], objects: dict[Key, _T], changed: Callable[[], None]
+    ) -> None:
+        """Keep a copy of a collection up to date, until a request fails.
+
+        Args:
+            path: The collection.
+            kind: Type of its objects.
+            objects: Gets them, by complete lists. Several collections may share it.
+            changed: Is called after each list and each change.
+        """
+        own: set[Key] = set()
+        while True:
+            try:
+                version, listed = await self._list(path, kind)
+                for key in own - listed.keys():
+                    del objects[key]
+                own = set(listed)
+                objects.update(listed)
+                listed.clear()  # or the first version of each object would stay in memory
+                changed()
+                async for key, found in self._watch(path, kind, version):
+                    if found is None:
+                        own.discard(key)
+                        objects.pop(key, None)
+                    else:
+                        own.add(key)
+                        objects[key] = found
+                    changed()
+            except KubernetesError as error:
+                if error.status != HTTPStatus.GONE:  # the version of a watch or page has expired
+                    raise
+                await asyncio.sleep(_WATCH_PERIOD_S_MIN)
+
+    async def _list(self, path: str, kind: type[_T]) -> tuple[str, dict[Key, _T]]:
+        """Return the version of a collection and all of its objects."""
+        decoder = msgspec.json.Decoder(_Page[kind])  # type: ignore[valid-type]  # known at run time
+        found: dict[Key, _T] = {}
+        params = {"limit": str(_PAGE_OBJECTS)}
+        while True:
+            async with self._request("GET", path, params) as response:
+                page: _Page[_T] = decoder.decode(await _body(response))
+            found.update((item.key, item) for item in page.items or ())
+            if not page.metadata.next_page:
+                return page.metadata.resource_version, found
+            params["continue"] = page.metadata.next_page
+
+    async def _watch(
+        self, path: str, kind: type[_T], version: str
+    ) -> AsyncIterator[tuple[Key, _T | None]]:
+        """Yield all changes after a version, without end; None for a deleted object."""
+        params = {"watch": "true", "allowWatchBookmarks": "true", "timeoutSeconds": str(_WATCH_S)}
+        loop = asyncio.get_running_loop()
+        while True:
+            next_at = loop.time() + _WATCH_PERIOD_S_MIN
+            async with self._request("GET", path, {**params, "resourceVersion": version}) as stream:
+                async for line in stream.content:
+                    event = msgspec.json.decode(line, type=_Event)
+                    if event.type == "ERROR":
+                        status = msgspec.json.decode(event.object, type=_Status)
+                        raise KubernetesError(f"watch of {path}: {status.message}", status.code)
+                    head = msgspec.json.decode(event.object, type=Object)
+                    version = head.metadata.resource_version
+                    if event.type == "DELETED":
+                        yield head.key, None
+                    elif event.type != "BOOKMARK":
+                        yield head.key, msgspec.json.decode(event.object, type=kind)
+            await asyncio.sleep(next_at - loop.time())
+
+    @asynccontextmanager
+    async def _request(
+        self,
+        method: str,
+        path: str,
+        params: Mapping[str, str] | None = None,
+        body: bytes | None = None,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Give a successful response. Also converts the errors of reading and decoding it."""
+        headers = {"Content-Type": "application/json"}
+        if self._token_file is not None:
+            headers["Authorization"] = f"Bearer {token_in(self._token_file)}"
+        try:
+            async with self._session.request(
+                method,
+                path,
+                params=params,
+                data=body,
+                headers=headers,
+                allow_redirects=False,
+                timeout=aiohttp.ClientTimeout(total=_REQUEST_S, connect=_CONNECT_S),
+                read_bufsize=_BUFFER_BYTES,
+            ) as response:
+                if response.status >= HTTPStatus.MULTIPLE_CHOICES:
+                    text = f"status {response.status}"
+                    with suppress(ValueError):
+                        text = msgspec.json.decode(await _body(response), type=_Status).message
+                    raise KubernetesError(f"{method} {path}: {text}", response.status)
+                yield response
+        except (aiohttp.ClientError, HttpProcessingError, OSError, ValueError) as error:
+            reason = _REASONS.get(type(error), error)
+            raise KubernetesError(f"{method} {path}: {reason}") from error
+
+
+async def _body(response: aiohttp.ClientResponse) -> bytearray:
+    """Read a whole body. Raises `ValueError` if it is too large."""
+    body = bytearray()
+    async for chunk in response.content.iter_any():
+        body += chunk
+        if len(body) > _BODY_BYTES_MAX:
+            raise ValueError(f"the response has more than {_BODY_BYTES_MAX} bytes")
+    return body
