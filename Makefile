@@ -27,10 +27,10 @@ PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help env demo test test-all test-python test-tools test-lowest check fmt bench fuzz sim fleet jepsen jepsen-full jepsen-prove lock clean
+.PHONY: help env demo test test-all test-python test-kubernetes test-tools test-lowest check fmt bench fuzz sim fleet jepsen jepsen-full jepsen-prove lock clean
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # Three steps: what builds packages, what runs raftreg, what tests it. The build tools come first so
 # that the engine (published as source only) is built without fetching anything unpinned.
@@ -75,6 +75,9 @@ test-all: $(VENV)/.dev ## all tests: also clusters, browser, Consul, Envoy, docu
 test-python: ## the demo and the quick tests with another Python (PYTHON=python3.14)
 	@$(MAKE) --no-print-directory VENV=$(OTHER) demo ARGS=--once
 	@$(MAKE) --no-print-directory VENV=$(OTHER) test
+
+test-kubernetes: $(VENV)/.dev ## the chart, pods, Docker and Podman in private namespaces; as root, on Debian 12
+	@tests/lab/lab.sh python -m pytest -q tests/lab $(ARGS)
 
 test-tools: ## install the programs that some tests run, on Debian or Ubuntu (dig, nginx, ...)
 	@tests/install-tools.sh

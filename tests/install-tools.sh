@@ -91,3 +91,16 @@ if ! command -v consul >/dev/null; then
   echo "==> installing: consul"
   if apt-cache policy consul | grep -q 'Candidate: [0-9]'; then install_packages consul; else install_consul; fi
 fi
+
+# Kubernetes' programs and Helm, from conda-forge: Debian has none of them. tests/support/tools.py
+# looks for kube-apiserver, kube-controller-manager, kubectl, helm and etcd in this folder.
+kubernetes=/usr/local/lib/raftreg-kubernetes
+if [[ ! -x $kubernetes/bin/kube-apiserver ]]; then
+  if micromamba=$(command -v micromamba); then
+    echo "==> installing: kubernetes helm etcd coredns"
+    "${as_root[@]}" "$micromamba" create -q -y -p "$kubernetes" --override-channels -c conda-forge \
+      kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm etcd coredns
+  else
+    echo "The tests of Kubernetes need micromamba: install it, and run this script again." >&2
+  fi
+fi

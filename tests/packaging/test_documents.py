@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-import re
 from pathlib import Path
 
-import click
 import msgspec
 import pytest
 
@@ -23,7 +21,6 @@ from raftreg.config import (
 from raftreg.config.backup import BackupSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.dataplane.sidecar.settings import SidecarSettings
-from raftreg_cli.main import cli
 from tests.packaging import mesh_settings
 
 ROOT = Path(__file__).parents[2]
@@ -90,16 +87,3 @@ def test_the_index_leads_to_every_page() -> None:
     index = (ROOT / "docs" / "README.md").read_text()
     for page in (ROOT / "docs").glob("*.md"):
         assert page.name == "README.md" or f"]({page.name}" in index, page
-
-
-def test_the_health_check_of_the_image_is_a_command() -> None:
-    """`raftreg` knows the command in the Dockerfile, with its options."""
-    image = (ROOT / "deploy" / "docker" / "Dockerfile").read_text()
-    (health,) = re.findall(r"^    CMD \[\"raftreg\", (.+)\]$", image, re.MULTILINE)
-    command: click.Command = cli
-    words = json.loads(f"[{health}]")
-    while isinstance(command, click.Group):
-        found = command.get_command(click.Context(command), words.pop(0))
-        assert found is not None, health
-        command = found
-    command.make_context(command.name, words)

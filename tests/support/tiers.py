@@ -4,6 +4,7 @@
 * **System tests** start raftreg's processes or other programs, or simulate whole clusters. They are
   in `SYSTEM_FOLDERS`, use one of `SYSTEM_FIXTURES`, or have the mark `system`.
 * **Smoke tests** are a few system tests of one real cluster, with the mark `smoke`.
+* **Lab tests** need a kubelet or a container engine. They exist only within `tests/lab/lab.sh`.
 
 `--quick` selects unit tests and smoke tests.
 """
@@ -15,15 +16,20 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).parents[1]
+#: The directory of the lab, which exists only in its mount namespace.
+LAB = Path("/run/raftreg-lab")
 SMOKE_FOLDER = "e2e"
 SYSTEM_FOLDERS = {
     *("bench", "compat", "deploy", "docs", SMOKE_FOLDER, "envoy", "examples", "jepsen", "openapi"),
-    *("hosts", "sim", "ui"),
+    *("hosts", "kubernetes", "lab", "sim", "ui"),
 }
 SYSTEM_FIXTURES = {"raftreg", "etcd_url"}
 #: Fixtures that take seconds to start. Their tests run one after the other, so that
 #: `--dist worksteal` gives them to few processes.
-SHARED_FIXTURES = ("shared_cluster", "shared_registry", "browser", "started", "shared", "built")
+SHARED_FIXTURES = (
+    *("shared_cluster", "shared_registry", "browser", "started", "shared", "built"),
+    "control_plane",
+)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -32,7 +38,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not import the modules of system tests for a quick run."""
+    """Do not import system tests for a quick run, nor lab tests outside the lab."""
+    if _folder(collection_path) == "lab" and not LAB.exists():
+        return True
     is_left_out = _folder(collection_path) in SYSTEM_FOLDERS - {SMOKE_FOLDER}
     return True if is_left_out and config.getoption("quick") else None
 

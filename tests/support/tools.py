@@ -14,11 +14,13 @@ import pytest
 NOT_INSTALLED = "not installed: "
 #: And that of a test that was skipped for another lack of the machine.
 UNABLE = "not possible on this machine: "
+#: Where `make test-tools` puts Kubernetes' programs and Helm.
+KUBERNETES = Path("/usr/local/lib/raftreg-kubernetes/bin")
 
 
-def find(name: str) -> str:
+def find(name: str, folder: Path | None = None) -> str:
     """Return the path of a program. If it is missing, skip the test; in CI, fail the test."""
-    return shutil.which(name, path=_search_path()) or missing(name)
+    return shutil.which(name, path=folder or _search_path()) or missing(name)
 
 
 def missing(name: str) -> NoReturn:
