@@ -40,6 +40,7 @@ def _reads() -> Iterator[Request]:
     yield from listing("GET /v1/agent/mesh/sidecars")
     yield from listing("GET /v1/agent/members")
     yield Request("GET /v1/agent/problems")
+    yield Request("GET /v1/status/ready")
     for target in _READS:
         yield Request(f"GET /v1/agent/{target}")
     yield Request("GET /v1/agent/metrics/stream", until=b"\n")

@@ -9,7 +9,7 @@ from bench.holds.store import Size
 
 _READS = (
     *("status/leader", "status/peers", "operator/raft/configuration", "operator/usage"),
-    *("operator/autopilot/configuration", "operator/autopilot/state"),
+    *("status/ready", "operator/autopilot/configuration", "operator/autopilot/state"),
     *("agent/metrics", "agent/metrics?format=prometheus", "agent/mesh/sidecars"),
 )
 #: Changes of the members, which would change the term. They name no server that exists.
