@@ -19,7 +19,7 @@ from raftreg_agent.ending import RESTART_SIGNAL, Ending, ending_of
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.notify import READY, STOPPING, keep_sockets, sd_notify
 from raftreg_agent.reloading import SettingsReloader
-from raftreg_agent.stopping import begin_stop
+from raftreg_agent.stopping import begin_stop, remove_signal_handlers
 
 _ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT, RESTART_SIGNAL)
 
@@ -72,8 +72,7 @@ async def _run_agent(app: AgentApp, ready: Callable[[AgentApp], None] | None) ->
         # Callers expect a plain error, not the task group's ExceptionGroup.
         raise errors.exceptions[0] from None
     finally:
-        for number in (*_ENDING_SIGNALS, signal.SIGHUP):
-            loop.remove_signal_handler(number)
+        remove_signal_handlers(*_ENDING_SIGNALS, signal.SIGHUP)
 
 
 async def _run(

@@ -33,6 +33,19 @@ def begin_stop() -> None:
         deadline.begin()
 
 
+def remove_signal_handlers(*numbers: signal.Signals) -> None:
+    """Remove handlers from the running loop at the end of a stop.
+
+    A process with a deadline then ignores these signals. It exits soon anyway, and their default
+    action would turn an orderly stop into a failure.
+    """
+    begin_stop()
+    for number in numbers:
+        asyncio.get_running_loop().remove_signal_handler(number)
+        if _watching:
+            signal.signal(number, signal.SIG_IGN)
+
+
 class StopDeadline:
     """Ends this process a fixed time after its stop has begun.
 

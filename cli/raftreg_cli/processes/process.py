@@ -88,6 +88,8 @@ def stop_on_signals(
     The signals in `also` act like SIGTERM. A second such signal ends the process at once, because
     an orderly stop may hang when the network is down.
     """
+    from raftreg_agent.stopping import remove_signal_handlers  # noqa: PLC0415  # heavy; not for commands
+
     loop = asyncio.get_running_loop()
     stop = Stop()
 
@@ -105,5 +107,4 @@ def stop_on_signals(
     try:
         yield stop
     finally:
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, *also):
-            loop.remove_signal_handler(number)
+        remove_signal_handlers(signal.SIGTERM, signal.SIGINT, signal.SIGHUP, *also)

@@ -11,7 +11,7 @@ import pytest
 from tests.support.waiting import LIMIT_S
 
 _PROGRAM = """
-import asyncio, ctypes, os, signal, threading
+import asyncio, atexit, ctypes, os, signal, threading
 from raftreg_agent.stopping import begin_stop
 from raftreg_cli.processes import logs, process
 
@@ -52,6 +52,10 @@ async def fills_its_log(stop):
 async def ends(stop):
     threading.Thread(target=terminate).start()
     await stop.wait()
+
+async def is_signalled_at_its_exit(stop):
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        atexit.register(os.kill, os.getpid(), number)
 
 async def main():
     with process.stop_on_signals(print) as stop:
@@ -95,6 +99,7 @@ def test_a_process_that_cannot_log_exits_too(case: str) -> None:
     assert _run(case).returncode == 1
 
 
-def test_an_orderly_stop_is_not_touched() -> None:
-    ran = _run("ends", stop_s=2 * LIMIT_S)
+@pytest.mark.parametrize("case", ["ends", "is_signalled_at_its_exit"])
+def test_an_orderly_stop_is_not_touched(case: str) -> None:
+    ran = _run(case, stop_s=2 * LIMIT_S)
     assert (ran.returncode, ran.stderr) == (0, "")
