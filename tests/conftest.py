@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, settings
 
 # Before any test imports the engine by itself: see there what importing it does to `socket`.
 import raftreg.raft  # noqa: F401
+from raftreg_agent.ending import RESTART_SIGNAL
 from tests.support.tools import NOT_INSTALLED, UNABLE
 
 pytest_plugins = ["tests.support.tiers"]
@@ -65,6 +66,17 @@ def _logging_restored() -> Iterator[None]:
     root.setLevel(level)
 
 
+@pytest.fixture(autouse=True)
+def _signals_restored() -> Iterator[None]:
+    """Undo that a server's command ignores signals at its end: programs would inherit that."""
+    numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, RESTART_SIGNAL)
+    before = {number: signal.getsignal(number) for number in numbers}
+    yield
+    for number, handler in before.items():
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, handler)
+
+
 @pytest.fixture
 def whole_log(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     """Return `caplog` with raftreg's own lines in it; by default structlog prints them."""
@@ -73,8 +85,13 @@ def whole_log(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     return caplog
 
 
-def pytest_collection_finish() -> None:
-    """Let the garbage collector skip all modules and tests, which stay until the end."""
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup() -> None:
+    """Collect the garbage of the previous test, and let later collections skip all other objects.
+
+    A collection over the objects of thousands of tests would stop a test's servers for seconds,
+    and run the finalizers of other tests in it.
+    """
     gc.collect()
     gc.freeze()
 
