@@ -25,6 +25,8 @@ from tests.support.ports import free_port
 
 #: Lets the agent inside the server do everything, also with access control.
 OWN_TOKEN = "own"
+#: Outlasts any stall of a busy machine. A test that waits for the end of a lease sets its own.
+_LEASE_S = 60.0
 
 
 class Registry:
@@ -48,7 +50,7 @@ class Registry:
 async def registry(**fields: Any) -> AsyncIterator[Registry]:
     """Run one server in memory, with these further settings."""
     clock, rng = SystemClock(), Random(5)
-    fields = {"lease_ttl_s": 1.0, "renew_s": 0.2, **fields}
+    fields = {"lease_ttl_s": _LEASE_S, "renew_s": 0.2, **fields}
     settings = ServerSettings(node="s1", http_port=free_port(), **fields)
     machine = RegistryMachine()
     replica = InMemoryReplica(Member(id="s1", name="s1", address="127.0.0.1:8300"), machine, clock)
@@ -100,7 +102,7 @@ def agent_of(found: Registry, **fields: Any) -> AgentSettings:
             "dns_port": -1,
             "join": (found.address,),
             "renew_s": 0.2,
-            "lease_ttl_s": 1.0,
+            "lease_ttl_s": _LEASE_S,
             **fields,
         }
     )

@@ -38,8 +38,9 @@ async def test_a_second_agent_ends_and_leaves_the_first_alone(eventually: Any, l
             await first.local.register_service(_WEB)
             catalog = found.machine.state.catalog
             before, syncs = catalog.nodes["n1"], first.local.registrar.syncs_total
+            namesake = agent_of(found, bind="127.0.0.2", lease_ttl_s=1.0)  # gives up soon
             with pytest.RaisesGroup(NotAdmitted, flatten_subgroups=True) as refused:
-                async with running(agent_of(found, bind="127.0.0.2"), leave=True) as second:
+                async with running(namesake, leave=True) as second:
                     await eventually(lambda: False)
             assert refused.value.exceptions[0].args == (
                 f"node name 'n1' belongs to another agent ({before.address}, id {before.id}), "
@@ -53,10 +54,10 @@ async def test_a_second_agent_ends_and_leaves_the_first_alone(eventually: Any, l
 
 async def test_an_agent_without_its_former_data_takes_the_name_over(eventually: Any) -> None:
     """The lease of its former self, which has another id, ends first; nobody cleans up."""
-    async with registry() as found:
+    async with registry(lease_ttl_s=1.0) as found:
         ids = []
         for address in ("127.0.0.1", "127.0.0.2"):
-            async with running(agent_of(found, bind=address)) as app:
+            async with running(agent_of(found, lease_ttl_s=1.0, bind=address)) as app:
                 await eventually(lambda app=app: app.local.lease.renewals_total >= 2)
                 row = found.machine.state.catalog.nodes["n1"]
                 assert (row.id, row.address) == (app.local.node.id, address)
@@ -122,12 +123,12 @@ async def test_a_copy_with_the_same_name_ends_and_leaves_the_original_alone(
 ) -> None:
     """Name and id are those of this host, so only the address shows that there are two."""
     async with (
-        registry() as found,
-        running(agent_of(found, data_dir=str(tmp_path / "a"))) as first,
+        registry(lease_ttl_s=1.0) as found,
+        running(agent_of(found, lease_ttl_s=1.0, data_dir=str(tmp_path / "a"))) as first,
     ):
         await eventually(lambda: first.local.lease.renewals_total >= 2)
         shutil.copytree(tmp_path / "a", tmp_path / "b", ignore=BEING_WRITTEN)
-        copy = agent_of(found, data_dir=str(tmp_path / "b"), bind="127.0.0.2")
+        copy = agent_of(found, lease_ttl_s=1.0, data_dir=str(tmp_path / "b"), bind="127.0.0.2")
         with pytest.RaisesGroup(NotAdmitted, flatten_subgroups=True) as refused:
             async with running(copy, leave=True) as second:
                 await eventually(lambda: False)
@@ -138,10 +139,12 @@ async def test_a_copy_with_the_same_name_ends_and_leaves_the_original_alone(
 
 
 async def test_a_host_that_has_moved_is_no_copy(tmp_path: Path, eventually: Any) -> None:
-    async with registry() as found:
+    async with registry(lease_ttl_s=1.0) as found:
         nodes = found.machine.state.catalog.nodes
         for address in ("127.0.0.1", "127.0.0.2"):
-            async with running(agent_of(found, data_dir=str(tmp_path), bind=address)) as app:
+            async with running(
+                agent_of(found, lease_ttl_s=1.0, data_dir=str(tmp_path), bind=address)
+            ) as app:
                 await eventually(lambda app=app: app.local.lease.renewals_total >= 2)
                 await eventually(lambda address=address: nodes["n1"].address == address)
 
@@ -175,7 +178,7 @@ async def test_an_id_from_the_settings_is_never_replaced(eventually: Any) -> Non
         with pytest.RaisesGroup(
             pytest.RaisesExc(NotAdmitted, match="another node_id"), flatten_subgroups=True
         ):
-            async with running(agent_of(found, node="n2", node_id=node_id)):
+            async with running(agent_of(found, node="n2", node_id=node_id, lease_ttl_s=1.0)):
                 await eventually(lambda: False)
         assert {name: nodes[name].id for name in nodes.keys() - {"s1"}} == {"n1": node_id}
 

@@ -22,9 +22,9 @@ async def test_a_service_that_ended_meanwhile_is_not_offered_for_a_moment(tmp_pa
     """The registry still has its check as passing; only the lease keeps it out of discovery."""
     clock = ManualClock()
     body = {"Name": "web", "Check": {"TTL": "15s", "Status": "passing"}}
-    async with registry() as found:
+    async with registry(lease_ttl_s=1.0) as found:
         folder, catalog = {"data_dir": str(tmp_path)}, found.machine.state.catalog
-        async with running(agent_of(found, **folder), clock=clock) as app:
+        async with running(agent_of(found, lease_ttl_s=1.0, **folder), clock=clock) as app:
             await app.local.register_service(service_definition(body, node="n1"))
         await eventually(lambda: found.status("n1") is Status.CRITICAL)
         clock.advance(20)
@@ -45,7 +45,7 @@ async def test_nor_is_one_that_ended_during_a_partition(monkeypatch: pytest.Monk
     async def unreachable(*_: object, **__: object) -> None:
         raise Unreachable("cut off")
 
-    async with registry() as found, running(agent_of(found)) as app:
+    async with registry(lease_ttl_s=1.0) as found, running(agent_of(found, lease_ttl_s=1.0)) as app:
         catalog = found.machine.state.catalog
         await app.local.register_service(service_definition(body, node="n1"))
         with monkeypatch.context() as cut:

@@ -44,8 +44,8 @@ async def test_each_change_of_an_instance_ends_the_watches_of_the_lists(
 ) -> None:
     """Their bodies are not rendered again."""
     async with (
-        registry(lease_ttl_s=60.0) as found,
-        running(agent_of(found, lease_ttl_s=60.0)) as app,
+        registry() as found,
+        running(agent_of(found)) as app,
     ):
         address, query, hub = found.address, {}, found.server.hub
         if at == "agent":

@@ -17,11 +17,11 @@ from tests.agent.registry import agent_of, registry
 
 async def test_a_host_that_dies_turns_critical_and_comes_back(eventually: Any) -> None:
     """The lease runs out in its time; a renewal brings the host back without a new sync."""
-    async with registry() as found:
-        async with running(agent_of(found)):
+    async with registry(lease_ttl_s=1.0) as found:
+        async with running(agent_of(found, lease_ttl_s=1.0)):
             await eventually(lambda: found.status("n1") is Status.PASSING)
         await eventually(lambda: found.status("n1") is Status.CRITICAL)
-        async with running(agent_of(found)):
+        async with running(agent_of(found, lease_ttl_s=1.0)):
             await eventually(lambda: found.status("n1") is Status.PASSING)
 
 
@@ -158,11 +158,13 @@ async def test_snapshots_pass_through_an_agent() -> None:
 
 async def test_a_renamed_host_with_a_new_address(tmp_path: Path, eventually: Any) -> None:
     """Another name and address under the same data directory: the old row is gone, no clean-up."""
-    async with registry() as found:
+    async with registry(lease_ttl_s=1.0) as found:
         nodes = found.machine.state.catalog.nodes
-        async with running(agent_of(found, data_dir=str(tmp_path))):
+        async with running(agent_of(found, lease_ttl_s=1.0, data_dir=str(tmp_path))):
             await eventually(lambda: "n1" in nodes)
-        renamed = agent_of(found, node="n2", advertise="10.9.9.9", data_dir=str(tmp_path))
+        renamed = agent_of(
+            found, lease_ttl_s=1.0, node="n2", advertise="10.9.9.9", data_dir=str(tmp_path)
+        )
         async with running(renamed):
             await eventually(lambda: "n2" in nodes)
             assert "n1" not in nodes

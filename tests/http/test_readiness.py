@@ -71,13 +71,13 @@ async def test_a_server_is_not_ready_while_it_stops(
 async def test_an_agent_answers_for_itself_and_stays_ready_without_servers() -> None:
     async with registry(**ENFORCED) as found:
         await turn_on(found)
-        async with running(agent_of(found, lease_ttl_s=60.0)) as app:
+        async with running(agent_of(found)) as app:
             await eventually(lambda: app.view.refusal)
             status, text = await probe(app.http_address)
             assert (status, "has no token" in text) == (503, True)
             assert await unhealthy("agent", app.http_address) == text
         acl = AccessSettings(tokens=AclTokens(agent=MANAGEMENT))
-        settings = agent_of(found, acl=acl, lease_ttl_s=60.0)
+        settings = agent_of(found, acl=acl)
         async with running(settings) as app:
             await eventually(lambda: "n1" in app.view.catalog.nodes and app.local.lease.held)
             assert await probe(app.http_address) == (200, "ready")

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from raftreg.raft.network import names
 from raftreg.raft.network.peers import Address
 from tests.raft.replica_rig import Cluster, cluster_in
-from tests.raft.transport_rig import PATIENT, Node, running
+from tests.raft.transport_rig import Node, running
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
@@ -147,7 +147,7 @@ async def test_a_name_that_leads_nowhere_and_then_to_a_wrong_server_is_not_given
     zone: Zone, wrong: str
 ) -> None:
     """The wrong one is the dialling server itself, or a peer that is connected already."""
-    a, b, c = (Node(name, limits=PATIENT) for name in "abc")
+    a, b, c = (Node(name) for name in "abc")
     port, hosts = free_port(), {"a": "127.0.23.1", "b": "127.0.23.2", "c": "127.0.23.3"}
     for node in (a, b, c):
         node.transport.address = Address(hosts[node.name], port)
@@ -179,7 +179,7 @@ async def test_moved_servers_that_know_only_one_other_all_meet(tmp_path: Path) -
 
 async def test_an_address_that_led_to_this_server_is_dialled_again() -> None:
     """A load balancer leads to another server each time."""
-    a, b = Node("a", limits=PATIENT), Node("b", limits=PATIENT)
+    a, b = Node("a"), Node("b")
     targets = [a, a, b]
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -199,7 +199,7 @@ async def test_an_address_that_led_to_this_server_is_dialled_again() -> None:
 
 
 async def test_a_connection_outlives_its_record_and_a_failure_of_dns(zone: Zone) -> None:
-    a, b = Node("a", limits=PATIENT), Node("b", limits=PATIENT)
+    a, b = Node("a"), Node("b")
     async with running(a, b):
         a.transport.set_peers({"b": Address("b.test", b.address.port)}, seeks=True)
         await zone.asked_again("b.test")
@@ -213,7 +213,7 @@ async def test_a_connection_outlives_its_record_and_a_failure_of_dns(zone: Zone)
 
 
 async def test_unused_addresses_are_not_reported_while_all_are_connected(zone: Zone) -> None:
-    a, b = Node("a", limits=PATIENT), Node("b", limits=PATIENT)
+    a, b = Node("a"), Node("b")
     async with running(a, b):
         zone.records["b.test"] = [b.address.host]
         a.transport.set_peers({"b": Address("b.test", b.address.port)})

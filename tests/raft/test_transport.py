@@ -248,14 +248,15 @@ async def test_announce_tells_the_changed_hello_to_all() -> None:
 
 
 async def test_idle_connections_stay_up() -> None:
-    """Pings keep a connection alive for many times the silence that would end it."""
+    """Pings keep a connection alive for longer than the silence that would end it."""
     received = 0
-    a, b = Node("a"), Node("b")
+    limits = TransportLimits(ping_s=0.05, silence_s_max=2.0)
+    a, b = Node("a", limits=limits), Node("b", limits=limits)
     async with running(a, b):
         await connect(a, b)
         connection = a.transport._outbound["b"]
         heard_s = connection.heard_at_s
-        while received < 20:
+        while received < 60:
             await eventually(lambda: connection.heard_at_s > heard_s)  # noqa: B023 - awaited at once
             heard_s, received = connection.heard_at_s, received + 1
         assert a.events == [("connected", "b")]

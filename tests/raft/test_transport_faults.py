@@ -34,7 +34,7 @@ _MESSAGE = encode_message({"type": "x"})
 _PICKLED = b"\x80\x04\x95\x0f\x00\x00\x00\x00\x00\x00\x00}\x94\x8c\x04type\x94\x8c\x01x\x94s."
 
 
-def _locked(name: str = "a", limits: TransportLimits = FAST) -> Node:
+def _locked(name: str = "a", limits: TransportLimits = PATIENT) -> Node:
     return Node(name, security=Security.shared_key(KEY), limits=limits)
 
 
@@ -115,7 +115,7 @@ async def test_a_connection_lost_in_the_handshake_is_no_wrong_key() -> None:
             peer.send(handshake.outgoing[0])
             await peer.receive()
 
-    a = Node("a", security=Security.shared_key(KEY), limits=PATIENT)
+    a = Node("a", security=Security.shared_key(KEY))
     with structlog.testing.capture_logs() as logged:
         async with await asyncio.start_server(hang_up, "127.0.0.1") as server, running(a):
             a.transport.set_peers({"b": Address(*server.sockets[0].getsockname())})
@@ -245,7 +245,7 @@ async def test_a_peer_that_comes_again_replaces_its_former_connection() -> None:
 @pytest.mark.parametrize("said", [b"", b"\x00", b"\x00\x00\x00\x30RREG"])
 async def test_a_stranger_who_does_not_go_on_is_hung_up_on(said: bytes) -> None:
     """Connections cost nothing for long: the handshake has a time limit."""
-    node = _locked()
+    node = _locked(limits=FAST)
     async with running(node), RawConnection.dial(node) as stranger:
         stranger.writer.write(said)
         assert await stranger.is_hung_up()
@@ -254,7 +254,7 @@ async def test_a_stranger_who_does_not_go_on_is_hung_up_on(said: bytes) -> None:
 
 async def test_one_byte_at_a_time_does_not_prolong_the_handshake() -> None:
     """The limit is for the whole handshake, not for each byte (slow loris)."""
-    node = _locked()
+    node = _locked(limits=FAST)
     async with running(node), RawConnection.dial(node) as stranger:
         stranger.writer.write(b"\x00\x00\x0f\xff")
 
@@ -300,7 +300,7 @@ async def test_inbound_connections_are_bounded() -> None:
 
 async def test_a_silent_peer_is_given_up_by_the_listener() -> None:
     """A half-open inbound connection ends although TCP does not notice."""
-    node = _locked()
+    node = _locked(limits=FAST)
     async with running(node), RawConnection.dial(node) as stranger:
         await stranger.join("s", KEY)
         await eventually(lambda: "s" in node.peers())
@@ -310,7 +310,7 @@ async def test_a_silent_peer_is_given_up_by_the_listener() -> None:
 
 async def test_a_frozen_peer_is_given_up_by_the_dialler() -> None:
     """A peer that accepts bytes and never answers counts as disconnected, also under load."""
-    a, b = _locked("a"), _locked("b")
+    a, b = _locked("a", FAST), _locked("b")
     async with running(a, b):
         a.transport.set_peers({"b": b.address})
         await eventually(lambda: a.is_connected(b) and b.peers())

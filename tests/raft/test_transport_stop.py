@@ -10,7 +10,7 @@ import uvloop
 
 from raftreg.raft.network.connection import Connection
 from raftreg.raft.network.handshake import Side
-from tests.raft.transport_rig import PATIENT, Node, running
+from tests.raft.transport_rig import Node, running
 from tests.support.waiting import LIMIT_S, eventually
 
 
@@ -21,7 +21,7 @@ def test_a_dial_that_is_cancelled_as_it_succeeds_leaves_nothing(
     monkeypatch: pytest.MonkeyPatch, new_loop: Any
 ) -> None:
     """Then uvloop closes the socket without a call of `connection_lost`."""
-    a, b = Node("a", limits=PATIENT), Node("b", limits=PATIENT)
+    a, b = Node("a"), Node("b")
     dialled: list[Connection] = []
     made = Connection.connection_made
 

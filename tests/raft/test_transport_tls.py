@@ -120,7 +120,8 @@ async def test_a_certificate_out_of_its_time_may_mean_a_wrong_clock(
             a.transport.set_peers({"b": b.address})
             await eventually(lambda: a.transport.counters["auth_failures"] > 0)
     remedy = "renew it, or correct the clock of this server or of its peer"
-    reasons = [entry["reason"] for entry in logged]  # newer versions of OpenSSL say more
+    reasons = [entry["reason"] for entry in logged if entry["event"] == "peer_connection_failed"]
+    # Newer versions of OpenSSL say more.
     assert any(r.startswith(f"TLS: {fault}") and r.endswith(remedy) for r in reasons), reasons
 
 

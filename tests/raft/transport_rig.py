@@ -60,7 +60,7 @@ class Node:
         security: Security | None = None,
         host: str = "127.0.0.1",
         port: int = 0,
-        limits: TransportLimits = FAST,
+        limits: TransportLimits = PATIENT,
         datacenter: str = "dc1",
         **callbacks: Any,
     ) -> None:

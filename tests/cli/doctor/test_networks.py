@@ -36,8 +36,8 @@ async def test_address_and_certificates_come_from_the_settings(
         f'ca_file = "{tls.ca_file}"\ncert_file = "{tls.cert_file}"\nkey_file = "{tls.key_file}"'
     )
     async with (
-        registry(lease_ttl_s=60.0) as found,
-        running(agent_of(found, http_port=-1, https_port=port, tls=tls, lease_ttl_s=60.0)) as app,
+        registry() as found,
+        running(agent_of(found, http_port=-1, https_port=port, tls=tls)) as app,
     ):
         await eventually(lambda: not app.local.problems.all())
         shell = shell_at("", "")
