@@ -65,25 +65,23 @@ def free_address() -> str:
 
 
 @pytest.fixture(scope="session")
-def dev() -> Iterator[Dev]:
+def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
     """Running `raftreg dev`, shared by all tests."""
     address = free_address()
     found = Dev(address, f"{address}:8500")
-    process = subprocess.Popen(
-        die_with_parent.command(
-            command_line("dev", "--node", "dev-1", "--bind", address, "--client", address)
-        ),
-        env=found.environment(),
-        stderr=subprocess.PIPE,
-        text=True,
-    )
+    command = command_line("dev", "--node", "dev-1", "--bind", address, "--client", address)
+    log = tmp_path_factory.mktemp("dev") / "log"  # a full pipe would block the server
+    with log.open("wb") as stderr:
+        process = subprocess.Popen(
+            die_with_parent.command(command), env=found.environment(), stderr=stderr
+        )
     try:
         asyncio.run(_ready(found.http))
         yield found
     finally:
         process.send_signal(signal.SIGTERM)
-        _, err = process.communicate(timeout=START_S_MAX)
-        assert "Traceback" not in err
+        process.wait(START_S_MAX)
+        assert "Traceback" not in log.read_text()
 
 
 async def _ready(http: str) -> None:

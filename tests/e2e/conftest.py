@@ -32,13 +32,6 @@ def pytest_runtest_makereport(
     return report
 
 
-def pytest_runtest_teardown(item: pytest.Function, nextitem: pytest.Function | None) -> None:
-    """End the shared cluster after the last test of its group: an idle cluster takes CPU time."""
-    shared = item.funcargs.get("shared_cluster")
-    if shared is not None and "shared_cluster" not in getattr(nextitem, "fixturenames", ()):
-        shared.drop()
-
-
 @pytest.fixture(scope="session")
 def addresses() -> Iterator[AddressBlock]:
     """Loopback addresses for this test process."""

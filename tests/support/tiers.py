@@ -24,12 +24,17 @@ SYSTEM_FOLDERS = {
     *("hosts", "kubernetes", "lab", "sim", "ui"),
 }
 SYSTEM_FIXTURES = {"raftreg", "etcd_url"}
-#: Fixtures that take seconds to start. Their tests run one after the other, so that
-#: `--dist worksteal` gives them to few processes.
-SHARED_FIXTURES = (
-    *("shared_cluster", "shared_registry", "browser", "started", "shared", "built"),
+#: Fixtures that run servers for many tests. They end after the last test in a row that uses them:
+#: idle processes take CPU time, and servers on a shared event loop stand still during other tests.
+SERVER_FIXTURES = (
+    *("shared_cluster", "shared_registry", "browser_session", "started", "shared"),
     "control_plane",
 )
+#: Fixtures that take seconds to start. Their tests run one after the other, so that
+#: `--dist worksteal` gives them to few processes.
+SHARED_FIXTURES = (*SERVER_FIXTURES, "built")
+
+_running: dict[pytest.FixtureDef, pytest.FixtureRequest] = {}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -61,6 +66,21 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
             key = next((name for name in SHARED_FIXTURES if name in item.fixturenames), id(item))
             groups.setdefault(key, []).append(item)
     items[:] = [item for group in groups.values() for item in group]
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef, request: pytest.FixtureRequest) -> None:
+    """Record the start of a fixture of `SERVER_FIXTURES`."""
+    if fixturedef.argname in SERVER_FIXTURES:
+        _running[fixturedef] = request
+
+
+@pytest.hookimpl(trylast=True)  # after the test's own fixtures
+def pytest_runtest_teardown(nextitem: pytest.Function | None) -> None:
+    """End the servers that the next test does not use. A later test starts them again."""
+    for fixture in list(_running):
+        if nextitem is None or fixture.argname not in nextitem.fixturenames:
+            fixture.finish(_running.pop(fixture))
 
 
 def _folder(path: Path) -> str:

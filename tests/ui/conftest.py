@@ -26,17 +26,17 @@ async def api(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Running]:
 
 
 @pytest.fixture(scope="session")
-def session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def browser_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Address of the session of a browser."""
     with chromium(tmp_path_factory.mktemp("chromium")) as address:
         yield address
 
 
 @pytest.fixture
-async def browser(session: str) -> AsyncIterator[Browser]:
+async def browser(browser_session: str) -> AsyncIterator[Browser]:
     """The browser. A test must not leave errors in the page's console."""
     async with aiohttp.ClientSession() as http:
-        page = Browser(http, session)
+        page = Browser(http, browser_session)
         await page.resize(1280)
         yield page
         errors = await page.errors()
