@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support.shell import Shell
+from tests.support.waiting import until
 
 SERVER_NAME = "server.dc1.consul"
 
@@ -43,6 +44,22 @@ async def connect(shell: Shell) -> Release:
     }
     await shell.until("raftreg nodes")
     return release
+
+
+async def delete(shell: Shell, objects: str, options: str = "") -> None:
+    """Delete pods or claims of the servers, and wait until their UIDs are gone.
+
+    kubectl's own wait can hang when the StatefulSet uses a name again at once.
+    """
+    uids = f"kubectl get {objects} --ignore-not-found -o jsonpath={{..metadata.uid}}"
+    old = set((await shell.run(uids)).split())
+    assert old, objects
+    await shell.run(f"kubectl delete {objects} --wait=false {options}")
+
+    async def are_gone() -> bool:
+        return old.isdisjoint((await shell.run(uids)).split())
+
+    await until(f"deletion of {objects}", are_gone, limit_s=180, poll_s=0.5)
 
 
 async def item(shell: Shell, key: str) -> str:

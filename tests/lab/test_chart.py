@@ -224,7 +224,7 @@ async def test_pods_and_hosts_find_each_other(shell, namespace, processes):
     assert "raftreg_backup_failing 0" in metrics
     assert ".snap" in await shell.run("kubectl exec raftreg-0 -- ls /var/lib/raftreg/backups")
 
-    await shell.run(f"kubectl delete pods {SERVERS}")
+    await chart.delete(shell, f"pods {SERVERS}")
     await shell.run(f"{OUTSIDE} env -i PATH=$PATH RAFTREG_DIR=host raftreg nodes --timeout 2m")
     await shell.until("raftreg lookup billing", f"{OUTSIDE_ADDRESS}:9000")
 
@@ -252,7 +252,7 @@ async def test_no_request_fails_in_an_update_and_no_write_is_lost_with_all_pods(
 
     addresses = await pods(shell, "podIP")
     async with traffic(release, "deletion"):
-        await shell.run(f"kubectl delete pods {SERVERS} --grace-period 1")
+        await chart.delete(shell, f"pods {SERVERS}", "--grace-period 1")
         assert await voters(shell, 3) == ids
     assert await pods(shell, "podIP") != addresses
 
@@ -284,7 +284,7 @@ async def test_servers_are_replaced_added_removed_and_recovered(shell):
 
     save, *recover = steps("Backups and recovery")
     await shell.run(save)
-    await shell.run("kubectl delete pvc/data-raftreg-{1,2} pod/raftreg-{1,2}")
+    await chart.delete(shell, "pvc/data-raftreg-{1,2} pod/raftreg-{1,2}")
     for command in recover:
         await shell.run(command)
     await voters(shell, 3)

@@ -29,7 +29,7 @@ async def test_pods_call_by_name_and_leave_nothing_behind(shell, namespace):
         await follow(shell, PAGE, "Call a service outside")
     tokens = await shell.run("raftreg acl token list --json")
     # The agents must learn the Job's intention from a server with a new address.
-    await shell.run("kubectl delete pod raftreg-0")
+    await chart.delete(shell, "pod raftreg-0")
     await shell.until("raftreg lookup api", "pod-api-")
     await follow(shell, PAGE, "Run a Job")
     await shell.run("kubectl wait pod -l app=report --for jsonpath={.status.phase}=Succeeded")
