@@ -119,6 +119,7 @@ async def test_a_certificate_out_of_its_time_may_mean_a_wrong_clock(
         async with running(a, b):
             a.transport.set_peers({"b": b.address})
             await eventually(lambda: a.transport.counters["auth_failures"] > 0)
+    assert a.events == b.events == []
     remedy = "renew it, or correct the clock of this server or of its peer"
     reasons = [entry["reason"] for entry in logged if entry["event"] == "peer_connection_failed"]
     # Newer versions of OpenSSL say more.
