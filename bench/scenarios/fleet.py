@@ -1,4 +1,4 @@
-"""Measures fleets of simulated agents: idle, under load, and in failures (docs/sizing.md)."""
+"""Measures fleets of simulated agents: idle, loaded and failing (docs/operations/sizing.md)."""
 
 from __future__ import annotations
 

@@ -246,7 +246,7 @@ def _hint(error: RaftregError, *, takes_stale: bool) -> str:
     if error.message == "ACL support disabled":
         return (
             "Access control is off. `raftreg init` sets up a cluster with it; "
-            "docs/access-control.md turns it on in an existing one."
+            "docs/operations/access-control.md turns it on in an existing one."
         )
     if isinstance(error, NotHttp):
         return (

@@ -1,4 +1,4 @@
-# docs/kubernetes.md shows how to install and operate this chart.
+# docs/operations/kubernetes.md shows how to install and operate this chart.
 
 # Required: the image that you have built from deploy/docker/Dockerfile, with a tag or digest.
 image: ""
@@ -7,10 +7,10 @@ imagePullSecrets: []
 # The Secret that `raftreg kubernetes secret` prints. Each cluster of servers needs its own.
 secret: raftreg
 
-# Number of servers: 1, 3, 5 or 7. Before you lower it, see "Removing servers" in docs/kubernetes.md.
+# Number of servers: 1, 3, 5 or 7. Before you lower it, see "Removing servers" in docs/operations/kubernetes.md.
 servers: 3
 
-# Settings of the servers, as in docs/configuration.md. A change restarts them one at a time.
+# Settings of the servers, as in docs/reference/configuration.md. A change restarts them one at a time.
 config: {}
 
 # The volume of each server, for data and backups. Kubernetes refuses changes after the installation.

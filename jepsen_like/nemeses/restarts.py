@@ -1,4 +1,4 @@
-"""Planned restarts (docs/upgrades.md): a host keeps its lease and its locks while no process runs.
+"""Planned restarts (docs/operations/upgrades.md): a stopped host keeps its lease and its locks.
 
 Each restarted host holds a lock by a session on its check `serfHealth`. A death of the host ends
 that session, however short it is. The proof is the exit code 0, and a new process that answers.

@@ -51,7 +51,7 @@ _NO_LEADER_LOGGED_S = 3.0
 PEERS_MAX = 64
 _RECOVERY = (
     "if the majority is lost for good, use `raftreg operator recover` on a survivor, or "
-    "`--restore` with a backup (docs/recovery.md)"
+    "`--restore` with a backup (docs/operations/recovery.md)"
 )
 
 

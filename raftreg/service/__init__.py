@@ -1,7 +1,7 @@
 """raftreg inside a Python web application, which keeps its framework and its HTTP client.
 
 `register` registers the application. `raftreg.service.httpx` and `raftreg.service.requests` call
-other services. See docs/python-services.md.
+other services. See docs/guides/python-services.md.
 """
 
 from raftreg.model import Status

@@ -1,4 +1,4 @@
-"""The table in docs/limits.md has the values of the code."""
+"""The table in docs/reference/limits.md has the values of the code."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 from raftreg.config import HttpLimits
 
-PAGE = Path(__file__).parents[2] / "docs" / "limits.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/limits.md"
 UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 HTTP = HttpLimits()
 #: The constants of each row with a number, in order. A name without a module has the one before.

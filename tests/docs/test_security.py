@@ -1,4 +1,4 @@
-"""Each row of the threat model in docs/security.md names tests, and they exist."""
+"""Each row of the threat model in docs/operations/security.md names tests, and they exist."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.support.wheel import ROOT
 
 def table(heading: str) -> dict[str, str]:
     """Return the last cell of each row of a section's table, by its first cell."""
-    page = (ROOT / "docs" / "security.md").read_text()
+    page = (ROOT / "docs/operations/security.md").read_text()
     section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     rows = [line.strip("| ").split(" | ") for line in section.splitlines() if line.startswith("| ")]
     return {cells[0]: cells[-1] for cells in rows[1:]}

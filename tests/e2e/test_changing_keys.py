@@ -1,4 +1,4 @@
-"""The cluster key and the CA of Raft are changed by the steps of docs/security.md, under load."""
+"""The cluster key and the CA of Raft are changed under load, by docs/operations/security.md."""
 
 from __future__ import annotations
 

@@ -199,7 +199,7 @@ async def test_workers_of_uvicorn(host):
 
 
 def test_the_fixture_gives_each_test_an_empty_registry(built, tmp_path):
-    page = (wheel.ROOT / "docs" / "python-services.md").read_text()
+    page = (wheel.ROOT / "docs/guides/python-services.md").read_text()
     example = page.partition("## Tests")[2].split("```python\n")[1].partition("```")[0]
     again = example[example.index("def test_") :].replace("def test_", "def test_again_")
     check = "\n\ndef test_empty(registry):\n    assert registry.agent.services() == {}\n"

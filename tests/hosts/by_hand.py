@@ -1,7 +1,7 @@
 """A cluster of version 0.2 with TLS and access control, set up as the pages of that release say.
 
-The pages are deploy/README.md, docs/tls.md and docs/access-control.md. The release is unpacked in
-/srv/shared/release, so units and samples are its own.
+The pages are deploy/README.md, docs/operations/tls.md and docs/operations/access-control.md.
+The release is unpacked in /srv/shared/release, so units and samples are its own.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ async def test_nobody_notices_a_restart_of_each_process(cluster, load):
     await load.start([cluster["server-1"], *cluster.agents])
     for host in cluster.hosts.values():
         names = {"host-1": host.name, "raftreg-agent": unit(host)}
-        await cluster.follow(moved(section("docs/upgrades.md", "A restart"), names))
+        await cluster.follow(moved(section("docs/operations/upgrades.md", "A restart"), names))
         await host.until("raftreg operator autopilot health")
         await load.works()
     assert await load.lost_writes() == []

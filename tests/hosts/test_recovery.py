@@ -1,4 +1,4 @@
-"""Two of three servers are lost while programs use the cluster; docs/recovery.md brings it back."""
+"""docs/operations/recovery.md brings back a cluster in use that has lost two of three servers."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import shutil
 from tests.hosts.cluster import moved, section
 from tests.hosts.load import now_s
 
-PAGE = "docs/recovery.md"
+PAGE = "docs/operations/recovery.md"
 
 
 async def test_a_survivor_keeps_all_writes(cluster, load):

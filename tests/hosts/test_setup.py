@@ -18,4 +18,4 @@ async def test_three_servers_and_two_agents_take_two_steps_a_host(cluster):
     steps = Counter(step.host for step in cluster.followed)
     assert steps == dict.fromkeys(names, 2) | {"server-1": 3}
     await cluster.follow(section(DEPLOY, "A first service"))
-    await cluster.follow(section("docs/joining.md", "Leaving"))
+    await cluster.follow(section("docs/operations/joining.md", "Leaving"))

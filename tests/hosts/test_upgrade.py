@@ -1,4 +1,4 @@
-"""A cluster of version 0.2 is upgraded by docs/upgrades.md while programs use it."""
+"""A cluster of version 0.2 is upgraded by docs/operations/upgrades.md while programs use it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.hosts import by_hand, software
 from tests.hosts.cluster import AGENTS, DEPLOY, INVITATION, SERVERS, is_server, moved, section
 from tests.hosts.load import LOOKUPS, now_s, unit
 
-PAGE = "docs/upgrades.md"
+PAGE = "docs/operations/upgrades.md"
 #: The page says to write these addresses with TLS.
 HTTPS = {f"10.0.0.{last}:8500": f"https://10.0.0.{last}:8501" for last in (11, 12, 13)}
 
@@ -46,7 +46,7 @@ async def test_a_rolling_upgrade_loses_nothing_and_brings_invitations(cluster, l
     since_s = now_s()
     for host in hosts[:3]:
         await host.run("sudo sed -i '/^verify_client/d' /etc/raftreg/server.toml")
-        steps = section("docs/joining.md", "A cluster that was set up by hand")
+        steps = section("docs/operations/joining.md", "A cluster that was set up by hand")
         await cluster.follow(moved(steps, {"server-1": host.name}))
         await host.until("raftreg operator autopilot health")
     for name, option in (("host-3", ""), ("server-4", "--server")):

@@ -36,7 +36,7 @@ async def test_the_example_for_compose(shell, image):
 
 
 async def test_a_rule_redirects_the_programs_own_port(shell):
-    page = (ROOT / "docs/calling-by-name.md").read_text()
+    page = (ROOT / "docs/guides/calling-by-name.md").read_text()
     (shell.directory / "rule.nft").write_text(re.findall(r"```nft\n(.*?)```", page, re.DOTALL)[0])
     printed = await shell.run("unshare --net --mount --pid --fork --kill-child bash -e", REDIRECT)
     assert printed.splitlines() == ["web for nobody", "api for web"]

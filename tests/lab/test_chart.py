@@ -1,4 +1,4 @@
-"""The Helm chart with real pods, by the steps of docs/kubernetes.md."""
+"""The Helm chart with real pods, by the steps of docs/operations/kubernetes.md."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.tiers import LAB
 from tests.support.waiting import eventually, until
 from tests.support.wheel import ROOT
 
-PAGE = "docs/kubernetes.md"
+PAGE = "docs/operations/kubernetes.md"
 SERVERS = "-l app.kubernetes.io/component=server"
 NO_REGISTRAR = "--set registrar.enabled=false"
 #: Runs a command on a host beside the node.

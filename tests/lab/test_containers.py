@@ -1,4 +1,4 @@
-"""docs/containers.md with Docker and Podman, and the image and compose file of deploy/docker."""
+"""docs/guides/containers.md with Docker and Podman, and the files of deploy/docker."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.lab.pages import follow
 from tests.support.waiting import until
 from tests.support.wheel import ROOT
 
-PAGE = "docs/containers.md"
+PAGE = "docs/guides/containers.md"
 SOCKETS = {"docker": "unix:///run/docker.sock", "podman": "unix:///run/podman.sock"}
 HTTPD = "busybox:stable httpd -f -h /etc"  # as process 1 it ignores SIGTERM and SIGHUP
 

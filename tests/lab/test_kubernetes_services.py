@@ -1,4 +1,4 @@
-"""The registrar of the chart with real pods, by the steps of docs/kubernetes-services.md."""
+"""The registrar of the chart with real pods, by the steps of docs/guides/kubernetes-services.md."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.lab import chart
 from tests.lab.pages import follow
 from tests.support.wheel import ROOT
 
-PAGE = "docs/kubernetes-services.md"
+PAGE = "docs/guides/kubernetes-services.md"
 NODE = "10.0.0.1"
 
 

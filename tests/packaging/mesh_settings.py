@@ -1,6 +1,6 @@
 """The page of all settings of the mesh, made from the settings themselves.
 
-python -m tests.packaging.mesh_settings    # writes docs/mesh-settings.md
+python -m tests.packaging.mesh_settings    # writes docs/reference/mesh-settings.md
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ from raftreg.mesh.resilience.fault import FaultRule
 from raftreg.mesh.resilience.last_good import Answer
 from raftreg.mesh.settings import ServiceSettings
 
-PAGE: Final = Path(__file__).parents[2] / "docs" / "mesh-settings.md"
+PAGE: Final = Path(__file__).parents[2] / "docs/reference/mesh-settings.md"
 #: Where the fields of each block are described, the first that has one counts.
 _SETTINGS: Final[Mapping[Any, tuple[type[msgspec.Struct], ...]]] = MappingProxyType(
     {
@@ -105,7 +105,7 @@ _HEAD: Final = """\
 # Settings of the mesh
 
 All fields of the block `Raftreg` in `service-defaults` and `proxy-defaults`.
-[How calls to a service are treated](mesh-calls.md) tells what they do together.
+[How calls to a service are treated](../guides/mesh-calls.md) tells what they do together.
 This page is made from the program (`python -m tests.packaging.mesh_settings`).
 """
 

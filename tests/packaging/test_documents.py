@@ -24,7 +24,7 @@ from raftreg.dataplane.sidecar.settings import SidecarSettings
 from tests.packaging import mesh_settings
 
 ROOT = Path(__file__).parents[2]
-CONFIGURATION = (ROOT / "docs" / "configuration.md").read_text()
+CONFIGURATION = (ROOT / "docs/reference/configuration.md").read_text()
 #: Set by the process itself, or another table's.
 INTERNAL = {"server", "dns", "http", "tls", "acl", "tokens", "external_checks", "consul", "chaos"}
 INTERNAL |= {"found_address", "backup"}
@@ -63,7 +63,7 @@ def documented(kind: type[msgspec.Struct]) -> dict[str, str]:
     ],
 )
 def test_every_setting_is_documented_with_its_default(kind: type[msgspec.Struct]) -> None:
-    """docs/configuration.md names every setting, and the default that it has."""
+    """docs/reference/configuration.md names every setting, and the default that it has."""
     tables = documented(kind)
     for field in msgspec.structs.fields(kind):
         if field.name in INTERNAL or (kind is DnsSettings and field.name in IN_WORDS):
@@ -78,12 +78,14 @@ def test_every_setting_is_documented_with_its_default(kind: type[msgspec.Struct]
 
 
 def test_settings_of_the_mesh_are_told_as_they_are() -> None:
-    """docs/mesh-settings.md; `python -m tests.packaging.mesh_settings` writes it anew."""
+    """docs/reference/mesh-settings.md; `python -m tests.packaging.mesh_settings` writes it anew."""
     assert mesh_settings.PAGE.read_text() == mesh_settings.page()
 
 
 def test_the_index_leads_to_every_page() -> None:
     """docs/README.md, by which a reader finds the page for a task."""
     index = (ROOT / "docs" / "README.md").read_text()
-    for page in (ROOT / "docs").glob("*.md"):
-        assert page.name == "README.md" or f"]({page.name}" in index, page
+    docs = ROOT / "docs"
+    for page in {*docs.glob("**/*.md")} - {*docs.glob("adr/*"), docs / "README.md"}:
+        moved = page.read_text().startswith("Moved to [")
+        assert moved or f"]({page.relative_to(docs)}" in index, page

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-PAGE = Path(__file__).parents[2] / "docs" / "python-client.md"
+PAGE = Path(__file__).parents[2] / "docs/guides/python-client.md"
 #: A token file, and a request, which fails.
 CALL = """
 from raftreg.client.sync import RegistryClient

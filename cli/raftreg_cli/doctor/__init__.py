@@ -1,4 +1,4 @@
-"""`raftreg doctor`: checks a host against the list in docs/security.md and for common mistakes.
+"""`raftreg doctor`: checks a host against docs/operations/security.md and for common mistakes.
 
 `collect` and `host` gather facts, the pure functions in `checks` turn them into findings, and
 `report` prints those.

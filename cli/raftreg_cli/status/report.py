@@ -32,7 +32,7 @@ EMPTY_SERVER_REMEDY: Final = "Start it on its old data directory."
 RECOVERY_REMEDY: Final = (
     "If a majority is lost for good, stop a surviving server and run `sudo raftreg operator "
     "recover` there. Without a survivor, use `sudo raftreg init --restore FILE` or `raftreg server "
-    "--restore FILE`. See docs/recovery.md."
+    "--restore FILE`. See docs/operations/recovery.md."
 )
 COPY_REMEDY: Final = (
     "Stop the copy. To make it a server of its own, move its `raft` directory away and give it "

@@ -5,7 +5,8 @@
         orders = await response.json()
 
 The host of the URL names the service. Load balancing, retries, circuit breakers and routing follow
-the service's settings in the registry, which the local agent provides. See docs/mesh-client.md.
+the service's settings in the registry, which the local agent provides. See
+docs/guides/mesh-client.md.
 """
 
 from __future__ import annotations

@@ -297,7 +297,7 @@ def _ending_root(root: Root | None, now_ms: int) -> _Rows:
         Key="",
         What=f"The imported root certificate of the mesh ends in less than {ROOT_DAYS} days.",
         Why="Then all calls between sidecars fail. The command lets the registry make the next "
-        "root, and renew it; docs/sidecar.md tells how to import another one.",
+        "root, and renew it; docs/guides/sidecar.md tells how to import another one.",
         Fix="""curl -X PUT -d '{"Rotate": true}' """
         "http://127.0.0.1:8500/v1/connect/ca/configuration",
     )

@@ -27,7 +27,7 @@ from raftreg.tls.authority import issuer_sha256
 AGENT_TTL_S: Final = 24 * 3600.0
 SERVER_TTL_S: Final = 3600.0
 BODY_BYTES_MAX: Final = 128 * 1024
-_BY_HAND: Final = 'see "A cluster that was set up by hand" in docs/joining.md'
+_BY_HAND: Final = 'see "A cluster that was set up by hand" in docs/operations/joining.md'
 
 _Body = TypeVar("_Body")
 _invite_decoder = JsonDecoder[InviteBody](InviteBody)

@@ -1,8 +1,8 @@
 """/v1/operator/keyring: gossip encryption keys, which do not exist here.
 
 https://developer.hashicorp.com/consul/api-docs/operator/keyring. Servers authenticate each other by
-a shared key or by certificates (docs/configuration.md), which no request changes. So these
-endpoints answer like a Consul cluster without encryption: status 500, with an error for each
+a shared key or by certificates (docs/reference/configuration.md), which no request changes. So
+these endpoints answer like a Consul cluster without encryption: status 500, with an error for each
 server.
 """
 

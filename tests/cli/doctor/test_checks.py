@@ -426,8 +426,8 @@ def test_no_check_passes_for_something_that_is_off_or_unseen(facts: Facts, untru
 
 
 def test_each_check_is_in_the_hardening_list() -> None:
-    """docs/security.md says what to do, and names the checks of it."""
-    page = (Path(__file__).parents[3] / "docs" / "security.md").read_text()
+    """docs/operations/security.md says what to do, and names the checks of it."""
+    page = (Path(__file__).parents[3] / "docs/operations/security.md").read_text()
     hardening = page.partition("## Hardening")[2].partition("## Not protected")[0]
     rows = [line.rpartition(" | ")[2] for line in hardening.splitlines() if line.startswith("| ")]
     of_hardening = {each.name for each in ALL} - {"process"}  # faults, not settings to choose

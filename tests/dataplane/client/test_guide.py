@@ -8,7 +8,7 @@ from pathlib import Path
 
 from raftreg.dataplane import client
 
-PAGE = Path(__file__).parents[3] / "docs" / "mesh-client.md"
+PAGE = Path(__file__).parents[3] / "docs/guides/mesh-client.md"
 
 
 def test_examples() -> None:

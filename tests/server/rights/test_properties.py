@@ -140,7 +140,7 @@ def _routes(pattern: str) -> Callable[[World, Rules, Request], bool]:
     return lambda _world, _rules, request: bool(re.search(pattern, request.route))
 
 
-#: Requests whose responses depend on hidden rows, by the reason. docs/security.md lists them.
+#: Requests whose responses depend on hidden rows, by the reason (docs/operations/security.md).
 EXCEPTIONS: dict[str, Callable[[World, Rules, Request], bool]] = {
     "A writer learns that a node exists and that an id is taken, as it can't take it over": (
         _meets_hidden_row

@@ -78,8 +78,8 @@ def _settings(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             what=f"The settings can't be used: {found.error}",
             why="The process will not start again with them.",
-            fix=f"Correct {found.path or 'the environment variables'}; docs/configuration.md lists "
-            "all settings.",
+            fix=f"Correct {found.path or 'the environment variables'}; "
+            "docs/reference/configuration.md lists all settings.",
         )
     for warning in found.warnings:
         yield Finding(
