@@ -10,7 +10,7 @@ import dns.rcode
 
 from raftreg.dns.backends import Backends, QueryAnswer
 from raftreg.errors import NoLeader
-from tests.dns.test_forms import ROWS
+from tests.dns.test_name_forms import ROWS
 from tests.dns.test_server import HOST, WEB, addresses, serving, web_query
 
 

@@ -194,7 +194,7 @@ async def test_restarts_cost_no_lock_and_no_instance(
 async def test_an_upgrade_from_the_last_release_and_back_costs_no_lock_and_no_instance(
     api: Api, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
-    """The steps of docs/operations/upgrades.md. test_way_back.py takes all servers back."""
+    """The steps of docs/operations/upgrades.md. test_downgrade.py takes all servers back."""
     cluster = new_cluster(servers=3, agents=1)
     configure(cluster, tmp_path)
     released = unpack_released(tmp_path / "released", WITHOUT_LIMITS)

@@ -1,7 +1,7 @@
 """Private parts of PySyncObj that `raftreg/raft/engine.py` uses, and that it never unpickles.
 
 If a test of the first half fails, PySyncObj has changed: compare the changed method with engine.py
-and the findings of ADR 0001, run tests/raft/test_audit.py and `make sim`, then update the hash.
+and the findings of ADR 0001, run test_pysyncobj_faults.py and `make sim`, then update the hash.
 """
 
 from __future__ import annotations

@@ -154,7 +154,7 @@ def new_servers_without_a_log(patch: pytest.MonkeyPatch) -> None:
 
 
 #: Random schedules find these within a hundred seeds. `acks_of_any_term` and
-#: `commit_of_an_older_term` need rarer ones: tests/raft/test_audit.py directs them.
+#: `commit_of_an_older_term` need rarer ones: tests/raft/test_pysyncobj_faults.py directs them.
 PLANTS: tuple[Plant, ...] = (
     commit_not_clamped,
     acks_before_sync,

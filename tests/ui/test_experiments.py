@@ -9,7 +9,7 @@ import pytest
 from raftreg.clock import ManualClock
 from raftreg.config import ChaosHostSettings
 from tests.server.chaos.test_chaos import Stage
-from tests.server.chaos.test_reach import called
+from tests.server.chaos.test_target_selection import called
 from tests.server.conftest import running
 from tests.ui.browser import Browser
 

@@ -218,7 +218,7 @@ async def wander(proxy: Rig, rng: Random, name: int) -> int:
     return answered
 
 
-async def test_any_weather() -> None:
+async def test_random_peers_mix_up_no_calls_and_leak_nothing() -> None:
     """Each answer belongs to its request, and nothing takes effect twice that must not.
 
     In the end nothing is held, and no fault was logged.
