@@ -78,7 +78,7 @@ _BROKEN_PIPE = 141
 _UNKNOWN = UnknownOutcome.exit_code
 _SAFE_TO_REPEAT = NoLeader.exit_code
 
-#: Exit codes with their meaning. `tests/cli/test_exit_codes.py` compares them with `raftreg.errors`.
+#: Exit codes and their meaning. `tests/cli/test_exit_codes.py` compares them with `raftreg.errors`.
 EXIT_CODES = {
     0: "success",
     1: "internal error, or a problem was found (`status`, `doctor`, `health --fail`)",
