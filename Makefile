@@ -27,7 +27,7 @@ PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help env demo test test-all test-python test-kubernetes test-tools test-lowest check fmt bench fuzz sim fleet jepsen jepsen-full jepsen-prove lock clean
+.PHONY: help env demo test test-all test-python test-kubernetes test-tools test-lowest check fmt docs bench fuzz sim fleet jepsen jepsen-release jepsen-full jepsen-soak jepsen-prove lock clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -103,6 +103,9 @@ fmt: $(VENV)/.dev ## format, and fix what can be fixed
 	@$(BIN)/ruff format $(CODE)
 	@$(BIN)/ruff check --fix $(CODE)
 
+docs: $(VENV)/.dev ## generate the references of commands, HTTP API and settings, and the man page
+	@$(BIN)/python -m tests.docs.reference
+
 bench: $(VENV)/.run ## the benchmarks (ARGS=--help lists them)
 	@$(BIN)/python -m bench $(ARGS)
 
@@ -120,6 +123,13 @@ fleet: $(VENV)/.dev ## no healthy host of 1,000 simulated agents dies in failure
 
 jepsen: $(VENV)/.dev ## real clusters under real faults: each workload, each nemesis; minutes
 	@$(BIN)/python -m jepsen_like matrix --short $(if $(SEED),--seed $(SEED)) $(ARGS)
+
+jepsen-release: $(VENV)/.dev ## all partitions with all workloads, other faults with three; 3 hours
+	@$(BIN)/python -m jepsen_like matrix --release --time-limit 15 --rate 100 --seed $(or $(SEED),1) $(ARGS)
+
+jepsen-soak: $(VENV)/.dev ## one hour of mixed faults, with memory, descriptors and disk watched
+	@$(BIN)/python -m jepsen_like run --workload register --nemesis mixed --agents 3 \
+	  --time-limit 3600 --rate 50 --seed $(or $(SEED),1) $(ARGS)
 
 jepsen-full: $(VENV)/.dev ## every workload under every nemesis; hours (ARGS="--out DIR --resume")
 	@$(BIN)/python -m jepsen_like matrix --full $(if $(SEED),--seed $(SEED)) $(ARGS)

@@ -10,7 +10,7 @@ secret: raftreg
 # Number of servers: 1, 3, 5 or 7. Before you lower it, see "Removing servers" in docs/operations/kubernetes.md.
 servers: 3
 
-# Settings of the servers, as in docs/reference/configuration.md. A change restarts them one at a time.
+# Settings of the servers, as in docs/reference/settings.md. A change restarts them one at a time.
 config: {}
 
 # The volume of each server, for data and backups. Kubernetes refuses changes after the installation.

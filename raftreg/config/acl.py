@@ -23,11 +23,17 @@ TokenName = Literal[
 
 
 class AclTokens(msgspec.Struct, frozen=True, kw_only=True):
-    """Tokens in the settings themselves, as Consul's agent files have them.
+    """Tokens in the settings themselves, under the names that Consul's agent files use.
 
     Attributes:
-        initial_management, agent, default, dns, config_file_service_registration, agent_recovery:
-            See the settings of the same name with `_token_file`.
+        initial_management: The token itself, instead of `acl.initial_management_token_file`. Here
+            it may be any text; a short one causes a warning in the log.
+        agent: The token itself, instead of `acl.agent_token_file`.
+        default: The token itself, instead of `acl.default_token_file`.
+        dns: The token itself, instead of `acl.dns_token_file`.
+        config_file_service_registration: The token itself, instead of
+            `acl.config_file_service_registration_token_file`.
+        agent_recovery: The token itself, instead of `acl.agent_recovery_token_file`.
     """
 
     initial_management: str = ""
@@ -43,23 +49,28 @@ class AclTokens(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of access control, the table `[acl]`.
+    """Settings of access control.
 
     Attributes:
-        enabled: Servers: turn access control on. It begins in audit mode, which refuses nothing.
-        enforce: Servers: begin by refusing requests without permission.
-        default_policy: Servers: what is allowed without a rule, when access control is turned on.
-        initial_management_token_file: Servers: file with a management token to create.
+        enabled: Servers only: turn access control on. It starts in audit mode, which counts missing
+            permissions and denies nothing. See docs/operations/access-control.md.
+        enforce: On servers: skip audit mode, and deny requests without permission from the start.
+            On agents: deny all requests until a server has sent the tokens.
+        default_policy: Servers only: allow or deny what no rule mentions. Like `enforce`, it counts
+            only when access control is first enabled.
+        initial_management_token_file: Servers only: file with a UUID. The leader creates a
+            management token with this secret, so `raftreg acl bootstrap` is not needed.
         agent_token_file: File with the token of this process for its own requests.
-        default_token_file: File with the token for requests without one.
-        default_token_local: Servers: the default token counts only for plain HTTP on loopback, and
-            on the Unix socket.
-        dns_token_file: File with the token for DNS queries; "" means the default token.
+        default_token_file: File with the token for requests that have none.
+        default_token_local: Servers only: the default token counts only for plain HTTP on loopback,
+            and on the Unix socket.
+        dns_token_file: File with the token for DNS queries. If empty, the default token is used.
         config_file_service_registration_token_file: File with the token for services from
-            definition files that name none; "" means the default token.
+            definition files that name none. If empty, the default token is used.
         agent_recovery_token_file: File with a token that administers this process, also while no
             server can be reached.
-        open: Accept a listener that is open to everyone, without a warning.
+        open: Accept that everyone can use the HTTP API of this process, and log no warning about
+            it.
         tokens: Tokens instead of files.
     """
 

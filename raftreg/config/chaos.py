@@ -10,12 +10,14 @@ FaultName = Literal["kill", "pause", "delay", "errors", "reset", "exhaust", "mai
 
 
 class ChaosHostSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of chaos experiments, the table `[chaos]`.
+    """Settings of chaos experiments.
 
     Attributes:
-        enabled: Agents: this host agrees to faults of its instances.
-        faults: Agents: kinds of faults that it agrees to; empty: all.
-        open: Servers: let anybody start faults while access control is not enforced.
+        enabled: Allow faults to be injected into the instances of this host. See
+            docs/guides/chaos.md.
+        faults: Kinds of faults that this host allows. If empty, it allows all.
+        open: Servers only: while access control is not enforced, let anybody who reaches the API
+            inject faults.
     """
 
     enabled: bool = False

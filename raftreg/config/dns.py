@@ -13,32 +13,40 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the DNS interface.
 
     Attributes:
-        domain: The registry's domain, without the final dot.
-        alt_domain: A second domain with the same names. Answers use the domain of the query.
-        datacenter: Own datacenter; set from the settings of the process.
-        node_ttl_s, service_ttl_s: TTL of answers, in seconds.
-        service_ttl: TTL of answers about single services, in seconds, by name. `web-*` matches all
-            names with this prefix, and the longest prefix wins; `*` matches all other names.
-        soa_refresh_s, soa_retry_s, soa_expire_s, soa_min_ttl_s: Fields of the SOA record. Resolvers
-            cache for `soa_min_ttl_s` that a name does not exist.
-        only_passing: Leave out instances with a warning too.
-        node_meta_txt: Add the metadata of nodes to answers about nodes and to SRV answers.
-        udp_answer_limit: Largest number of answers to a UDP query without EDNS0.
+        domain: Domain for which the registry is authoritative, without the final dot.
+        alt_domain: A second domain with the same names. Responses use the domain of the query.
+        datacenter: Internal: own datacenter; set from the settings of the process.
+        node_ttl_s: TTL of the records of nodes.
+        service_ttl_s: TTL of the records of services.
+        service_ttl: TTL of single services, by name. `web-*` matches all names with this prefix,
+            and the longest prefix wins; `*` matches all other names. In a file it is the table
+            `[dns.service_ttl]`, in a variable `web=30,db-*=10`.
+        soa_refresh_s: Refresh interval in the SOA record.
+        soa_retry_s: Retry interval in the SOA record.
+        soa_expire_s: Expiry time in the SOA record.
+        soa_min_ttl_s: Minimum TTL in the SOA record: the time for which resolvers cache that a name
+            does not exist.
+        only_passing: Leave out instances with a warning, too. Critical instances are always left
+            out.
+        node_meta_txt: Add the metadata of nodes as TXT records to node lookups and SRV lookups.
+        udp_answer_limit: Largest number of records in the answer to a UDP query without EDNS0.
         udp_bytes_max: Largest UDP response, even if the client accepts more.
-        a_record_limit: Largest number of addresses in an answer about a service; 0: no limit.
-        enable_truncate: Set TC on UDP responses that were cut, so that clients repeat the query by
+        a_record_limit: Largest number of addresses in the answer to a service lookup; 0: no limit.
+        enable_truncate: Set TC on UDP responses that were truncated, so that clients retry over
             TCP.
         disable_compression: Do not compress names.
-        allow_stale: Answer from the local state. Otherwise the leader confirms each answer.
-        max_stale_s: Greatest age of the local state, in seconds. An older one needs a confirmation.
-        recursors: "host[:port]" of resolvers for other domains. Without any, such queries get
-            REFUSED.
+        allow_stale: Answer from the local state. With `false` the leader confirms each response,
+            and queries get SERVFAIL while there is no leader.
+        max_stale_s: Greatest age of the local state. If the state is older, the leader must confirm
+            the response, as without `allow_stale`.
+        recursors: The same as `recursors` outside this table, which overrides it.
         recursor_strategy: Order in which recursors are tried: as listed, or random.
-        recursor_timeout_s: Time limit for one recursor.
+        recursor_timeout_s: Timeout for one recursor.
         recursions_max: Limit for queries that wait for recursors. More get SERVFAIL.
         tcp_connections_max: Limit for open TCP connections. More are closed at once.
-        tcp_queries_max: Limit for unanswered queries of one connection.
-        tcp_idle_s: Time after which an idle TCP connection is closed, in seconds.
+        tcp_queries_max: Limit for unanswered queries of one connection. Further queries are not
+            read until one is answered.
+        tcp_idle_s: Time after which an idle TCP connection is closed.
     """
 
     domain: str = "consul"

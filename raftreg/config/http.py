@@ -35,26 +35,32 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the HTTP listener, and limits of the HTTP API.
 
     Attributes:
-        body_bytes_max: Largest body, except KV values (512 KiB) and snapshots.
-        snapshot_bytes_max: Largest snapshot for a restore.
-        watchers_max: Limit for blocking queries. More are refused (429).
-        write_timeout_s, read_timeout_s: Time limit for the cluster to answer a write or read.
-            Without a leader, a write is refused after 4 s, and certainly has no effect.
-        keepalive_s: Time after which an idle connection is closed, in seconds.
-        connections_max: Limit for open connections. More are refused (429). 0: half the number of
-            files that the process may open; on a server all but 2,048, if that is more.
-        connections_per_client_max: The same for each client address. 0: three quarters of
-            `connections_max`.
-        fast_path: Answer the most frequent requests in front of the HTTP framework (docs/adr/0011).
-            The framework gives the same answers, more slowly.
-        short_way: Former name of `fast_path`; either of them turns it off.
-        allowed_hosts: Further names of this process for clients: `registry.corp.example`, or
-            `*.corp.example` for all names below `corp.example`.
+        body_bytes_max: Largest request body, except KV values (always 512 KiB) and snapshots.
+        snapshot_bytes_max: Largest snapshot that can be restored.
+        watchers_max: Limit for blocking queries that wait at the same time. More are refused (429).
+        write_timeout_s: Time for which a write may wait for the cluster. Without a leader, a write
+            is refused after 4 s, and certainly has no effect.
+        read_timeout_s: Time for which a read may wait for the cluster.
+        keepalive_s: Time after which an idle connection is closed.
+        connections_max: Limit for open connections. More are refused (429) and closed. 0: half the
+            number of files that the process may open; on a server all but 2,048, if that is more.
+        connections_per_client_max: Limit for the open connections of one client address. 0: three
+            quarters of `connections_max`.
+        fast_path: Answer the most frequent requests in front of the HTTP framework
+            (docs/adr/0011-the-short-way.md). The framework gives the same responses, more slowly,
+            and refuses no requests under overload (docs/adr/0029-admission-by-time.md).
+        short_way: Former name of `fast_path`. `false` in either of them turns the fast path off.
+        allowed_hosts: Further names under which clients reach this process:
+            `registry.corp.example`, or `*.corp.example` for all names below a domain. These need no
+            entry: IP addresses, names without a dot, the node's name, names in `join`, the DNS
+            domain, `localhost.localdomain`, and the host's names in containers, such as
+            `host.docker.internal` and `host.containers.internal`.
         allowed_origins: Sites whose web pages may send changes, such as `https://ui.corp.example`.
-        host_check: Refuse requests with an unknown name in `Host` on connections to a loopback
-            address only, or on all. Otherwise they are answered, and the name is logged once.
-        unix_socket: Path of a Unix socket on which the API is served too.
-        unix_socket_mode: Permissions of the socket, octal.
+        host_check: Connections on which a request with an unknown name in its `Host` header is
+            refused (403): those to a loopback address, or all. On other connections the request is
+            answered, and the name is logged once.
+        unix_socket: Path of a Unix socket on which the API is served, besides its port.
+        unix_socket_mode: Permissions of that socket, octal. A user who may write to it may connect.
     """
 
     body_bytes_max: Count = 1 << 20

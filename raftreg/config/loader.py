@@ -1,8 +1,8 @@
 """Load settings: flags override the environment, which overrides files.
 
-A field of a settings struct is at once a flag (`--http-port`), an environment variable
-(`RAFTREG_HTTP_PORT`) and a key of the settings file (`http_port`, or `http-port`); a field of a
-nested struct is `RAFTREG_DNS_ONLY_PASSING` and `only_passing` in the table `[dns]`. Lists are
+A field of a settings struct is a key of the settings file (`http_port`, or `http-port`) and an
+environment variable (`RAFTREG_HTTP_PORT`); with a `Flag` it is also a flag (`--http-port`). A field
+of a nested struct is `RAFTREG_DNS_ONLY_PASSING` and `only_passing` in the table `[dns]`. Lists are
 separated by commas or spaces in a variable, and so are tables (`web=30,*=5`). Durations (`_s`) are
 numbers of seconds or texts with a unit, sizes (`_bytes`) numbers of bytes.
 

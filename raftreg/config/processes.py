@@ -49,10 +49,11 @@ class ExternalCheckSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Checks of hosts without an agent, run by the servers.
 
     Attributes:
-        enabled: Run them. Every client that can write to the catalog then decides which addresses
-            the servers connect to.
-        checks_max: Limit for the checks of this server.
-        in_flight_max: Limit for probes at the same time.
+        enabled: Run these checks. Every client that can write to the catalog then decides which
+            addresses the servers connect to. See
+            docs/reference/beyond-consul.md#checks-run-by-servers.
+        checks_max: Limit for the checks that this server runs.
+        in_flight_max: Limit for concurrent probes.
         probes_per_s_max: Limit for probes started in a second.
     """
 
@@ -63,16 +64,20 @@ class ExternalCheckSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ConsulSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Consul's servers, which own keys and locks while hosts move over.
+    """Consul's servers, to which servers forward requests for keys and locks during a migration.
 
     Attributes:
-        addresses: "host:port" or "https://host:port" of each server.
-        ca_file: PEM file with the CAs of their certificates; "": those of the system.
-        client_cert, client_key: PEM files with the certificate for them and its private key.
-        tls_server_name: Name in their certificates, such as server.dc1.consul; "": the host in the
-            address.
-        watches_max: Limit for the blocking queries that wait at each of them. More are refused
-            (429). Consul accepts 200 connections from one address, and writes need some, too.
+        addresses: Consul's servers, as `10.0.0.5:8500` or `https://10.0.0.5:8501`. See
+            docs/guides/migrate-from-consul.md#5-keys-and-locks.
+        ca_file: PEM file with the CAs of their certificates. If empty, the CAs of the system are
+            used.
+        client_cert: PEM file with a client certificate, if Consul's servers ask for one.
+        client_key: PEM file with the private key of `client_cert`.
+        tls_server_name: Name in their certificates, such as `server.dc1.consul`. If empty, the host
+            in the address is used.
+        watches_max: Limit for the blocking queries that wait at each of Consul's servers. More are
+            refused (429). Consul accepts 200 connections from one address
+            (`limits.http_max_conns_per_client`), and writes need some, too.
     """
 
     addresses: tuple[str, ...] = ()
@@ -84,19 +89,49 @@ class ConsulSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings that all processes share. Fields without a `Flag` are described here.
+    """Settings that all processes share.
+
+    `make docs` builds docs/reference/settings.md from the docstrings of all settings classes. The
+    text of a field with a `Flag` continues the help of that flag.
 
     Of several addresses in `client`, `load` keeps the first one there. It puts all of them into
     `http_listen`, `https_listen` and `dns_listen`, unless these are given.
 
     Attributes:
-        node_id: Id of this host in the registry; "": a random one, which `data_dir` keeps.
-        found_address: Address that `load` found for a process without `bind` and `advertise`.
-        renew_s: Interval at which the host's lease is renewed, in seconds.
-        lease_ttl_s: Time after which a lease ends that was not renewed, in seconds.
-        restart_lease_s: Time for which a planned restart extends the lease, in seconds.
-        leave_on_terminate: True: SIGTERM deregisters the host. False: SIGTERM is a planned restart.
-            None: an agent deregisters, and a server stays registered until its lease ends.
+        node: It must be unique in the cluster.
+        node_id: Id of this host in the registry, a UUID. If empty, a random id is made and kept in
+            `data_dir`.
+        data_dir: Servers and agents do not start without it.
+        bind: A server also listens on it for the other servers; `0.0.0.0` means all interfaces. See
+            docs/reference/configuration.md#addresses.
+        found_address: Internal: address that `load` found for a process without `bind` and
+            `advertise`.
+        client: A file may also have a list, and spaces may separate. HTTPS listens there, too.
+            Without access control every client may do everything, so open it to your own network
+            only.
+        http_listen: `unix:///PATH` is a Unix socket.
+        https_port: HTTPS needs `tls.cert_file` and `tls.key_file`.
+        dns_port: The port serves UDP and TCP.
+        datacenter: Servers and agents of another datacenter are refused. The name is
+            case-sensitive, except in DNS and in `?dc=`.
+        join: A server takes `HOST[:RAFT_PORT]`. An agent takes `HOST[:HTTP_PORT]`, with
+            `tls.outgoing` the HTTPS port. An IPv6 address is written as `fd00::11`, `[fd00::11]` or
+            `[fd00::11]:8500`.
+        config_dir: SIGHUP reloads it. These files may also hold settings, which every other source
+            overrides.
+        enable_script_checks: `DOCKER_HOST` names the engine of the containers.
+        node_meta: In a file it is the table `[node_meta]`, in a variable `zone=a,rack=7`. The mesh
+            can prefer instances with the caller's `zone`: see
+            docs/guides/mesh-calls.md#near-instances-first.
+        renew_s: Interval at which the lease of this host is renewed.
+        lease_ttl_s: Time after which a lease expires that was not renewed. It must be longer than
+            `renew_s`, and the same in the whole cluster.
+        restart_lease_s: Time for which the lease lasts during a planned restart.
+        leave_on_terminate: `true`: SIGTERM deregisters the host. `false`: SIGTERM is a planned
+            restart, which keeps the host's services, sessions and locks. If it is not set, an agent
+            deregisters, and a server stays registered until its lease expires.
+        recursors: Each is `HOST[:PORT]`. Without any, queries for such names get REFUSED.
+        log_format: Each event is one line on stderr.
     """
 
     node: Annotated[
@@ -266,10 +301,14 @@ class AgentSettings(ProcessSettings, frozen=True, kw_only=True):
     """Settings of `raftreg agent`.
 
     Attributes:
-        forget_after_s: Seconds after the end of this host's lease after which the servers remove
-            the host; None: their `reap_after_s`.
-        server: True for the agent inside a server process. The list of members shows it.
-        raft_port: Raft port of that server, for the list of members; 0 for other agents.
+        replace_consul: That agent runs on the same host. See
+            docs/guides/migrate-from-consul.md#4-hosts.
+        invitation_file: See docs/operations/joining.md#in-scripts-images-and-containers.
+        forget_after_s: Time between the expiry of this host's lease and its removal from the
+            registry, for containers and other hosts that do not come back. If it is not set,
+            `reap_after_s` of the servers applies.
+        server: Internal: True for the agent inside a server process. The list of members shows it.
+        raft_port: Internal: Raft port of that server, for the list of members; 0 for other agents.
     """
 
     data_dir: _DataDir = ""
@@ -294,21 +333,41 @@ class AgentSettings(ProcessSettings, frozen=True, kw_only=True):
 
 
 class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
-    """Settings of `raftreg server`. Fields without a `Flag` are described here.
+    """Settings of `raftreg server`.
 
     Attributes:
-        election_timeout_s: Shortest and longest time without a leader before an election.
-        reap_after_s: Seconds after which a host that stayed critical is removed (72 h).
+        raft_port: It listens on `bind`. Without a key or certificates, anybody who reaches this
+            port can become a member: that is safe on loopback only.
+        bootstrap_expect: It has no effect once the cluster exists.
+        encrypt_key_file: During a key rotation the key in `FILE.next` is accepted, too. SIGHUP
+            reloads both files. See docs/operations/security.md#rotating-the-cluster-key.
+        ca_file: This PEM file, `cert_file` and `key_file` are the alternative to a shared key.
+            SIGHUP reloads them.
+        cert_file: It is for the Raft port; HTTPS uses `tls.cert_file`.
+        authority_dir: Directory with `ca.pem`, `ca-key.pem`, `raft-ca.pem` and `raft-ca-key.pem`,
+            the same on all servers. From these CAs the server issues and renews its own
+            certificates: for HTTPS unless `tls.cert_file` is set, and for Raft unless
+            `encrypt_key_file` or `cert_file` is set. See docs/operations/joining.md#certificates.
+        restore: The server restores it before it opens a port. See docs/operations/recovery.md.
+        feature_level_max: Highest feature level to which the cluster may rise, so that a downgrade
+            stays possible. One server with this setting holds the whole cluster. It never lowers
+            the level. A reload applies a change in the settings file. See
+            docs/operations/upgrades.md#allowing-a-downgrade.
+        election_timeout_s: Shortest and longest time without a leader before a server starts an
+            election.
+        reap_after_s: Time after which a host that stayed critical is removed from the registry.
         session_ttl_min_s: Shortest TTL that a session may have.
-        session_ttl_multiplier: Number of TTLs that a session lasts without a renewal (1 to 10).
-            Programs written for Consul request half the time that they need, since Consul's
-            sessions last two TTLs.
-        raft_snapshot_threshold: Log entries after which a snapshot is made.
-        raft_trailing_logs: Log entries kept before a snapshot, for servers that lag behind.
-        quota_bytes: Size of the store above which writes that grow it are refused.
-        authority_dir: Directory of the CAs from which this server issues the certificates that its
-            settings do not name (`raftreg.config.authority`); "": it issues none.
-        feature_level_max: This server keeps the cluster from rising above this feature level.
+        session_ttl_multiplier: Number of TTLs that a session lasts without a renewal, the same on
+            all servers. Programs written for Consul expect 2, and request half the time that they
+            need. With 1, a lock is free as soon as its TTL is over.
+        raft_snapshot_threshold: Number of log entries after which a server makes a snapshot and
+            truncates its log. It also does so after 64 MiB of entries.
+        raft_trailing_logs: Number of log entries kept before a snapshot, for servers that lag
+            behind.
+        quota_bytes: Size of the store above which writes that grow it are refused, the same on all
+            servers. See docs/operations.md#quota.
+        config_entries_dir: A new cluster starts with them. Use the same files on all servers. See
+            docs/guides/mesh-configuration.md#initial-entries.
     """
 
     data_dir: _DataDir = ""

@@ -8,15 +8,22 @@ from raftreg.errors import ConfigurationError
 
 
 class TlsSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of the table `[tls]`.
+    """TLS of the HTTP API. A server's settings of the same names outside `[tls]` are for Raft.
+
+    The files are reloaded on SIGHUP, on `PUT /v1/agent/reload`, and some seconds after they have
+    changed. Open connections stay. If the new files can't be used, the log says why, and the
+    previous certificate stays in use.
 
     Attributes:
-        cert_file: PEM file with the certificate of this process, and the certificates between it
-            and its CA.
+        cert_file: PEM file with the certificate of this process, followed by its intermediate
+            certificates.
         key_file: PEM file with its private key, without a passphrase.
-        ca_file: PEM file with the CA certificates to trust. "": those of the system.
+        ca_file: PEM file with the root or intermediate CAs to trust. If empty, the CAs of the
+            system are used.
         verify_client: Refuse clients without a certificate that a CA in `ca_file` signed.
-        outgoing: Agents call servers by HTTPS.
+        outgoing: Agents only: connect to servers by HTTPS, with `cert_file` as client certificate
+            if it is set. A server's certificate must have its address, its name in `join`, or
+            `server.DATACENTER.DOMAIN`.
     """
 
     cert_file: str = ""

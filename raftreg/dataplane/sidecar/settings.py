@@ -15,7 +15,27 @@ PROXY_PORT_FIRST: Final = 18_000
 
 
 class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of `raftreg proxy`. A port of 0 is the lowest free one from a fixed number on."""
+    """Settings of `raftreg proxy`. A port of 0 is the lowest free one from a fixed number on.
+
+    The text of a field continues the help of its `Flag` in docs/reference/settings.md.
+
+    Attributes:
+        service: A sidecar does not start without it.
+        upstreams: Each is `NAME[:ADDRESS]:PORT`, such as `api:9191` or `api:127.1.0.1:80`. See
+            docs/guides/calling-by-name.md.
+        http_addr: The port may be left out. `https://127.0.0.1:8501` and `unix:///run/raftreg.sock`
+            work, too. HTTPS takes its certificates from the variables of commands: see
+            docs/reference/configuration.md#command-line.
+        http_token: Every user of the host can read it on a command line. Without this setting and
+            `http_token_file`, `CONSUL_HTTP_TOKEN` and `CONSUL_HTTP_TOKEN_FILE` are read. A token
+            with the identity of the service is enough: `raftreg acl token create --service-identity
+            web`.
+        client: It applies to `admin_port`, `proxy_port` and upstreams without an address. Whoever
+            reaches these ports calls as the service, so any address but loopback causes a warning.
+        proxy_port: It does not apply to Envoy.
+        access_log: It does not apply to Envoy. See docs/guides/mesh-telemetry.md#access-log.
+        traces, trace_share: It does not apply to Envoy.
+    """
 
     service: Annotated[str, Flag(help="Service that the sidecar serves.", metavar="NAME")] = ""
     service_id: Annotated[

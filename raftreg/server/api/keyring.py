@@ -1,7 +1,7 @@
 """/v1/operator/keyring: gossip encryption keys, which do not exist here.
 
 https://developer.hashicorp.com/consul/api-docs/operator/keyring. Servers authenticate each other by
-a shared key or by certificates (docs/reference/configuration.md), which no request changes. So
+a shared key or by certificates (docs/reference/settings.md), which no request changes. So
 these endpoints answer like a Consul cluster without encryption: status 500, with an error for each
 server.
 """

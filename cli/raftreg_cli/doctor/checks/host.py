@@ -79,7 +79,7 @@ def _settings(facts: Facts) -> Iterator[Finding]:
             what=f"The settings can't be used: {found.error}",
             why="The process will not start again with them.",
             fix=f"Correct {found.path or 'the environment variables'}; "
-            "docs/reference/configuration.md lists all settings.",
+            "docs/reference/settings.md lists all settings.",
         )
     for warning in found.warnings:
         yield Finding(

@@ -1,7 +1,4 @@
-"""The page of all settings of the mesh, made from the settings themselves.
-
-python -m tests.packaging.mesh_settings    # writes docs/reference/mesh-settings.md
-"""
+"""The reference of the settings of the mesh, made from their classes."""
 
 from __future__ import annotations
 
@@ -9,7 +6,6 @@ import inspect
 import re
 from collections.abc import Iterator, Mapping
 from enum import Enum
-from pathlib import Path
 from types import MappingProxyType
 from typing import (
     Annotated,
@@ -56,8 +52,9 @@ from raftreg.mesh.resilience.fallback import FallbackSettings
 from raftreg.mesh.resilience.fault import FaultRule
 from raftreg.mesh.resilience.last_good import Answer
 from raftreg.mesh.settings import ServiceSettings
+from tests.docs.reference import markdown as md
 
-PAGE: Final = Path(__file__).parents[2] / "docs/reference/mesh-settings.md"
+PAGE: Final = md.REFERENCE / "mesh-settings.md"
 #: Where the fields of each block are described, the first that has one counts.
 _SETTINGS: Final[Mapping[Any, tuple[type[msgspec.Struct], ...]]] = MappingProxyType(
     {
@@ -101,44 +98,43 @@ _BY_HAND: Final[Mapping[tuple[Any, str], tuple[str, str]]] = MappingProxyType(
         ),
     }
 )
-_HEAD: Final = """\
-# Settings of the mesh
-
-All fields of the block `Raftreg` in `service-defaults` and `proxy-defaults`.
-[How calls to a service are treated](../guides/mesh-calls.md) tells what they do together.
-This page is made from the program (`python -m tests.packaging.mesh_settings`).
-"""
+_INTRODUCTION: Final = """\
+This page lists all fields of the block `Raftreg` in `service-defaults` and `proxy-defaults`.
+They set the timeouts, load balancing, retries and limits of calls to a service. [The guide to
+calls](../guides/mesh-calls.md) explains how they work together."""
 
 
 def page() -> str:
-    """The page as it must be."""
-    parts = [_HEAD]
-    for name, hint in get_type_hints(blocks.ServiceResilience, include_extras=True).items():
+    """Return the reference of the settings of the mesh."""
+    groups = get_type_hints(blocks.ServiceResilience, include_extras=True)
+    parts = [md.wrapped(_INTRODUCTION), md.bullets(map(md.link, groups))]
+    for name, hint in groups.items():
         block, listed = _shape(hint)
-        told = (inspect.getdoc(block) or "").partition("\n")[0]
+        parts.append(f"## {name}")
         if name == "InstanceBreaker":
-            told = "The fields of `Breaker`, for each instance by itself. Off unless given."
-        parts.append(f"\n## {name}\n\n{'A list. ' if listed else ''}{told}\n")
-        if name == "InstanceBreaker":
+            parts.append("The fields of `Breaker`, for a breaker per instance. Off unless given.")
             continue
-        parts.append("\n| field | default | range | meaning |\n|---|---|---|---|\n")
-        parts += [f"| {' | '.join(cells)} |\n" for cells in _rows(block, "")]
-    return "".join(parts)
+        parts.append(md.wrapped(f"{'A list. ' if listed else ''}{md.inline(_summary(block))}"))
+        parts.append(md.table(("field", "default", "range", "meaning"), _rows(block, "")))
+    return md.document("Mesh settings", parts)
+
+
+def _summary(block: Any) -> str:
+    return (inspect.getdoc(block) or "").partition("\n")[0]
 
 
 def _rows(block: Any, prefix: str) -> Iterator[tuple[str, str, str, str]]:
+    """Yield field, default, range and meaning of each field of a block, and of the blocks in it."""
     for name, hint in get_type_hints(block, include_extras=True).items():
         inner, listed = _shape(hint)
-        words = [str(word) for word in get_args(inner)] if get_origin(inner) is Literal else []
-        default, told = _BY_HAND.get((block, name)) or _told(block, name, spans=inner is str)
-        if words:
-            told = f"{told} {'Any' if listed else 'One'} of {', '.join(f'`{w}`' for w in words)}."
+        default, text = _BY_HAND.get((block, name)) or _described(block, name, spans=inner is str)
+        text = text or (_summary(inner) if is_typeddict(inner) else "")
+        text = md.inline(md.required(text, prefix + name))
+        if get_origin(inner) is Literal:
+            text += f" {'Any' if listed else 'One'} of {md.codes(sorted(get_args(inner)))}."
+        yield f"`{prefix}{name}`", default, _range(hint), text
         if is_typeddict(inner):
-            told = told or (inspect.getdoc(inner) or "").partition("\n")[0]
-            yield f"`{prefix}{name}`", default, "", told
             yield from _rows(inner, f"{prefix}{name}{'[]' if listed else ''}.")
-        else:
-            yield f"`{prefix}{name}`", default, _range(hint), told.strip()
 
 
 def _range(hint: Any) -> str:
@@ -164,14 +160,14 @@ def _shape(hint: Any) -> tuple[Any, bool]:
     return hint, False
 
 
-def _told(block: Any, name: str, *, spans: bool) -> tuple[str, str]:
+def _described(block: Any, name: str, *, spans: bool) -> tuple[str, str]:
     """Default and description of a field, which may be a duration."""
     if name == "Enabled":
         return "true", "`false` turns this group off."
     for struct in _SETTINGS[block]:
         names = {json_name(field.name): field for field in msgspec.structs.fields(struct)}
         if (field := names.get(name)) is not None:
-            text = _attributes(struct).get(field.name, "")
+            text = md.split_docstring(struct.__doc__)[1].get(field.name, "")
             for word in re.findall(r"`([a-z_0-9]+)`", text):
                 text = text.replace(f"`{word}`", f"`{_called(struct, word)}`")
             text = text.replace("None for ", "not given: ").replace("None:", "not given:")
@@ -181,14 +177,6 @@ def _told(block: Any, name: str, *, spans: bool) -> tuple[str, str]:
 
 def _called(struct: type, word: str) -> str:
     return json_name(word) if word in struct.__annotations__ else word
-
-
-def _attributes(struct: type) -> dict[str, str]:
-    """Field to its description in the docstring."""
-    _, _, part = (inspect.getdoc(struct) or "").partition("Attributes:\n")
-    part = part.partition("\n\n")[0]
-    found = re.findall(r"^    (\w+): (.*(?:\n {8}.*)*)", part, re.MULTILINE)
-    return {name: " ".join(text.split()) for name, text in found}
 
 
 def _default(field: msgspec.structs.FieldInfo, *, spans: bool) -> str:
@@ -206,7 +194,3 @@ def _default(field: msgspec.structs.FieldInfo, *, spans: bool) -> str:
     if isinstance(value, int | float):
         return f"{value:,}".removesuffix(".0")
     return ""
-
-
-if __name__ == "__main__":
-    PAGE.write_text(page())

@@ -1,0 +1,30 @@
+"""The lists of commands and exit codes in the man page. Its other parts are written by hand."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from raftreg_cli.main import EXIT_CODES, cli
+from tests.docs.reference.commands import subcommands, summary
+from tests.docs.reference.markdown import ROOT
+
+PAGE: Final = ROOT / "deploy/man/raftreg.1"
+
+
+def page() -> str:
+    """Return the man page with the present lists."""
+    commands = [(name, summary(command)) for name, command in subcommands(cli)]
+    text = _with_list(PAGE.read_text(encoding="utf-8"), "COMMANDS", commands)
+    return _with_list(text, "EXIT STATUS", EXIT_CODES.items())
+
+
+def _with_list(text: str, section: str, entries: Iterable[tuple[object, str]]) -> str:
+    """Replace the list at the end of a section."""
+    found = re.search(rf"^\.SH {section}\n.*?^(\.TP\n.*?)^\.SH ", text, re.MULTILINE | re.DOTALL)
+    assert found is not None, f"the man page has no list in {section}"
+    listed = "".join(f".TP\n.B {name}\n{meaning}\n" for name, meaning in entries)
+    return (
+        text[: found.start(1)] + listed.replace("`", "").replace("-", r"\-") + text[found.end(1) :]
+    )
