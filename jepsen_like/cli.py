@@ -22,6 +22,7 @@ from jepsen_like.folder import Folder, NoRun
 from jepsen_like.matrix import Matrix, choose
 from jepsen_like.nemeses import FAULTS
 from jepsen_like.nemeses.combination import MIXED, NONE, Unable, UnknownName, missing
+from jepsen_like.sections import NoSection
 from jepsen_like.workloads import WORKLOADS
 
 _RESULTS: Final = Path("jepsen-results")
@@ -194,6 +195,11 @@ def judge(files: tuple[str, ...]) -> None:
     "--full", "full", is_flag=True, help="Every workload with every nemesis; takes hours."
 )
 @click.option(
+    "--release",
+    is_flag=True,
+    help="Every workload with every partition, and three or more with each other nemesis.",
+)
+@click.option(
     "--short",
     "short",
     is_flag=True,
@@ -217,7 +223,12 @@ def judge(files: tuple[str, ...]) -> None:
     type=click.Path(file_okay=False, path_type=Path),
     help="Output folder.  [default: jepsen-results/matrix-DATE]",
 )
-@click.option("--resume", is_flag=True, help="Continue the matrix in the folder given by --out.")
+@click.option(
+    "--resume",
+    is_flag=True,
+    help="Continue the matrix in the folder given by --out. A run that failed is kept; remove its "
+    "folder when the cause is fixed.",
+)
 @click.option(
     "--write",
     "document",
@@ -228,6 +239,7 @@ def judge(files: tuple[str, ...]) -> None:
 @click.option("--no-root", is_flag=True, envvar="JEPSEN_LIKE_NO_ROOT", help="See `run`.")
 def matrix(
     full: bool,
+    release: bool,
     short: bool,
     only: tuple[str, ...],
     seed: int | None,
@@ -237,24 +249,24 @@ def matrix(
     **limits: Any,
 ) -> None:
     """Run many workloads under many nemeses, one after the other."""
-    if full and short:
-        raise click.UsageError("--full and --short exclude each other")
+    if full + release + short > 1:
+        raise click.UsageError("--full, --release and --short exclude each other")
     if resume and out is None:
         raise click.UsageError("--resume needs --out: the folder to continue")
     date = datetime.now(UTC).strftime("%Y%m%dT%H%M%S")
     try:
-        cells = choose(_lacks(not no_root), only, full=full)
+        cells = choose(_lacks(not no_root), only, full=full, release=release)
         plan = Matrix(
             cells=cells,
             out=(out or _RESULTS / f"matrix-{date}").absolute(),
             seed=SystemRandom().randrange(_SEED_MAX) if seed is None else seed,
-            full=full,
+            full=full or release,
             root=not no_root,
             resume=resume,
             **limits,
         )
         sys.exit(plan.run(Console()))
-    except (UnknownName, Unable, NoRun) as error:
+    except (UnknownName, Unable, NoRun, NoSection) as error:
         raise click.UsageError(str(error)) from error
 
 
@@ -288,11 +300,20 @@ def _summary(kind: type) -> str:
 @cli.command()
 @click.argument("bugs", nargs=-1)
 @click.option("--no-root", is_flag=True, envvar="JEPSEN_LIKE_NO_ROOT", help="See `run`.")
-def prove(bugs: tuple[str, ...], no_root: bool) -> None:
+@click.option(
+    "--write",
+    "document",
+    type=click.Path(dir_okay=False, exists=True, path_type=Path),
+    help="Document whose section <!-- planted --> gets the table.",
+)
+def prove(bugs: tuple[str, ...], no_root: bool, document: Path | None) -> None:
     """Switch on known bugs, one after the other, and show that each is detected."""
     from jepsen_like.planted import prove as proving  # noqa: PLC0415  # only this command needs it
 
-    sys.exit(proving.main(bugs, root=not no_root))
+    try:
+        sys.exit(proving.main(bugs, root=not no_root, document=document))
+    except NoSection as error:
+        raise click.UsageError(str(error)) from error
 
 
 @cli.command()

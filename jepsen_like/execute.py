@@ -18,6 +18,7 @@ import msgspec
 from rich.console import Console
 
 from jepsen_like import report
+from jepsen_like.checkers.resources import RESOURCES
 from jepsen_like.checkers.verdict import Valid
 from jepsen_like.decide import decide
 from jepsen_like.environment.access import COMMON_RULES
@@ -374,6 +375,8 @@ def print_results(results: Results, folder: Folder, console: Console) -> None:
         highlight=False,
         soft_wrap=True,
     )
+    for used in (each.figures for each in results.verdicts if each.checker == RESOURCES):
+        console.print(", ".join(f"{name} {value:,}" for name, value in used.items()), markup=False)
     console.print(f"{folder.report}", markup=False, highlight=False, soft_wrap=True)
 
 

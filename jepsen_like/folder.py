@@ -18,6 +18,7 @@ Events of the nemesis (process -1) in the history:
     busy       value {"waited_s": {host: s}, "of_s": s}: processes wait for a processor
     free       they no longer wait
     liveness   the hosts with an agent that the registry counts as alive (`checkers.liveness`)
+    resources  memory, descriptors and disk space of each host (`checkers.resources`)
     died       value {"host": name}: a process ended, and no fault had ended it
     broken     value {"what": where, "error": text}: an error of the harness itself
     interrupted  value {"signal": name}: a signal ended the run early

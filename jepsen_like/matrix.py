@@ -42,6 +42,8 @@ SHORT_NODES: Final = 3
 FULL_NODES: Final = 5
 SHORT_RATE: Final = 100.0
 FULL_RATE: Final = 200.0
+#: Workloads for each nemesis of the release matrix that is no partition, at least.
+RELEASE_WORKLOADS: Final = 3
 #: Time limit of a run beyond its load: start, healing, final operations, checking.
 _BEYOND_S_MAX: Final = 600.0
 _POLL_S: Final = 0.5
@@ -56,6 +58,8 @@ _AFFINITY: Final = {
     "power-loss-all": "append",
     "kill-leader": "once",
     "partition-flapping": "watch",
+    "kill-agent": "mesh",
+    "pause-agent": "mesh",
     **{name: "mesh" for name, kind in FAULTS.items() if kind.mesh},
 }
 
@@ -72,13 +76,16 @@ class Cell(msgspec.Struct, frozen=True, order=True):
         return f"{self.workload}-{self.nemesis}"
 
 
-def choose(lacks: Mapping[Need, str], only: Sequence[str], *, full: bool) -> list[Cell]:
+def choose(
+    lacks: Mapping[Need, str], only: Sequence[str], *, full: bool, release: bool = False
+) -> list[Cell]:
     """Return the runs to execute on this machine.
 
     Args:
         lacks: Capabilities that the machine lacks.
         only: Names of workloads, nemeses or cells ("WORKLOADxNEMESIS"); empty: all.
         full: Every workload with every nemesis; else each workload and each nemesis at least once.
+        release: The part of all cells that `for_release` selects.
 
     Raises:
         UnknownName: A name in `only` does not exist.
@@ -92,6 +99,8 @@ def choose(lacks: Mapping[Need, str], only: Sequence[str], *, full: bool) -> lis
     ]
     wanted = [_cells_of(name, everything) for name in only]
     cells = everything if full else covering(list(WORKLOADS), nemeses)
+    if release:
+        cells = for_release(everything)
     if not wanted:
         return cells
     named = set().union(*wanted)
@@ -131,6 +140,32 @@ def covering(workloads: Sequence[str], nemeses: Sequence[str]) -> list[Cell]:
     return cells + [Cell(w, n) for w, n in zip(unused, itertools.cycle(spare), strict=False)]
 
 
+def for_release(everything: Sequence[Cell]) -> list[Cell]:
+    """Select every workload for each partition, and `RELEASE_WORKLOADS` for each other nemesis.
+
+    Workloads take turns. A nemesis that needs agents also gets all workloads that use agents, and
+    one that kills servers gets `mesh`, whose calls must not notice it.
+    """
+    uses: Counter[str] = Counter()
+    cells = []
+    for nemesis in dict.fromkeys(cell.nemesis for cell in everything):
+        able = [cell.workload for cell in everything if cell.nemesis == nemesis]
+        if not nemesis.startswith("partition-"):
+            chosen = {name for name in able if _suits(name, nemesis)}
+            others = sorted((name for name in able if name not in chosen), key=uses.__getitem__)
+            chosen.update(others[: max(1, RELEASE_WORKLOADS - len(chosen))])
+            uses.update(chosen)
+            able = [name for name in able if name in chosen]
+        cells += [Cell(workload, nemesis) for workload in able]
+    return cells
+
+
+def _suits(workload: str, nemesis: str) -> bool:
+    with_agents = nemesis in FAULTS and FAULTS[nemesis].agents and WORKLOADS[workload].agents
+    kills = workload == "mesh" and nemesis in {"kill-leader", "kill-all"}
+    return bool(with_agents) or kills or _AFFINITY.get(nemesis) == workload
+
+
 class Matrix(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of a matrix, and its execution.
 
@@ -140,7 +175,7 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
         seed: Random seed; that of each run is derived from it and the names of the cell.
         full: Use the larger defaults for time limit, nodes and rate.
         root: See `Order`.
-        resume: Keep the valid results in `out`; run the other cells.
+        resume: Keep the results in `out`; run the cells that have none, or were interrupted.
         time_limit, nodes, rate: Settings of each run; None: the default.
         document: Document that gets the table; see `fill_in`.
     """
@@ -194,14 +229,15 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
         return self._conclude(outcomes, interrupt.number, console)
 
     def _kept(self, cell: Cell) -> Outcome | None:
-        """Return the valid result of an earlier execution; else delete the cell's folder and return
-        None.
+        """Return the result of an earlier execution; without one, delete the cell's folder.
+
+        An anomaly or an unknown result is kept, too: a run must not be repeated until it passes.
         """
         folder = self.out / cell.name
         if not self.resume or not folder.exists():
             return None
         outcome = _outcome(cell, folder, "")
-        if outcome.valid is Valid.TRUE:
+        if outcome.results is not None and not outcome.results.interrupted:
             return outcome
         shutil.rmtree(folder)
         return None

@@ -10,7 +10,8 @@ from typing import Any, Final
 import msgspec
 
 from jepsen_like.checkers.verdict import Valid
-from jepsen_like.folder import NoRun, Results
+from jepsen_like.folder import Results
+from jepsen_like.sections import fill_section, table
 
 _MATRIX: Final = "matrix"
 _MARKED: Final = {Valid.FALSE: "**anomaly** ", Valid.UNKNOWN: "**unknown** ", Valid.TRUE: ""}
@@ -68,7 +69,7 @@ def _crossed(outcomes: Sequence[Outcome], workloads: Sequence[str]) -> list[str]
         [nemesis, *(_brief(cells.get((nemesis, workload))) for workload in workloads)]
         for nemesis in dict.fromkeys(one.nemesis for one in outcomes)
     ]
-    return _table(["nemesis", *workloads], rows)
+    return table(["nemesis", *workloads], rows)
 
 
 def _detailed(outcomes: Sequence[Outcome]) -> list[str]:
@@ -82,12 +83,7 @@ def _detailed(outcomes: Sequence[Outcome]) -> list[str]:
         ]
         for one in outcomes
     ]
-    return _table(["nemesis", "faults", *(name.replace("_", " ") for name in names)], rows)
-
-
-def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
-    lines = [f"| {' | '.join(row)} |" for row in (head, *rows)]
-    return [lines[0], "|---" * len(head) + "|", *lines[1:]]
+    return table(["nemesis", "faults", *(name.replace("_", " ") for name in names)], rows)
 
 
 def _brief(outcome: Outcome | None) -> str:
@@ -105,13 +101,8 @@ def fill_in(document: Path, outcomes: Sequence[Outcome], seed: int) -> None:
     workload, else `<!-- matrix -->` and `<!-- /matrix -->`.
 
     Raises:
-        NoRun: The document lacks the marks.
+        NoSection: The document lacks the marks.
     """
     workloads = {one.workload for one in outcomes}
     name = _MATRIX if len(workloads) != 1 else f"{_MATRIX}:{workloads.pop()}"
-    first, last = f"<!-- {name} -->", f"<!-- /{name} -->"
-    before, start, rest = document.read_text("utf-8").partition(first)
-    _, end, after = rest.partition(last)
-    if not start or not end:
-        raise NoRun(f"{document} has no section {first} … {last}")
-    document.write_text(f"{before}{start}\n{markdown(outcomes, seed)}{end}{after}", "utf-8")
+    fill_section(document, name, markdown(outcomes, seed))

@@ -26,6 +26,7 @@ from jepsen_like.nemeses.schedule import Nemesis
 from jepsen_like.progress import Progress
 from jepsen_like.recorder import Recorder
 from jepsen_like.recovery import trouble
+from jepsen_like.resources import watch_resources
 from jepsen_like.workloads.base import Workload
 
 READY_S_MAX: Final = 60.0  #: time limit for the healed cluster until all hosts work
@@ -112,7 +113,8 @@ class Runner:
             async with self._beside(self._recorder.flush_often(), self._progress.show()):
                 if await self._setup():
                     contention = CpuContention(self._recorder).watch(self._environment)
-                    async with self._beside(contention, self._liveness.watch()):
+                    resources = watch_resources(self._environment, self._recorder)
+                    async with self._beside(contention, resources, self._liveness.watch()):
                         await self._under_faults()
                         is_ready = await self._finish()
                     if is_ready:

@@ -28,8 +28,9 @@ from jepsen_like.figures.heal import Heal
 from jepsen_like.figures.leader_kills import LeaderKills
 from jepsen_like.figures.power_cuts import PowerCuts
 from jepsen_like.figures.record import Record, Round, Unreadable, load, machine, save
-from jepsen_like.figures.tables import NoSection, fill_in, markdown
+from jepsen_like.figures.tables import markdown
 from jepsen_like.figures.workspace import MeasurementFailed, Workspace
+from jepsen_like.sections import NoSection, fill_section
 
 FIGURES: Final[dict[str, Figure]] = {
     figure.name: figure
@@ -197,12 +198,9 @@ def _first(group: BaseExceptionGroup[BaseException]) -> str:
 
 def _write(names: Sequence[str], folder: Path, document: Path, quick: bool) -> None:
     """Write the tables of all figures that have a record into the document."""
-    tables = {}
-    for name in names:
-        record = load(_path(folder, name, quick))
-        if record is not None:
-            tables[name] = markdown(FIGURES[name], record)
     try:
-        fill_in(document, tables)
+        for name in names:
+            if (record := load(_path(folder, name, quick))) is not None:
+                fill_section(document, f"figures:{name}", markdown(FIGURES[name], record))
     except (NoSection, OSError) as error:
         raise click.UsageError(str(error)) from error

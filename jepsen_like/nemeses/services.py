@@ -73,9 +73,11 @@ class KillSidecar(KillingOfServices):
 
 
 class KillAgent(KillingOfServices):
-    """The agent on the host of a service is killed (SIGKILL)."""
+    """An agent is killed (SIGKILL)."""
 
     name = "kill-agent"
+    mesh = False
+    agents = 2
     what = ""
 
 
@@ -133,9 +135,11 @@ class PauseSidecar(PausingOfServices):
 
 
 class PauseAgent(PausingOfServices):
-    """The agent on the host of a service is paused (SIGSTOP)."""
+    """An agent is paused (SIGSTOP)."""
 
     name = "pause-agent"
+    mesh = False
+    agents = 2
     what = ""
 
 

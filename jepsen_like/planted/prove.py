@@ -26,11 +26,13 @@ from jepsen_like.nemeses import FAULTS
 from jepsen_like.nemeses.combination import NONE, missing, parts, unknown
 from jepsen_like.planted import BUGS
 from jepsen_like.planted.bug import Bug
+from jepsen_like.sections import fill_section, table
 
 SEEDS_MAX: Final = 5
 CRASH: Final = "crash"
 _RUN_S_MAX: Final = 300.0  #: time limit of a run, from building to final operations
 _USAGE: Final = 2
+_HEAD: Final = ("bug", "what", "workload x nemesis", "caught", "by")
 
 
 class Attempt(msgspec.Struct, frozen=True):
@@ -108,12 +110,13 @@ def lacking(bug: Bug, lacks: dict[Need, str]) -> str | None:
     return next((reason for reason in reasons if reason is not None), None)
 
 
-def main(names: Sequence[str], *, root: bool = True) -> int:
+def main(names: Sequence[str], *, root: bool = True, document: Path | None = None) -> int:
     """Test the named bugs, or all of them; print a table.
 
     Args:
         names: Names of bugs; empty: all.
         root: Use network namespaces and faulty disks if this machine permits them.
+        document: Its section `planted` gets the table, too.
 
     Returns:
         0 if all were detected, 1 if one was not or could not be tried, 2 for an unknown name.
@@ -130,7 +133,11 @@ def main(names: Sequence[str], *, root: bool = True) -> int:
         ]
     console.print(_table(rows))
     missed = sum(not caught for _, _, caught in rows)
-    console.print(f"{len(rows) - missed} of {len(rows)} known bugs were caught")
+    summary = f"{len(rows) - missed} of {len(rows)} known bugs were caught"
+    console.print(summary)
+    if document is not None:
+        lines = table(_HEAD, [_cells(*row) for row in rows])
+        fill_section(document, "planted", "\n".join([*lines, "", f"{summary}.", ""]))
     return 1 if missed else 0
 
 
@@ -152,8 +159,11 @@ def _prove(
 
 
 def _table(rows: Iterable[tuple[Bug, str, bool]]) -> Table:
-    table = Table("bug", "what", "workload x nemesis", "caught", "by")
+    shown = Table(*_HEAD)
     for bug, how, caught in rows:
-        mark = "yes" if caught else "[bold red]no[/]"
-        table.add_row(bug.name, bug.what, f"{bug.workload} x {bug.nemesis}", mark, how)
-    return table
+        shown.add_row(*_cells(bug, how, caught), style="" if caught else "bold red")
+    return shown
+
+
+def _cells(bug: Bug, how: str, caught: bool) -> tuple[str, ...]:
+    return bug.name, bug.what, f"{bug.workload} x {bug.nemesis}", "yes" if caught else "no", how

@@ -24,9 +24,10 @@ from jepsen_like.figures import run
 from jepsen_like.figures.figure import Done, Figure, Row, none_lost, quantile, within
 from jepsen_like.figures.opening import found_when_read, opened
 from jepsen_like.figures.record import Record, Round
-from jepsen_like.figures.tables import NoSection, fill_in, markdown
+from jepsen_like.figures.tables import markdown
 from jepsen_like.figures.workspace import MeasurementFailed, Workspace
 from jepsen_like.figures.writers import Ack, Writers
+from jepsen_like.sections import NoSection, fill_section
 from raftreg.clock import SystemClock
 from raftreg.core.commands import KVOp, KVVerb, encode
 from raftreg.raft.compaction import CompactionLimits
@@ -150,7 +151,7 @@ def test_a_document_is_filled_in_from_records(counting: Counting, tmp_path: Path
     assert text.endswith("<!-- /figures:counting -->\nb\n")
     assert "old" not in text
     before = text
-    fill_in(document, {"counting": markdown(counting, _record(tmp_path))})
+    fill_section(document, "figures:counting", markdown(counting, _record(tmp_path)))
     assert document.read_text() == before
 
 
@@ -165,7 +166,7 @@ def test_a_document_without_marks_is_unchanged(tmp_path: Path) -> None:
     document = tmp_path / "doc.md"
     document.write_text("a\n")
     with pytest.raises(NoSection):
-        fill_in(document, {"counting": "table"})
+        fill_section(document, "figures:counting", "table")
     assert document.read_text() == "a\n"
 
 

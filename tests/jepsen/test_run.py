@@ -270,7 +270,7 @@ def test_list_shows_names_and_capabilities(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_a_matrix_is_resumed(tmp_path: Path) -> None:
-    """Valid runs are kept, the others are run again. Page and JSON contain all."""
+    """Finished runs are kept. Page and JSON contain all."""
     out = tmp_path / "matrix"
     arguments = command(
         *("matrix", "--out", str(out), "--only", "uniquexnone", "--only", "setxnone"),

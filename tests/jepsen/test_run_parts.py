@@ -12,6 +12,7 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from rich.console import Console
 
 from jepsen_like import history
 from jepsen_like.checkers.verdict import Valid, Verdict
@@ -27,6 +28,7 @@ from jepsen_like.nemeses.base import Evidence, Fault
 from jepsen_like.nemeses.combination import Unable, UnknownName, compatible, fault_selector, parts
 from jepsen_like.nemeses.schedule import plan
 from jepsen_like.recorder import Recorder
+from jepsen_like.sections import NoSection
 from jepsen_like.workloads import WORKLOADS
 
 RUN = Run(
@@ -351,6 +353,32 @@ def test_the_short_matrix_covers_all() -> None:
     assert {cell.workload for cell in everything} == set(WORKLOADS)
 
 
+def test_the_release_matrix_has_all_partitions_and_three_workloads_for_other_faults() -> None:
+    """Faults of sidecars and their instances have only the workload with a mesh."""
+    cells = choose({}, (), full=False, release=True)
+    assert len(cells) == len(set(cells))
+    for name in {*FAULTS, "mixed"}:
+        workloads = {cell.workload for cell in cells if cell.nemesis == name}
+        if name in FAULTS and FAULTS[name].mesh:
+            assert workloads == {"mesh"}
+        elif name.startswith("partition-"):
+            assert workloads == set(WORKLOADS)
+        else:
+            assert len(workloads) >= 3, name
+
+
+def test_resuming_keeps_a_run_that_failed(tmp_path: Path) -> None:
+    """Else a matrix would become valid by being repeated."""
+    cell = Cell("bank", "kill-one")
+    folder = Folder(recorded(tmp_path, READY).path.rename(tmp_path / cell.name))
+    unknown = decide(folder, RUN, fine)
+    assert unknown.valid is Valid.UNKNOWN
+    folder.write_results(unknown)
+    matrix = Matrix(cells=[cell], out=tmp_path, seed=1, full=False, resume=True)
+    assert matrix.run(Console(quiet=True)) == 1
+    assert folder.read_results() == unknown
+
+
 @given(
     st.lists(st.text("ab", min_size=1, max_size=4), min_size=1, unique=True),
     st.lists(st.text("xy", min_size=1, max_size=4), min_size=1, unique=True),
@@ -398,7 +426,7 @@ def test_the_table_of_a_matrix_gets_into_a_document(tmp_path: Path) -> None:
     assert text.endswith("<!-- /matrix -->\nb\n")
     assert "| kill-one | 1, 1 |  |" in text
     assert "| none |  | **unknown** |" in text
-    with pytest.raises(NoRun, match="matrix:bank"):
+    with pytest.raises(NoSection, match="matrix:bank"):
         fill_in(document, outcomes[:1], 7)
     document.write_text("<!-- matrix:bank -->\n<!-- /matrix:bank -->\n")
     fill_in(document, outcomes[:1], 7)
