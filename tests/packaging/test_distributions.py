@@ -21,7 +21,7 @@ SDIST_TOP = {
     *("raftreg", "agent", "cli", "bench", "deploy", "docs", "jepsen_like", "requirements"),
     *("tests", "typings"),
     *("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "Makefile", "README.md"),
-    *("PKG-INFO", "pyproject.toml", ".gitignore"),
+    *("SECURITY.md", "PKG-INFO", "pyproject.toml", ".gitignore"),
 }
 
 
@@ -61,7 +61,8 @@ def test_the_sdist_is_what_it_says(distributions: Path) -> None:
         names = [name.partition("/")[2] for name in sdist.getnames()]
     top = {name.split("/")[0] for name in names} - {""}
     assert top <= SDIST_TOP
-    assert {"raftreg", "agent", "cli", "jepsen_like", "tests", "deploy", "LICENSE"} <= top
+    assert {"raftreg", "agent", "cli", "jepsen_like", "tests", "deploy"} <= top
+    assert {"LICENSE", "SECURITY.md"} <= top
 
 
 def test_the_installed_wheel_runs(distributions: Path, tmp_path: Path) -> None:
