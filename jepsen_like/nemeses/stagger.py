@@ -21,6 +21,7 @@ from jepsen_like.nemeses.base import Evidence, Fault
 _LEADER_S_MAX: Final = 12.0  #: time limit for each election
 _CHOKED_S: Final = (1.0, 2.0)  #: time with slow links before the leader is killed
 _CHOKED_DELAY_S: Final = 0.05
+_NARROWER: Final = (1, 6, 36)  #: divisors of the bandwidth, for a load that does not fill the links
 _WRITES_S: Final = (1.0, 2.0)  #: time for which the majority accepts writes alone
 
 
@@ -94,17 +95,21 @@ class ChokedLeader(Fault):
         self._throttled = 0
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
-        """Slow down the leader's links, wait, and kill it."""
+        """Slow down the leader's links until its messages have to wait, and kill it."""
         self._killed, self._throttled = {}, 0
         leader = await _leader(environment)
         if leader is None or leader.pid is None or environment.network is None:
             return {"choked": None}
-        narrow = Rule(rate_bytes_per_s=rng.randrange(24, 64) << 10, delay_s=_CHOKED_DELAY_S)
+        rate = rng.randrange(24, 64) << 10
         others = [host.name for host in environment.servers if host is not leader]
         before = await _throttled(environment, leader.name)
-        await environment.network.set_rules({(leader.name, other): narrow for other in others})
-        await asyncio.sleep(rng.uniform(*_CHOKED_S))
-        self._throttled = await _throttled(environment, leader.name) - before
+        for divisor in _NARROWER:
+            narrow = Rule(rate_bytes_per_s=rate // divisor, delay_s=_CHOKED_DELAY_S)
+            await environment.network.set_rules({(leader.name, other): narrow for other in others})
+            await asyncio.sleep(rng.uniform(*_CHOKED_S))
+            self._throttled = await _throttled(environment, leader.name) - before
+            if self._throttled:
+                break
         self._killed = {leader.name: leader.pid}
         await _end([leader])
         await environment.network.set_rules({})
