@@ -137,7 +137,7 @@ def with_output(command: F) -> F:
         show_envvar=True,
         is_eager=True,
         callback=_remember_output,
-        help="Table for people, JSON for programs.",
+        help="Output format: a table, or JSON for scripts.",
     )(command)
 
 
@@ -190,7 +190,7 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
         type=Duration(above_zero=True, bare=True),
         default="10s",
         show_default=True,
-        help="Time limit for the request, including retries.",
+        help="Timeout of the request, including retries.",
     )
     @functools.wraps(command)
     def run(*args: Any, **options: Any) -> None:

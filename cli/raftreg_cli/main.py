@@ -86,7 +86,7 @@ EXIT_CODES = {
     3: "permission denied (by the token, or by an intention)",
     4: "not found",
     5: "condition not met (cas), conflict, or lock lost",
-    6: "no leader, server too busy, or a read failed; nothing was changed, safe to repeat",
+    6: "no leader, server too busy, or a read failed; nothing was changed, safe to retry",
     7: "unknown outcome: the change may have taken effect",
     8: "no server could be reached, or another program has the port; nothing was changed",
     130: "interrupted",

@@ -34,7 +34,7 @@ LogLevel = Annotated[
     Literal["debug", "info", "warning", "error"], Flag(help="Lowest level of log lines on stderr.")
 ]
 _JOIN = "Server to contact to join the cluster. Repeatable."
-_FOUND = "that on the route to --join"
+_FOUND = "the address on the route to --join"
 _LISTEN = "Address that {} listens on. Repeatable."
 _DataDir = Annotated[
     str, Flag(help="Data directory. Do not share it between processes.", metavar="DIR")
@@ -106,7 +106,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
             docs/reference/configuration.md#addresses.
         found_address: Internal: address that `load` found for a process without `bind` and
             `advertise`.
-        client: A file may also have a list, and spaces may separate. HTTPS listens there, too.
+        client: Spaces also separate them, and a file may have a list. HTTPS listens on them, too.
             Without access control every client may do everything, so open it to your own network
             only.
         http_listen: `unix:///PATH` is a Unix socket.
@@ -175,7 +175,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         Flag(help="Directory of service and check definitions (*.json, *.hcl).", metavar="DIR"),
     ] = ""
     enable_script_checks: Annotated[
-        bool, Flag(help="Let definitions run programs on this host and in its containers.")
+        bool, Flag(help="Allow health checks that run programs on this host and in its containers.")
     ] = False
     node_meta: Annotated[
         NodeMeta,
@@ -325,7 +325,11 @@ class AgentSettings(ProcessSettings, frozen=True, kw_only=True):
     ] = ""
     invitation_file: Annotated[
         str,
-        Flag(help="Join by the invitation in this file first, as in a container.", metavar="FILE"),
+        Flag(
+            help="File with an invitation. The agent joins with it before it starts, as in a "
+            "container.",
+            metavar="FILE",
+        ),
     ] = ""
     forget_after_s: Seconds | None = None
     server: bool = False
@@ -336,8 +340,8 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     """Settings of `raftreg server`.
 
     Attributes:
-        raft_port: It listens on `bind`. Without a key or certificates, anybody who reaches this
-            port can become a member: that is safe on loopback only.
+        raft_port: The server opens it on `bind`. Without a key or certificates, anybody who reaches
+            this port can become a member: that is safe on loopback only.
         bootstrap_expect: It has no effect once the cluster exists.
         encrypt_key_file: During a key rotation the key in `FILE.next` is accepted, too. SIGHUP
             reloads both files. See docs/operations/security.md#rotating-the-cluster-key.
@@ -383,7 +387,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     raft_port: Annotated[Port, Flag(help="Port for other servers.")] = RAFT_PORT_DEFAULT
     bootstrap_expect: Annotated[
         Annotated[int, msgspec.Meta(ge=1, le=15)] | None,
-        Flag(help="Number of servers that form a new cluster.", metavar="N"),
+        Flag(help="Number of servers that bootstrap a new cluster.", metavar="N"),
     ] = None
     encrypt_key_file: Annotated[
         str, Flag(help="Key that all servers share, at least 16 bytes.", metavar="FILE")
@@ -395,7 +399,8 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
     key_file: Annotated[str, Flag(help="Private key of this server.", metavar="FILE")] = ""
     authority_dir: str = ""
     restore: Annotated[
-        str, Flag(help="Backup from which an empty server founds a cluster.", metavar="FILE")
+        str,
+        Flag(help="Backup from which a server without data bootstraps a cluster.", metavar="FILE"),
     ] = ""
     feature_level_max: Annotated[int, msgspec.Meta(ge=0)] | None = None
     election_timeout_s: tuple[Seconds, Seconds] = (0.4, 0.8)

@@ -30,10 +30,10 @@ class Readiness:
         return [web.get("/v1/status/ready", self.ready)]
 
     @operation(
-        "Tells whether this server or agent is ready",
+        "Shows whether this server or agent is ready",
         tag="status",
-        about="A server is ready if it votes, hears a leader and has caught up. An agent is ready "
-        "if it has a copy of the catalog in which its host is registered.",
+        about="A server is ready if it votes, is in contact with a leader and has caught up. An "
+        "agent is ready if it has a copy of the catalog in which its host is registered.",
         needs=PUBLIC,
         answer=PLAIN,
         also={503: "it is not ready; the body is the reason"},

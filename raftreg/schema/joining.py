@@ -92,7 +92,7 @@ class InviteBody(
         uses: Number of hosts that it admits; 0: any number. Default: 1 for a server, else 0.
         ttl_s: Seconds for which it is valid; 0: for ever. Default: 1 h for a server, else 24 h.
         services: Services that its hosts may register: names, and prefixes with `*`. Default: all.
-        may_replace: A host may take the name of one whose lease has ended. A server always may.
+        may_replace: A host may take the name of one whose lease has expired. A server always may.
         addresses: Addresses at which the hosts reach servers. Default: those of the servers.
     """
 
@@ -111,7 +111,7 @@ class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
 
     Attributes:
         expires: Seconds since the Unix epoch; 0: never.
-        invitation: The word for `raftreg join`; only the response to its creation has it.
+        invitation: The text for `raftreg join`; only the response to its creation has it.
     """
 
     id: str = msgspec.field(name="ID")
@@ -129,10 +129,10 @@ class JoinBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """Request of a host to join.
 
     Attributes:
-        secret: That of the invitation, in hexadecimal digits.
+        secret: Secret of the invitation, in hexadecimal digits.
         node: Name of the host.
-        token: Secret that the host has chosen for its token. With it a request can be repeated.
-        dry_run: Only tell whether the host would be admitted.
+        token: Secret that the host has chosen for its token. With it a request can be retried.
+        dry_run: Only check whether the host would be admitted.
     """
 
     secret: _Secret
@@ -145,7 +145,7 @@ class JoinBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
 
 class Welcome(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """What a host needs to take part.
+    """The data that a host needs to join the cluster.
 
     Attributes:
         server: The host is a server.

@@ -134,7 +134,7 @@ class Administration:
             return response
 
     @operation(
-        "Shows memory, processors, system and disk of this host",
+        "Shows memory, CPUs, operating system and disk of this host",
         tag="agent",
         needs=Need(Resource.OPERATOR, Level.READ),
         answer=HostJson,
@@ -157,14 +157,14 @@ class Administration:
         }
         return json_response(request, body)
 
-    @operation("Reads settings, definitions and tokens again", tag="agent", needs=WRITE_AGENT)
+    @operation("Reloads settings, definitions and tokens", tag="agent", needs=WRITE_AGENT)
     async def reload(self, request: web.Request) -> web.Response:
         """Read settings, definitions and tokens again."""
         del request
         await self._local.reload()
         return web.Response()
 
-    @operation("Deregisters this host and ends its agent", tag="agent", needs=WRITE_AGENT)
+    @operation("Deregisters this host and stops its agent", tag="agent", needs=WRITE_AGENT)
     async def leave(self, request: web.Request) -> web.Response:
         """Deregister this host; the process ends afterwards."""
         del request
@@ -175,7 +175,7 @@ class Administration:
         "Deregisters a dead host",
         tag="agent",
         needs=Need(Resource.OPERATOR, Level.WRITE),
-        about="Removes a host whose lease has ended, with its services and checks. A live host "
+        about="Removes a host whose lease has expired, with its services and checks. A live host "
         "stays, as in Consul.",
         query=(
             Param("prune", "remove it completely; always done", Flag),
@@ -228,7 +228,7 @@ class Administration:
         about="The address is that of its HTTP API (default port 8500; Consul's gossip "
         "port 8301 stands for it). The agent learns the other servers from it. Joining a host "
         "that is a member already succeeds. A server refuses: it joins a cluster when it starts.",
-        query=(Param("wan", "refused: datacenters are not joined", Flag),),
+        query=(Param("wan", "refused: federation of datacenters is not supported", Flag),),
     )
     async def join(self, request: web.Request) -> web.Response:
         """Add the address of a server."""

@@ -41,23 +41,23 @@ class ChaosRoutes:
         return [("GET", "chaos/orders", self.orders)]
 
     @operation(
-        "Returns the faults of an instance that chaos experiments order now",
+        "Returns the faults that chaos experiments currently order for an instance",
         tag="agent",
         needs=BY_HANDLER,
-        about="Only for programs of this host. Responds when the experiments are not those in "
-        "`known`, or after the wait. While the request is open, the leader knows that its sender "
-        "can carry out the kinds of faults in `able`. An order holds for the time in `ForMs` from "
-        "the moment when the request was sent.",
+        about="Only for programs of this host. Responds when the experiments differ from `known`, "
+        "or after the wait. While the request is open, the leader knows that its sender can "
+        "carry out the kinds of faults in `able`. An order is valid for the time in `ForMs` "
+        "from the moment when the request was sent.",
         query=(
             Param("instance", "id of the instance", required=True),
             Param("able", "kinds of faults, separated by commas"),
             Param("known", "experiments that the caller knows, separated by commas"),
-            Param("killed", "order to kill that the caller carries out now"),
+            Param("killed", "the kill order that the caller is carrying out"),
             Param("hits", "`EXPERIMENT:NUMBER` of the calls that its fault has hit so far"),
-            Param("wait", "longest wait", Duration),
+            Param("wait", "maximum time to wait", Duration),
         ),
         answer=list[Order],
-        also={404: "this host has not agreed to experiments"},
+        also={404: "this host does not allow chaos experiments"},
     )
     async def orders(self, request: web.Request) -> web.Response:
         """Return the orders for an instance."""

@@ -100,7 +100,7 @@ class MeshRoutes:
         about="Responds at once if the configuration is neither `Revision` nor `Refused`, "
         "else when it changes, or with the same one after the wait. A proxy that can't use "
         "a configuration reports it with `Refused` and `Error`, and keeps the former one.",
-        query=(Param("wait", "longest wait for a change", Duration),),
+        query=(Param("wait", "maximum time to wait for a change", Duration),),
         body=ConfigRequest,
         answer=ProxyConfig,
         also={404: "the sidecar is not registered at this agent"},

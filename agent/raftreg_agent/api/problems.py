@@ -16,7 +16,7 @@ from raftreg_agent.local import LocalAgent
 
 
 class ProblemJson(TypedDict):
-    """A lasting fault. `Remedy` is empty if the one before it is the cause."""
+    """A lasting problem. `Remedy` is empty if the problem before it is the cause."""
 
     Code: str
     Fact: str
@@ -48,10 +48,10 @@ class ProblemRoutes:
         return [("GET", "problems", self.problems)]
 
     @operation(
-        "Lists what is wrong on this host now, with remedies",
+        "Lists the current problems of this host, with remedies",
         tag="agent",
         about="Needs no server. Without `agent` read, or while tokens can't be checked, the list "
-        "only tells whether this process is cut off from the registry, and why.",
+        "only shows whether this process is cut off from the registry, and why.",
         needs=PUBLIC,
         answer=ProblemsJson,
     )

@@ -106,8 +106,8 @@ class ServiceRoutes:
         needs=BY_HANDLER,
         query=(
             DATACENTER,
-            Param("hash", "wait until the content has another hash than this"),
-            Param("wait", "longest wait for a change", Duration),
+            Param("hash", "wait until the hash of the content differs from this"),
+            Param("wait", "maximum time to wait for a change", Duration),
         ),
         answer=AgentServiceHashJson,
         also={404: "there is no such instance"},

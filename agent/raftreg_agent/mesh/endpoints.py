@@ -202,7 +202,7 @@ class CoverageJson(TypedDict):
 
     `Secured` instances have a sidecar or TLS of their own, others are `InTheClear`.
 
-    With a strict `MutualTLSMode`, instances in the clear are not called.
+    With a strict `MutualTLSMode`, plaintext instances are not called.
     """
 
     Service: str

@@ -33,13 +33,13 @@ def acl() -> None:
 
 
 @acl.command("bootstrap")
-@click.option("--revoke", is_flag=True, help="Revoke all other tokens that may do everything.")
+@click.option("--revoke", is_flag=True, help="Revoke all other management tokens.")
 @with_client
 async def bootstrap(call: Call, revoke: bool) -> None:
-    """Create the first management token, which may do everything.
+    """Create the first management token, which has all permissions.
 
     Write its SecretID down: only a hash of it is stored. This works once. After the loss of all
-    management tokens, `raftreg acl reset` permits one more.
+    management tokens, `raftreg acl reset` allows another bootstrap.
     """
     try:
         made = await call.client.acl.bootstrap()
@@ -114,7 +114,7 @@ def _without_links(row: Row, ids: set[str]) -> Row:
 )
 @with_output
 def reset(data_dir: Path, output: Output) -> None:
-    """Permit one more `raftreg acl bootstrap`, after the loss of all management tokens.
+    """Allow one more `raftreg acl bootstrap`, after the loss of all management tokens.
 
     Run it on the host of a server, as a user who may write into its data directory.
     """

@@ -32,19 +32,19 @@ _ID_SHOWN_CHARS = 8
     help="Print rules that would allow the requests of this token: an AccessorID, its first "
     "characters, or `anonymous`.",
 )
-@click.option("--since", metavar="DURATION", help="Only those with a request since then, as in 1h.")
+@click.option("--since", metavar="DURATION", help="Only denials within this time, such as 1h.")
 @click.option(
     "--clear",
     is_flag=True,
-    help="Forget the requests until now. Those that go on are listed again.",
+    help="Clear the list. Denials that recur are listed again.",
 )
 @with_client
 async def denials(call: Call, accessor: str | None, since: str | None, clear: bool) -> None:
     """List the requests that lacked a permission, the newest first.
 
-    In audit mode they were answered, and the list also has what agents would need at their next
-    start. Once none are left, `raftreg acl enforce` breaks nothing. A `*` in column ON stands for
-    all names that begin so.
+    In audit mode these requests were allowed, and the list also has the permissions that agents
+    would need at their next start. Once the list is empty, `raftreg acl enforce` breaks nothing. A
+    name with `*` in column ON is a prefix.
     """
     if clear:
         await call.client.request("DELETE", _PATH)
@@ -73,14 +73,14 @@ async def denials(call: Call, accessor: str | None, since: str | None, clear: bo
 
 
 @click.command()
-@click.option("--off", is_flag=True, help="Return to audit mode, which refuses nothing.")
+@click.option("--off", is_flag=True, help="Return to audit mode, which denies nothing.")
 @click.option("--force", is_flag=True, help="Enforce although agents would lose registrations.")
 @yes_option
 @with_client
 async def enforce(call: Call, off: bool, force: bool, yes: bool) -> None:
-    """Refuse requests without permission, on all servers and agents at once.
+    """Deny requests without permission, on all servers and agents at once.
 
-    This fails while an agent is too old to check permissions, since it would answer everybody,
+    This fails while an agent is too old to check permissions, since it would allow all requests,
     and while an agent lacks a permission for its host or for one of its services.
     """
     if not off:

@@ -37,13 +37,13 @@ def with_grants(command: F) -> F:
         "--service-identity",
         multiple=True,
         metavar="NAME[:DC,…]",
-        help="Service that it may register, with its sidecar. Repeatable.",
+        help="Grant the permissions of this service and its sidecar. Repeatable.",
     )
     @click.option(
         "--node-identity",
         multiple=True,
         metavar="NAME[:DC]",
-        help="Node whose agent uses it. Repeatable.",
+        help="Grant the permissions of this node's agent. Repeatable.",
     )
     @click.option(
         "--templated-policy",
@@ -105,8 +105,12 @@ def changed(row: Row, grants: Row, *, add: bool, only: bool) -> Row:
 def change_options(command: F) -> F:
     """Add `--add` and `--only`, which decide about present links and identities."""
     command = click.option(
-        "--only", is_flag=True, help="Remove the kinds of rights that are not given."
+        "--only",
+        is_flag=True,
+        help="Also remove the policies, roles or identities whose option is not given.",
     )(command)
     return click.option(
-        "--add", is_flag=True, help="Add to the present policies and identities of a kind."
+        "--add",
+        is_flag=True,
+        help="Add the given policies and identities instead of replacing them.",
     )(command)

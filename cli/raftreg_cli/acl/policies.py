@@ -23,7 +23,7 @@ _RULES = "Rules as text, @FILE, or - for stdin."
 
 @click.group(cls=LazyGroup)
 def policy() -> None:
-    """Manage policies: named sets of rules. POLICY is a name, an id, or the start of an id."""
+    """Manage policies: named sets of rules. POLICY is a name, an id, or an id prefix."""
 
 
 @policy.command("create")
@@ -70,7 +70,7 @@ async def read(call: Call, policy: str) -> None:
 @click.argument("policy")
 @click.option("--name", help="New name.")
 @click.option("--rules", metavar="RULES", help=_RULES)
-@click.option("--description", help="New purpose.")
+@click.option("--description", help="New description.")
 @_datacenters
 @with_client
 async def update(
@@ -81,7 +81,7 @@ async def update(
     description: str | None,
     datacenters: tuple[str, ...],
 ) -> None:
-    """Change a policy. What is not given stays."""
+    """Update a policy. Fields that are not given keep their values."""
     stub = find(await call.client.acl.policies(), policy, "policy")
     row = await call.client.acl.policy(stub["ID"]) or stub
     given = {
@@ -99,7 +99,7 @@ async def update(
 @click.argument("policy")
 @with_client
 async def delete(call: Call, policy: str) -> None:
-    """Delete a policy. Tokens and roles lose its rights."""
+    """Delete a policy. Tokens and roles lose its permissions."""
     row = find(await call.client.acl.policies(), policy, "policy")
     await call.client.acl.delete_policy(row["ID"])
     call.show({"Deleted": row["ID"]}, f"Deleted policy {row['Name']}.")

@@ -14,7 +14,7 @@ from raftreg_cli.output import columns
 
 @click.group(cls=LazyGroup)
 def role() -> None:
-    """Manage roles: named sets of rights for tokens. ROLE is a name, an id, or its start."""
+    """Manage roles: named sets of permissions. ROLE is a name, an id, or an id prefix."""
 
 
 @role.command("create")
@@ -51,7 +51,7 @@ async def read(call: Call, role: str) -> None:
 @role.command("update")
 @click.argument("role")
 @click.option("--name", help="New name.")
-@click.option("--description", help="New purpose.")
+@click.option("--description", help="New description.")
 @with_grants
 @change_options
 @with_client
@@ -66,7 +66,8 @@ async def update(
 ) -> None:
     """Change a role.
 
-    A given kind of rights, such as --policy, replaces the present ones of this kind.
+    Each option that grants permissions replaces the current ones of its kind: --policy replaces all
+    policies.
     """
     row = find(await call.client.acl.roles(), role, "role")
     body = changed(row, await completed(call, grants), add=add, only=only)
@@ -80,7 +81,7 @@ async def update(
 @click.argument("role")
 @with_client
 async def delete(call: Call, role: str) -> None:
-    """Delete a role. Tokens lose its rights."""
+    """Delete a role. Tokens lose its permissions."""
     row = find(await call.client.acl.roles(), role, "role")
     await call.client.acl.delete_role(row["ID"])
     call.show({"Deleted": row["ID"]}, f"Deleted role {row['Name']}.")

@@ -65,7 +65,7 @@ async def create(
 @click.option("--description", default="", help="Purpose of the new token.")
 @with_client
 async def clone(call: Call, accessor: str, description: str) -> None:
-    """Create a token with the rights of another one."""
+    """Create a token with the permissions of another one."""
     row = find(await call.client.acl.tokens(), accessor, "token")
     _show_new(call, await call.client.acl.clone_token(row["AccessorID"], description))
 
@@ -100,7 +100,7 @@ async def read(call: Call, accessor: str) -> None:
 
 @token.command("update")
 @_id
-@click.option("--description", help="New purpose.")
+@click.option("--description", help="New description.")
 @with_grants
 @_roles
 @change_options
@@ -114,9 +114,10 @@ async def update(
     add: bool,
     only: bool,
 ) -> None:
-    """Change the rights or the description of a token.
+    """Change the permissions or the description of a token.
 
-    A given kind of rights, such as --policy, replaces the present ones of this kind.
+    Each option that grants permissions replaces the current ones of its kind: --policy replaces all
+    policies.
     """
     row = find(await call.client.acl.tokens(), accessor, "token")
     given = await completed(call, {**grants, **({"Roles": links(roles)} if roles else {})})

@@ -141,12 +141,12 @@ def with_both(
         envvar="RAFTREG_BRIDGE_CONSUL",
         show_envvar=True,
         metavar="HOST:PORT",
-        help="Consul's servers, separated by commas; https:// in front for TLS.",
+        help="Consul's servers, separated by commas. Write https://HOST:PORT for TLS.",
     )
-    @_option("--consul-token-file", "Token for Consul.")
+    @_option("--consul-token-file", "File that holds the token for Consul.")
     @_option("--consul-ca-file", "CA of Consul's servers.")
-    @_option("--consul-client-cert", "Certificate for Consul.")
-    @_option("--consul-client-key", "Its private key.")
+    @_option("--consul-client-cert", "Client certificate for Consul.")
+    @_option("--consul-client-key", "Private key of that certificate.")
     @click.option(
         "--consul-tls-server-name",
         default="",
@@ -208,7 +208,7 @@ def with_both(
     },
 )
 def bridge() -> None:
-    """Move over from Consul host by host: both registries show the same services meanwhile."""
+    """Migrate from Consul host by host, while both registries show the same services."""
 
 
 @bridge.command()
@@ -226,8 +226,8 @@ async def run(sides: Sides, /, log_level: str) -> None:
     \b
     raftreg bridge run --consul 10.0.0.5:8500,10.0.0.6:8500
 
-    Run it on two hosts: when one dies, the other goes on. Copies stay when it ends; `raftreg bridge
-    end` deletes them.
+    Run it on two hosts for failover. The copies stay when it exits; `raftreg bridge end` deletes
+    them.
     """  # noqa: D301  # click reads the \b
     logs.configure("text", log_level)
     async with asyncio.TaskGroup() as group:
@@ -252,7 +252,7 @@ def _nothing() -> None:
 @click.option("--fail", is_flag=True, help="Exit with code 1 while Consul is needed.")
 @with_both
 async def status(sides: Sides, /, shows_all: bool, fail: bool) -> int:
-    """Show which hosts have moved, and whether both registries show the same services."""
+    """Show which hosts are migrated, and whether both registries show the same services."""
     registries = await sides.checked("read")
     found = sides.report(registries, await sides.running())
     keys = await key_report(sides.name, sides.client(Side.RAFTREG), sides.client(Side.CONSUL))
@@ -270,15 +270,16 @@ async def status(sides: Sides, /, shows_all: bool, fail: bool) -> int:
     type=Duration(above_zero=True),
     default="2m",
     show_default=True,
-    help="Longest wait.",
+    help="Maximum time to wait.",
 )
 @click.option("--no-keys", is_flag=True, help="Programs on HOST use no keys and no locks.")
 @with_both
 async def wait(sides: Sides, /, host: str, wait_s: float, no_keys: bool) -> None:
-    """Wait until Consul's agent on HOST can be stopped without a missing service.
+    """Wait until Consul's agent on HOST can be stopped and no service drops out of discovery.
 
-    HOST runs both agents, raftreg's with the setting `replace_consul`. A check has the state that
-    Consul knows until its first own result, so this takes at least the longest interval of a check.
+    HOST runs both agents, raftreg's with the setting `replace_consul`. Each health check keeps its
+    status from Consul until raftreg has run it once, so this takes at least the longest check
+    interval.
     """
     registries = await sides.checked("read")
     clients = sides.client(Side.RAFTREG), sides.client(Side.CONSUL)
@@ -311,11 +312,11 @@ async def wait(sides: Sides, /, host: str, wait_s: float, no_keys: bool) -> None
 @click.argument("host")
 @with_both
 async def return_(sides: Sides, /, host: str) -> None:
-    """Keep the services of HOST in both registries while it goes back to Consul.
+    """Keep the services of HOST in both registries while it is rolled back to Consul.
 
-    They stay with their present health until Consul's agent on HOST finds them as healthy, at most
-    for ten minutes. A service whose port is closed goes earlier. What Consul still lists of its
-    stopped agent on HOST is deleted.
+    The services keep their current health until Consul's agent on HOST reports them as equally
+    healthy, for at most ten minutes. A service whose port is closed is removed earlier. The entries
+    that Consul still has from its stopped agent on HOST are deleted.
     """
     registries = await sides.checked("write")
     found = original(registries[Side.RAFTREG].hosts or {}, host)

@@ -34,10 +34,11 @@ _NAMES_MAX: Final = 10
 @click.command()
 @with_both
 async def finish(sides: Sides, /) -> None:
-    """Make raftreg independent of Consul, once all hosts have moved.
+    """Make raftreg independent of Consul, once all hosts are migrated.
 
-    Stop every `raftreg bridge run` first. Nodes without an agent, such as external services, become
-    raftreg's own, with the definitions of their checks. Consul does not change. Stop it afterwards.
+    Stop every `raftreg bridge run` first. Nodes without an agent, such as external services, are
+    taken over by raftreg with the definitions of their checks. Consul does not change. Stop it
+    afterwards.
     """
     registries = await sides.checked("write")
     await sides.check_stopped()

@@ -17,8 +17,8 @@ from raftreg_cli.output import counted, printable
 async def share_keys(sides: Sides, /) -> None:
     """Let programs use Consul's keys, sessions and locks through raftreg.
 
-    Run this before the first host with such programs moves. raftreg must have no keys of its own
-    yet. All its servers need the setting `addresses` in the table [consul].
+    Run this before you migrate the first host with such programs. raftreg must have no keys of its
+    own yet. All its servers need the setting `addresses` in the table [consul].
     """
     await sides.checked("write")
     await _switch(sides).share()
@@ -29,14 +29,16 @@ async def share_keys(sides: Sides, /) -> None:
 
 @click.command()
 @click.argument("prefix", required=False)
-@click.option("--locks", is_flag=True, help="Switch all keys that are left, sessions and locks.")
+@click.option(
+    "--locks", is_flag=True, help="Switch all remaining keys, and the sessions and locks."
+)
 @click.option(
     "--to",
     "owner",
     type=click.Choice([side.value for side in Side]),
     default=Side.RAFTREG.value,
     show_default=True,
-    help="The new owner.",
+    help="Registry that becomes the owner.",
 )
 @with_both
 async def switch(sides: Sides, /, prefix: str | None, locks: bool, owner: str) -> None:
@@ -44,10 +46,10 @@ async def switch(sides: Sides, /, prefix: str | None, locks: bool, owner: str) -
 
     \b
     raftreg bridge switch config/
-    raftreg bridge switch --locks      # last, when all hosts have moved
+    raftreg bridge switch --locks      # last, when all hosts are migrated
 
-    Afterwards programs that ask Consul can read these keys, but no longer write them. Nobody may
-    hold a lock during `--locks`: stop the programs that do, switch, and start them again.
+    Afterwards programs that connect to Consul can read these keys, but no longer write them. Nobody
+    may hold a lock during `--locks`: stop the programs that do, switch, and start them again.
     """  # noqa: D301  # click reads the \b
     if locks is (prefix is not None) or prefix == "":
         raise click.UsageError("Give either PREFIX or --locks.")

@@ -37,9 +37,10 @@ Examples:
 
 @click.group(cls=LazyGroup, epilog=_EXAMPLES)
 def chaos() -> None:
-    """Hit real instances for a short time, and see what their callers notice.
+    """Inject a short fault into a live instance and measure its effect.
 
-    The owner of the service, the host and the cluster must have agreed. Every fault ends by itself.
+    Chaos experiments must be allowed in three places: for the cluster, on the host, and for the
+    service. Every fault expires by itself.
     """
 
 
@@ -47,10 +48,26 @@ def chaos() -> None:
 @click.argument("service")
 @click.argument("fault", type=click.Choice(get_args(FaultName)), metavar="FAULT")
 @click.argument("value", required=False)
-@click.option("--percent", type=click.FloatRange(0, 100), help="Share of the calls that are hit.")
-@click.option("--instance", metavar="ID", help="Instance to hit.  [default: one that gets calls]")
-@click.option("--for", "for_s", type=Duration(), default="60s", show_default=True, help="Duration.")
-@click.option("--repeat", "repeat_s", type=Duration(), help="Kill the next instance after this.")
+@click.option(
+    "--percent",
+    type=click.FloatRange(0, 100),
+    help="Percentage of the calls that are delayed or fail.",
+)
+@click.option("--instance", metavar="ID", help="Target instance.  [default: one that gets traffic]")
+@click.option(
+    "--for",
+    "for_s",
+    type=Duration(),
+    default="60s",
+    show_default=True,
+    help="Duration of the fault.",
+)
+@click.option(
+    "--repeat",
+    "repeat_s",
+    type=Duration(),
+    help="With kill: kill one instance after another, at this interval.",
+)
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
 @yes_option
 @with_author
@@ -65,14 +82,14 @@ async def start(
     author_headers: Mapping[str, str],
     **wanted: Any,
 ) -> None:
-    """Show what FAULT would do to an instance of SERVICE, ask, and start it.
+    """Inject FAULT into an instance of SERVICE, after showing the plan and asking to confirm.
 
     FAULT is kill, pause, delay, errors, reset, exhaust or maintenance. VALUE is the time of a delay
     (300ms), or the status of errors (503). For reset and exhaust it is the service whose calls from
     the instance fail.
 
-    It begins when the calls to SERVICE were measured for 30 seconds. It ends early if SERVICE
-    misses its objective.
+    The fault begins after the calls to SERVICE were measured for 30 seconds as a baseline. It is
+    stopped early if SERVICE misses its objective (`Raftreg.Objective` in service-defaults).
     """
     body = {"Service": service, "Fault": fault, **_fields(wanted)}
     plan = (await call.client.request("PUT", PATH, params={"dry-run": ""}, json=body)).json()
@@ -107,7 +124,7 @@ def _fields(options: Mapping[str, Any]) -> dict[str, Any]:
 @with_author
 @with_client
 async def stop(call: Call, which: str | None, author_headers: Mapping[str, str]) -> None:
-    """End an experiment, those of a service, or all."""
+    """Stop one experiment, the experiments of a service, or all."""
     if which is not None and _ID.fullmatch(which):
         path, params = f"{PATH}/{which}/stop", {}
     else:
@@ -126,7 +143,7 @@ async def stop(call: Call, which: str | None, author_headers: Mapping[str, str])
 @with_author
 @with_client
 async def allow(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
-    """Agree to experiments with SERVICE, as its owner.
+    """Allow chaos experiments on SERVICE.
 
     This sets Raftreg.Chaos.Enabled in its service-defaults, and keeps their other fields.
     """
@@ -146,7 +163,12 @@ async def allow(call: Call, service: str, author_headers: Mapping[str, str]) -> 
 
 
 @chaos.command("on")
-@click.option("--for", "for_s", type=Duration(above_zero=True), help="Duration.  [default: no end]")
+@click.option(
+    "--for",
+    "for_s",
+    type=Duration(above_zero=True),
+    help="Time for which experiments are allowed.  [default: no limit]",
+)
 @click.option(
     "--hours", metavar="SPAN", help='Times at which faults may begin: "Mon-Fri 09:00-15:00".'
 )
@@ -161,7 +183,7 @@ async def on(
     time_zone: str | None,
     author_headers: Mapping[str, str],
 ) -> None:
-    """Agree to experiments in this cluster."""
+    """Allow chaos experiments in this cluster."""
     body = {"Enabled": True, "Hours": hours or "", "TimeZone": time_zone or ""}
     if for_s is not None:
         body["For"] = format_duration(for_s)
@@ -172,7 +194,7 @@ async def on(
 @with_author
 @with_client
 async def off(call: Call, author_headers: Mapping[str, str]) -> None:
-    """End all experiments in this cluster, and allow no new ones."""
+    """Stop all chaos experiments in this cluster, and allow no new ones."""
     await _agree(call, {"Enabled": False}, author_headers)
 
 
@@ -214,7 +236,7 @@ async def list_(call: Call) -> None:
     "file",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="Write the picture to a file.",
+    help="Write the chart to an SVG file.",
 )
 @with_client
 async def report(call: Call, number: str | None, file: Path | None) -> None:

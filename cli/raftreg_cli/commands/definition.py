@@ -168,14 +168,16 @@ _OPTIONS = (
     click.option("--port", type=click.IntRange(0, 65_535), default=0, help="Port of the instance."),
     click.option("--tag", "tags", multiple=True, help="Tag of the instance. Repeatable."),
     click.option("--meta", multiple=True, metavar="KEY=VALUE", help="Metadata. Repeatable."),
-    click.option("--check-http", metavar="URL", help="Check: healthy while this URL answers 2xx."),
+    click.option(
+        "--check-http", metavar="URL", help="Health check: passes while this URL responds with 2xx."
+    ),
     click.option(
         "--check-tcp",
         is_flag=False,
         flag_value="",
         default=None,
         metavar="[HOST:PORT]",
-        help="Check: healthy while this address accepts connections (default: the instance).",
+        help="Health check: passes while this address accepts connections (default: the instance).",
     ),
     click.option(
         "--interval",
@@ -191,13 +193,13 @@ _OPTIONS = (
         type=Duration(above_zero=True),
         default="2s",
         show_default=True,
-        help="Time limit of a check.",
+        help="Timeout of a check.",
     ),
     click.option(
         "--deregister-after",
         "deregister_after_s",
         type=DURATION,
         default=0.0,
-        help="Remove the instance when it has been critical that long.",
+        help="Deregister the instance when it has been critical that long; 0: never.",
     ),
 )

@@ -31,7 +31,7 @@ _OUTPUT_LENGTH_MAX = 80
 async def health(
     call: Call, node: str | None, service: str | None, state: str, fail: bool, read: Read
 ) -> int:
-    """List checks, the worst first."""
+    """List health checks, the worst first."""
     if node and service:
         raise click.UsageError("--node and --service exclude each other")
     found = await call.get(_path(node, service, state), **read.params())

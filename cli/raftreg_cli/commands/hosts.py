@@ -45,7 +45,7 @@ def _member_row(member: dict[str, Any]) -> tuple[str, ...]:
 @reads
 @with_client
 async def nodes(call: Call, node_meta: tuple[str, ...], read: Read) -> None:
-    """List the hosts of the catalog. LEASE is critical when the agent of a host is silent."""
+    """List the hosts of the catalog. LEASE is critical when the lease of a host has expired."""
     found = await call.get("/v1/catalog/nodes", **read.params(**{"node-meta": list(node_meta)}))
     checks = await call.get("/v1/health/state/any", **read.params())
     alive = {c["Node"]: c["Status"] for c in checks if c["CheckID"] == SERF_HEALTH}

@@ -36,7 +36,7 @@ _TERMINATED = 128 + signal.SIGTERM
     "--wait",
     "wait_s",
     type=Duration(bare=True),
-    help="Longest wait for the lock (default: no limit). 0: try once.",
+    help="Maximum time to wait for the lock (default: no limit). 0: try once.",
 )
 @click.option(
     "--try",

@@ -70,7 +70,7 @@ def _pairs(
     "filter_",
     default="",
     metavar="EXPRESSION",
-    help="Only instances for which it is true, as in 'Node.Meta.zone == \"a\"'.",
+    help="Only instances that match this expression, such as 'Node.Meta.zone == \"a\"'.",
 )
 @click.option("--all", "everything", is_flag=True, help="Include unhealthy instances.")
 @click.option("--one", is_flag=True, help="Print one instance, chosen at random.")

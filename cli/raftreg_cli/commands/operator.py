@@ -37,7 +37,7 @@ def raft() -> None:
 @click.option("--stale", is_flag=True, help="Answer from any server, even without a leader.")
 @with_client
 async def peers(call: Call, stale: bool) -> None:
-    """List the servers. ROLE shows since when the leader has not heard a silent server."""
+    """List the servers. For an unreachable server, ROLE shows the time since its last contact."""
     found = await call.client.operator.raft_configuration(stale=stale)
     seen = {server.id: server for server in await servers(call)}
     rows = [
@@ -70,7 +70,7 @@ async def peers(call: Call, stale: bool) -> None:
 @click.option("--name", required=True, help="Node name of the server.")
 @with_client
 async def add(call: Call, address: str, server_id: str, name: str) -> None:
-    """Add a running server by hand. It gets a vote when it has all data.
+    """Add a running server by hand. It becomes a voter when it has caught up.
 
     Not needed for servers that are started with --join.
     """

@@ -40,10 +40,10 @@ from raftreg_cli.processes.survivor import Survivor
 @yes_option
 @with_output
 def recover(config_file: Path | None, data_dir: str | None, yes: bool, output: Output) -> None:
-    """Make this stopped server a cluster of one, after the majority is lost for good.
+    """Make this stopped server a cluster of one, after the quorum is permanently lost.
 
-    It keeps all that its log holds. Writes that only the lost servers had are lost, and all
-    sessions end. The other servers can then join only without their data.
+    The server keeps everything in its log. Writes that only the lost servers had are lost, and all
+    sessions are invalidated. The other servers can then join only without their data.
     """
     settings = _settings(config_file, data_dir)
     directory = raft_directory(settings.data_dir)

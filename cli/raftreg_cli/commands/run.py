@@ -38,7 +38,7 @@ _log = structlog.get_logger("raftreg_cli.run")
 
 @click.command()
 @service_options
-@click.option("--restart", is_flag=True, help="Start the program again if it fails.")
+@click.option("--restart", is_flag=True, help="Restart the program if it fails.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @with_patient_client
 async def run(
@@ -49,15 +49,14 @@ async def run(
     \b
     raftreg run --name web --port 8080 --check-http http://127.0.0.1:8080/health -- ./web
 
-    The program starts at once. If the agent can't be reached, registration is repeated until it
+    The program starts at once. If the agent can't be reached, registration is retried until it
     succeeds. Signals are forwarded to the program. When the program ends, the service is
     deregistered, and raftreg exits with the program's code.
 
-    With --restart a program that fails is started again, after one second at first and thirty at
-    most. It is not started again if it ended with code 0, could not be started, or was asked to
-    end.
+    With --restart a program that fails is restarted, with a backoff from 1 to 30 seconds. It is not
+    restarted if it exited with code 0, could not be started, or was asked to stop.
 
-    If the host has agreed, chaos experiments may pause the program. With --restart, or Restart= in
+    If the host allows chaos experiments, they may pause the program. With --restart, or Restart= in
     the systemd unit of this command, they may also kill it.
     """  # noqa: D301  # click reads the \b
     if service is None:

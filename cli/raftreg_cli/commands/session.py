@@ -28,7 +28,7 @@ def session() -> None:
     "--ttl",
     "ttl_s",
     type=Duration(blank=True),
-    help="The session ends when it was not renewed for twice this time, 10s to 24h (default: no "
+    help="The session expires when it was not renewed for twice this time, 10s to 24h (default: no "
     "TTL).",
 )
 @click.option(

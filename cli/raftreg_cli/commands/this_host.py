@@ -26,7 +26,7 @@ _NO_REASON: Final = "Maintenance mode is enabled for this "
 @click.option("--reason", default="", help="With --enable: the text that `health` shows.")
 @with_client
 async def maint(call: Call, enable: bool, disable: bool, service: str, reason: str) -> None:
-    """Take this host or one of its instances out of discovery, or put it back.
+    """Start or end maintenance, which takes this host or one of its instances out of discovery.
 
     Maintenance lasts until --disable, also across restarts. Without options, the command lists
     what is in maintenance on this host.
@@ -110,10 +110,10 @@ def _maintenance_text(
 @click.command()
 @with_client
 async def reload(call: Call) -> int:
-    """Make this host's agent or server read its settings, definitions and certificates again.
+    """Reload the settings, definitions and certificates of this host's agent or server.
 
     The command names the services and checks that have changed, and the settings that need a
-    restart. If a file can't be used, what it defined before stays in force.
+    restart. If a file is invalid, its previous definitions stay in force.
     """
     _require_one_address(call)
     before = await _definitions(call)

@@ -105,7 +105,7 @@ async def restore(
 ) -> None:
     """Restore an entry to its state at REVISION. If it did not exist then, it is deleted.
 
-    The restored entry must satisfy the present rules.
+    The restored entry must pass the current validation.
     """
     path = f"{_path(kind, name)}/restore"
     params = {"revision": revision, "cas": cas}

@@ -45,7 +45,7 @@ async def containers(call: Call, /, network: str, registrator: bool) -> None:
     docker run -d -p 80 -l SERVICE_NAME=web -l SERVICE_CHECK_HTTP=/health IMAGE
 
     DOCKER_HOST names the engine's socket; by default it is unix:///var/run/docker.sock. Instances
-    stay registered when this command ends.
+    stay registered when this command exits.
     """  # noqa: D301  # click reads the \b
     if len(call.addresses) > 1:
         raise click.UsageError("--http-addr must name one address: the agent of this host")

@@ -24,7 +24,12 @@ _FILE: Final = click.Path(path_type=Path, dir_okay=False)
 
 
 @click.command()
-@click.option("--name", default="raftreg", show_default=True, help="The chart's value `secret`.")
+@click.option(
+    "--name",
+    default="raftreg",
+    show_default=True,
+    help="Name of the Secret, as in the chart's value `secret`.",
+)
 @with_output
 def secret(name: str, output: Output) -> None:
     """Print a Secret with new CAs and tokens for the Helm chart.
@@ -59,7 +64,7 @@ def secret(name: str, output: Output) -> None:
 async def setup(
     call: Call, cluster: str, registrar_token_file: Path | None, dns_token_file: Path | None
 ) -> None:
-    """Create the tokens of the registrar and of DNS where the registry lacks them.
+    """Create the tokens of the registrar and of DNS, if the registry does not have them yet.
 
     It needs a management token, and waits for the servers until --timeout. A file that does not
     exist gets a new token. Tokens and policies that exist stay as they are.

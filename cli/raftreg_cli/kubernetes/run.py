@@ -34,7 +34,12 @@ def _namespaces(ctx: click.Context, param: click.Parameter, names: tuple[str, ..
 
 
 @click.command()
-@click.option("--cluster", required=True, metavar="NAME", help="Its node is k8s-NAME.")
+@click.option(
+    "--cluster",
+    required=True,
+    metavar="NAME",
+    help="Name of the Kubernetes cluster. Its node in the registry is k8s-NAME.",
+)
 @click.option("--all", "export_all", is_flag=True, help="Also export unannotated Services.")
 @click.option(
     "--namespace",
@@ -42,7 +47,7 @@ def _namespaces(ctx: click.Context, param: click.Parameter, names: tuple[str, ..
     multiple=True,
     callback=_namespaces,
     metavar="NAME",
-    help="Export and import only there. Repeatable.",
+    help="Export and import only in this namespace. Repeatable.",
 )
 @click.option("--kube-addr", metavar="URL", help="API server.  [default: that of this pod]")
 @click.option("--kube-ca-file", type=_FILE, metavar="FILE", help="CA of the API server.")
@@ -57,9 +62,9 @@ async def run(
     \b
     raftreg kubernetes run --cluster prod
 
-    Run it twice: the holder of a lock writes. It waits while either side is unreachable. Its
-    instances stay when it ends; `raftreg forget k8s-NAME` removes them. Exit code 5 if another
-    cluster has the name.
+    Run two replicas for failover: only the one that holds a lock writes. The command waits while
+    either side is unreachable. Its instances stay when it exits; `raftreg forget k8s-NAME` removes
+    them. Exit code 5 if another cluster has the name.
     """  # noqa: D301  # click reads the \b
     writer = Writer(call.client, node_of(cluster))
     url, tls, token_file = _api_server(**kube)

@@ -34,12 +34,12 @@ async def export(call: Call, prefix: str, target: Path | None) -> None:
 @click.command("import")
 @click.argument("source", default="-")
 @click.option("--prefix", default="", help="Prefix to add to every key.")
-@click.option("--etcd", metavar="URL", help="Import from etcd; several URLs with commas.")
+@click.option("--etcd", metavar="URL", help="Import from etcd at these URLs, separated by commas.")
 @click.option("--etcd-prefix", default="", help="Only etcd's keys with this prefix.")
 @click.option("--etcd-ca-file", default="", metavar="FILE", help="CA of etcd's members.")
 @click.option("--etcd-cert", default="", metavar="FILE", help="Client certificate for etcd.")
 @click.option("--etcd-key", default="", metavar="FILE", help="Private key of that certificate.")
-@click.option("--follow", is_flag=True, help="With --etcd: go on with later changes.")
+@click.option("--follow", is_flag=True, help="With --etcd: keep importing later changes.")
 @with_client
 async def import_(
     call: Call,
@@ -53,9 +53,9 @@ async def import_(
 ) -> None:
     """Write all entries of SOURCE, a FILE or @FILE made by `kv export` (default: stdin).
 
-    Existing keys are overwritten. Entries are written in groups; a group that is
-    refused changes nothing. SOURCE may also be the output of `etcdctl get --prefix KEY -w json`.
-    A slash in front of etcd's keys is removed. Keys with a lease are not imported.
+    Existing keys are overwritten. Entries are written in batches; a batch that is refused changes
+    nothing. SOURCE may also be the output of `etcdctl get --prefix KEY -w json`. A leading slash of
+    etcd's keys is removed. Keys with a lease are not imported.
     """
     if etcd is not None:
         tls = TlsOptions(

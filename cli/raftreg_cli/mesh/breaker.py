@@ -49,7 +49,7 @@ def breaker() -> None:
     type=float,
     default=50.0,
     show_default=True,
-    help="Duration of a call, in ms.",
+    help="Latency of a call, in ms.",
 )
 @click.option(
     "--slow",
@@ -57,7 +57,7 @@ def breaker() -> None:
     type=float,
     default=0.0,
     show_default=True,
-    help="Duration of a call during the failure, in ms; 0: no change.",
+    help="Latency of a call during the failure, in ms; 0: no change.",
 )
 @click.option(
     "--calls", "calls_per_s", type=float, default=50.0, show_default=True, help="Calls per second."
@@ -67,7 +67,7 @@ def breaker() -> None:
     type=float,
     default=1000.0,
     show_default=True,
-    help="Time limit of a call, in ms.",
+    help="Timeout of a call, in ms.",
 )
 @click.option(
     "--before",
@@ -118,7 +118,7 @@ async def test(
 ) -> None:
     """Simulate a failure of SERVICE, and show when its circuit breaker opens and closes.
 
-    The simulation sends nothing to the service. It uses the breaker of the proxies with its present
+    The simulation sends nothing to the service. It uses the breaker of the proxies with its current
     settings.
     """
     group = "InstanceBreaker" if instance else "Breaker"

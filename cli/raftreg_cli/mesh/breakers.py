@@ -26,7 +26,7 @@ async def breakers(call: Call, everything: bool, service: str) -> None:
     """Show open breakers, full bulkheads and ejected instances of all proxies, the worst first.
 
     SINCE is the time at which a breaker opened or, if it is closed, closed. An ejected instance
-    gets no calls from this host for some time, as it failed too often.
+    gets no traffic from this host for some time, because it failed too often.
     """
     found = chosen(await call.get(PATH), service)
     call.show(found, table(found, everything=everything))

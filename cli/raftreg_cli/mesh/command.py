@@ -21,4 +21,4 @@ COMMANDS: dict[str, str] = {
 
 @click.group(cls=LazyGroup, found_at=COMMANDS)
 def mesh() -> None:
-    """Inspect and control requests between services."""
+    """Inspect and control traffic between services."""

@@ -51,8 +51,8 @@ def state(proxy: dict[str, Any]) -> str:
 async def sidecars(call: Call) -> None:
     """Show how many instances of each service have a sidecar, and how many don't.
 
-    Instances without a sidecar are called without encryption. Once each instance has one,
-    `MutualTLSMode` can be set to `strict`, which forbids such calls.
+    Instances without a sidecar are called in plaintext. Once each instance has one, `MutualTLSMode`
+    can be set to `strict`, which forbids such calls.
     """
     found = await call.get("/v1/agent/mesh/sidecars")
     rows = [

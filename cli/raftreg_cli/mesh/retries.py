@@ -21,7 +21,7 @@ _POINTS = 16
 @click.argument("service")
 @with_client
 async def retries(call: Call, service: str) -> None:
-    """Show how long failures of SERVICE last, and the delays before failed calls are retried.
+    """Show how long failures of SERVICE last, and the backoff before failed calls are retried.
 
     The proxies measure the failures. Delays are chosen so that most retries succeed with little
     extra load. `Raftreg.Learn` in service-defaults sets the limits.

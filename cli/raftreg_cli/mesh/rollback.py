@@ -18,10 +18,10 @@ from raftreg_cli.mesh.split import shares_text
 @with_author
 @with_client
 async def rollback(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
-    """Undo the last change of the router, splitter and resolver of SERVICE.
+    """Roll back the last change of the router, splitter and resolver of SERVICE.
 
     Entries that were written together are restored together. Each further rollback undoes the
-    change before. The first split is not deleted: the old version gets all calls, and the new
+    change before. The first split is not deleted: the old version gets all traffic, and the new
     version none. `raftreg config history` lists the versions.
     """
     # No retry after a lost response: the server would plan the next undo.

@@ -47,10 +47,10 @@ async def split(
     subsets: tuple[str, ...],
     author_headers: Mapping[str, str],
 ) -> None:
-    """Send a percentage of the calls to SERVICE to a subset of its instances.
+    """Send a percentage of the traffic of SERVICE to a subset of its instances.
 
     The other subsets share the rest in the same proportions as before. Without SUBSET=PERCENT the
-    command shows the present split.
+    command shows the current split.
     """
     splitter, resolver = [
         await entry_of(call, kind, service) for kind in ("service-splitter", "service-resolver")

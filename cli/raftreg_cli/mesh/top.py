@@ -47,7 +47,8 @@ _LEG_HEADERS = ("CALLER", "SERVICE", "ROUTE", "VERSION", "CALLS/S", "ERRORS", "4
 @click.option(
     "--legs",
     is_flag=True,
-    help="Compare the old and the new version of services in a rollout, by the first attempts.",
+    help="Compare the old and the new version of services in a rollout, counting only first "
+    "attempts.",
 )
 @click.option(
     "--instances",
@@ -78,7 +79,7 @@ async def top(
     """Show which services call which: rate, errors, latency and retries of the last 20 seconds.
 
     Errors are responses with status 5xx and calls without a response. DENIED and LIMITED appear
-    while an intention or a rate limit keeps calls from a service. `*` combines callers, services or
+    while an intention or a rate limit blocks calls to a service. `*` combines callers, services or
     routes with few calls. `(unknown)` is a caller without a certificate.
     """
     if routes and legs:

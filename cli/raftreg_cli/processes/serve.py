@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 def server(settings: ServerSettings, read_settings: Callable[[], ServerSettings]) -> None:
     """Run a server of the cluster. It also serves HTTP and DNS, and is the agent of its host.
 
-    SIGTERM transfers leadership and keeps the host registered, so that a quick restart ends no
+    SIGTERM transfers leadership and keeps the host registered, so that a quick restart releases no
     lock. SIGHUP reloads settings, definitions and certificates.
     """
     raise_descriptor_limit()

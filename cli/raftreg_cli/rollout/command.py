@@ -42,10 +42,10 @@ Examples:
 
 @click.group(cls=LazyGroup, epilog=_EXAMPLES)
 def rollout() -> None:
-    """Roll out a new version of a service in steps that judge themselves.
+    """Run a canary rollout with automatic rollback.
 
-    At each step the calls to the new version are compared with those to the others at the same
-    time. If it is worse, it is undone at once.
+    The new version of a service gets more traffic step by step. At each step its errors and latency
+    are compared with those of the other versions. If it is worse, it is rolled back at once.
     """
 
 
@@ -78,12 +78,14 @@ class _Share(click.ParamType):  # type: ignore[type-arg]
 @rollout.command("start")
 @click.argument("service")
 @click.argument("new", metavar="SUBSET")
-@click.option("--subset", metavar="NAME=FILTER", help="Define SUBSET by a filter, as `mesh split`.")
+@click.option(
+    "--subset", metavar="NAME=FILTER", help="Define SUBSET by a filter, as in `mesh split`."
+)
 @click.option(
     "--steps",
     type=_Steps(),
     metavar="1/5/…",
-    help="Percentages of the calls, step by step.  [default: 1/5/25/50/100]",
+    help="Percentage of the traffic at each step.  [default: 1/5/25/50/100]",
 )
 @click.option(
     "--errors", type=_Share(), help="Largest allowed increase of the error rate.  [default: 1%]"
@@ -91,14 +93,14 @@ class _Share(click.ParamType):  # type: ignore[type-arg]
 @click.option(
     "--latency", type=_Share(), help="Largest allowed increase of the latency.  [default: 20%]"
 )
-@click.option("--step-min", type=Duration(), help="Shortest time of a step.  [default: 60s]")
+@click.option("--step-min", type=Duration(), help="Minimum duration of a step.  [default: 60s]")
 @click.option("--warm-up", type=Duration(), help="Time before calls are compared.  [default: 10s]")
 @click.option(
     "--unclear-max",
     type=Duration(),
-    help="Pause if a step has no verdict after this time.  [default: 1h]",
+    help="Pause if the result of a step is still inconclusive after this time.  [default: 1h]",
 )
-@click.option("--dry-run", is_flag=True, help="Only tell how long the steps will take.")
+@click.option("--dry-run", is_flag=True, help="Only estimate how long the steps will take.")
 @with_author
 @with_client
 async def start(
@@ -112,9 +114,10 @@ async def start(
     author_headers: Mapping[str, str],
     **limits: float | None,
 ) -> None:
-    """Give SUBSET, the new version of SERVICE, its first calls.
+    """Start a canary rollout of SUBSET, the new version of SERVICE.
 
-    Its instances may start before or after that: they only get their share.
+    The instances of SUBSET may start before or after this command. They get only the share of the
+    traffic that the current step gives them.
     """
     body: dict[str, Any] = {"New": new, "Limits": _limits(limits)}
     if subset is not None:
@@ -162,12 +165,20 @@ async def _is_healthy(call: Call, service: str, expression: str) -> bool:
 @rollout.command("status")
 @click.argument("service")
 @click.option("--watch", type=bool, default=True, help="Wait for the end.  [default: true]")
-@click.option("--wait", "wait_s", type=Duration(), help="Longest wait.  [default: no limit]")
+@click.option(
+    "--wait", "wait_s", type=Duration(), help="Maximum time to wait.  [default: no limit]"
+)
 @with_client
 async def status(call: Call, service: str, watch: bool, wait_s: float | None) -> int:
     """Wait until the rollout of SERVICE has ended, or show it with --watch=false.
 
-    Exit codes after the wait: 0 done, 5 undone or taken over, 6 paused, 7 time is up.
+    Exit codes after the wait: 0 done, 5 rolled back (undone) or taken over, 6 paused, 7 --wait
+    timed out.
+
+    Codes 6 and 7 also keep the meaning that they have in every command: 6 no leader, server too
+    busy or a read failed; 7 unknown outcome. To tell them apart, use --json: a failed request
+    prints an object with the field `error` on stderr, and a paused rollout has the `State`
+    "paused".
     """
     path = f"{PATH}/{segment(service)}"
     if not watch:
@@ -210,7 +221,7 @@ async def history(call: Call, service: str) -> None:
 @with_author
 @with_client
 async def pause(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
-    """Take no further steps. A worse version is still undone."""
+    """Pause a rollout at its current step. A worse version is still rolled back."""
     await _command(call, service, "pause", author_headers)
 
 
@@ -219,7 +230,7 @@ async def pause(call: Call, service: str, author_headers: Mapping[str, str]) -> 
 @with_author
 @with_client
 async def resume(call: Call, service: str, author_headers: Mapping[str, str]) -> None:
-    """Continue a paused rollout. The comparison of its step begins anew."""
+    """Resume a paused rollout. The comparison of its current step restarts."""
     await _command(call, service, "resume", author_headers)
 
 
@@ -229,7 +240,7 @@ async def resume(call: Call, service: str, author_headers: Mapping[str, str]) ->
 @with_author
 @with_client
 async def promote(call: Call, service: str, full: bool, author_headers: Mapping[str, str]) -> None:
-    """Go to the next step without a verdict."""
+    """Advance a rollout to its next step, without waiting for the comparison."""
     await _command(call, service, "promote", author_headers, **({"full": ""} if full else {}))
 
 
@@ -247,9 +258,10 @@ async def promote(call: Call, service: str, full: bool, author_headers: Mapping[
 async def undo(
     call: Call, service: str, revision: int | None, author_headers: Mapping[str, str]
 ) -> None:
-    """Set the share of the new version to 0 at once.
+    """Roll back: send all traffic back to the old version.
 
-    It then only gets the calls that no other version can take. `abort` is the same command.
+    The new version then gets only the calls that no other version can take. `undo` and `abort` are
+    the same command.
     """
     params = {} if revision is None else {"revision": str(revision)}
     await _command(call, service, "undo", author_headers, **params)

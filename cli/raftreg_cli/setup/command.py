@@ -50,7 +50,7 @@ def _host_options(command: Callable[..., None]) -> Callable[..., None]:
         "pairs",
         multiple=True,
         metavar="NAME=VALUE",
-        help="A further setting, such as dns_port=53 or node_meta.zone=a. Repeatable.",
+        help="Another setting, such as dns_port=53 or node_meta.zone=a. Repeatable.",
     )
     @_directory_option
     @click.option("--dry-run", is_flag=True, help="Print the files, and change nothing.")
@@ -80,7 +80,7 @@ def _host_options(command: Callable[..., None]) -> Callable[..., None]:
     "backup",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Found the cluster from a backup, after the loss of its servers.",
+    help="Bootstrap the cluster from a backup, after the loss of its servers.",
 )
 @_host_options
 def init(
@@ -130,17 +130,17 @@ def init(
     type=Duration(above_zero=True),
     default=f"{joining.TIMEOUT_S:g}s",
     show_default=True,
-    help="Time limit for reaching a server.",
+    help="Timeout for reaching a server.",
 )
 @_host_options
 def join(
     layout: Layout, chosen: Values, invitation: str, timeout_s: float, dry_run: bool, output: Output
 ) -> None:
-    """Make this host an agent or a server of a cluster, as the INVITATION says.
+    """Join this host to a cluster, as the agent or server that INVITATION is for.
 
-    `raftreg invite` prints one. With `-` it is read from stdin, and is not in the process list.
-    This writes /etc/raftreg, starts the systemd unit, and waits until the host works. A second run
-    changes nothing.
+    `raftreg invite` prints an invitation. With `-` it is read from stdin, which keeps it out of the
+    process list. The command writes /etc/raftreg, starts the systemd unit, and waits until the host
+    works. A second run changes nothing.
     """
     is_piped = invitation == "-"
     word = joining.read_word(sys.stdin.buffer, "stdin") if is_piped else parse_word(invitation)
@@ -154,14 +154,18 @@ def join(
 
 
 @click.command()
-@click.option("--force", is_flag=True, help="Ask no server: only stop, and clean up this host.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Do not contact the servers: only stop the process, and clean up this host.",
+)
 @_directory_option
 @with_output
 def leave(force: bool, directory: Path | None, output: Output) -> None:
-    """Take this host out of its cluster, and revoke its tokens.
+    """Remove this host from its cluster, and revoke its tokens.
 
-    A server also leaves Raft, unless the others would lose their majority. The data are moved
-    aside, and definitions of services stay.
+    A server also leaves Raft, unless the others would lose their quorum. Its data is moved aside,
+    and service definitions stay.
     """
     layout = Layout.of(directory)
     if not layout.claimed:

@@ -73,7 +73,7 @@ async def create(
     """Print an invitation, with which `raftreg join` adds a host to this cluster.
 
     The invitation is a secret, shown only once. `raftreg invite list` shows the invitations, and
-    `raftreg invite revoke ID` ends one.
+    `raftreg invite revoke ID` revokes one.
     """
     body = InviteBody(
         server=server,
@@ -119,7 +119,9 @@ invite.add_command(create)
 
 
 @invite.command("list")
-@click.option("--all", "with_ended", is_flag=True, help="Also those that have ended.")
+@click.option(
+    "--all", "with_ended", is_flag=True, help="Also list the invitations that are no longer valid."
+)
 @with_client
 async def list_invitations(call: Call, with_ended: bool) -> None:
     """List the valid invitations."""
@@ -146,7 +148,7 @@ async def list_invitations(call: Call, with_ended: bool) -> None:
 @click.argument("invitation_id", metavar="ID")
 @with_client
 async def revoke(call: Call, invitation_id: str) -> None:
-    """End an invitation, given by its ID or as a whole. Hosts that have used it stay."""
+    """Revoke an invitation, given by its ID or its full text. Hosts that have used it stay."""
     if invitation_id.lower().startswith(PREFIX):  # its secret must not be in a URL
         invitation_id = invitations.invitation_id(
             hash_secret(parse_word(invitation_id).secret.hex())

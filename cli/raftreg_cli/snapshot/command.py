@@ -69,7 +69,7 @@ async def save(call: Call, file: Path, read: Read) -> None:
 @click.option(
     "--keep-tokens",
     is_flag=True,
-    help="Keep the present tokens, policies and roles, as for a snapshot of another cluster.",
+    help="Keep the current tokens, policies and roles, as for a snapshot of another cluster.",
 )
 @yes_option
 @with_client

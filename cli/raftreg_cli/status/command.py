@@ -43,9 +43,9 @@ _T = TypeVar("_T")
 async def status(call: Call) -> int:
     """Show the state of the registry: leader, servers, hosts, failing checks, clock, disk.
 
-    Works with a server or an agent, also without a leader. Whatever keeps that host or its services
-    out of discovery is a problem. Exit code 0 without problems, 1 with problems, 6 without a
-    leader.
+    Works with a server or an agent, also without a leader. Anything that keeps that host or its
+    services out of discovery counts as a problem. Exit code 0 without problems, 1 with problems, 6
+    without a leader.
     """
     seen = await _observe(call)
     code = status_report.exit_code(seen)

@@ -41,7 +41,8 @@ from raftreg_cli.template.spec import Plan
     "wait_text",
     default="",
     metavar="MIN[:MAX]",
-    help="Wait for MIN without changes, at most MAX, before rendering.  [default: 100ms:1s]",
+    help="Render after MIN has passed without a change, but after MAX at the latest.  [default: "
+    "100ms:1s]",
 )
 @click.option("--once", is_flag=True, help="Write each file once and exit.")
 @click.option("--dry", is_flag=True, help="Print the texts instead of writing files.")
@@ -63,7 +64,7 @@ async def template(
     dry: bool,
     log_level: str,
 ) -> int:
-    """Render templates from registry data, again after each change.
+    """Render templates from registry data, and render them again after each change.
 
     \b
     raftreg template --template 'nginx.j2:/etc/nginx/nginx.conf:nginx -s reload'

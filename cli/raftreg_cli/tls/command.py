@@ -102,7 +102,7 @@ def create_authority(
 @cert.command("create")
 @click.option("--server", "role", flag_value="server", help="For a server.")
 @click.option("--client", "role", flag_value="client", help="For an agent.")
-@click.option("--cli", "role", flag_value="cli", help="For people and programs.")
+@click.option("--cli", "role", flag_value="cli", help="For commands and other API clients.")
 @click.option(
     "--dc", default="dc1", show_default=True, callback=_name, help="Name of the datacenter."
 )

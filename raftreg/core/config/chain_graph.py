@@ -61,7 +61,7 @@ class ChainSplit(TypedDict):
 
 
 class ChainNode(TypedDict):
-    """A node of the graph. `Type` tells which of `Routes`, `Splits` and `Resolver` is set."""
+    """A node of the graph. `Type` says which of `Routes`, `Splits` and `Resolver` is set."""
 
     Type: str
     Name: str

@@ -69,7 +69,7 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
         Flag(
             help="Listen address for other sidecars.",
             metavar="ADDR",
-            default="that of the service, or the host",
+            default="the registered address of the service, or else of the host",
         ),
     ] = ""
     advertise: Annotated[
@@ -104,7 +104,7 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
     ] = "127.0.0.1"
     local_port: Annotated[Port, Flag(help="Port of the service.", default="as registered")] = 0
     drain_s: Annotated[
-        Seconds, Flag(help="Time limit for open requests after SIGTERM.", default="30s")
+        Seconds, Flag(help="Time for which open requests may drain after SIGTERM.", default="30s")
     ] = 30.0
     access_log: Annotated[
         str,
@@ -118,7 +118,10 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
     trace_share: Annotated[
         float,
         msgspec.Meta(ge=0, le=1),
-        Flag(help="Share of requests without a trace for which one starts.", metavar="SHARE"),
+        Flag(
+            help="Sampling rate: share of the untraced requests that start a trace.",
+            metavar="SHARE",
+        ),
     ] = 0.01
     log_format: LogFormat = "text"
     log_level: LogLevel = "info"

@@ -157,7 +157,7 @@ class MetricsPage:
                 "`prometheus` for its text format instead of JSON",
                 Literal["", "prometheus"],
             ),
-            Param("pretty", "indent", Flag),
+            Param("pretty", "indent the JSON", Flag),
         ),
         answer=(MetricsJson, PLAIN),
     )

@@ -464,7 +464,7 @@ def discovery_routes(
 
         return describe(handle, described)
 
-    @operation("Names the datacenters", tag="catalog", needs=PUBLIC, answer=list[str])
+    @operation("Lists the datacenters", tag="catalog", needs=PUBLIC, answer=list[str])
     async def datacenters(request: web.Request) -> Reply:
         # The name never changes, so it counts as a cache entry that is never old.
         head = b"X-Cache: HIT\r\nAge: 0\r\n" if "cached" in query_of(request) else b""

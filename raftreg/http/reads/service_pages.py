@@ -207,10 +207,11 @@ def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[w
         needs=BY_HANDLER,
         about=(
             "The options select instances, and the result has the services of these instances. "
-            "`filter` selects among the rows, by the fields of the response: "
-            '`"v2" in Tags and Critical == 0 and "prod" in Meta.env`. For the next page, pass '
-            "`After` as `after`, unless it is empty. A page may be shorter than `page-size`. With "
-            "`Accept: text/event-stream`, all services are followed without pages."
+            '`filter` selects among the rows, by the fields of the response: `"v2" in Tags and '
+            'Critical == 0 and "prod" in Meta.env`. For the next page, pass `After` as `after`, '
+            "unless it is empty. A page may be shorter than `page-size`. With `Accept: "
+            "text/event-stream`, the response is a stream of all services and their changes, "
+            "without pages."
         ),
         reads=True,
         query=(

@@ -91,7 +91,7 @@ class PlanJson(TypedDict):
 class ExperimentJson(TypedDict):
     """An experiment.
 
-    `Reason` tells why it was refused, ended early or had no effect. `Began` is empty before the
+    `Reason` says why it was refused, ended early or had no effect. `Began` is empty before the
     fault, and `Verdict` until its end. `Hit` counts the calls that a sidecar has delayed or let
     fail; for other faults, those that have failed at the instance. `CallsBefore` counts the calls
     to the instance in the minute before. Both are null if they are not known.
@@ -120,14 +120,14 @@ class ExperimentJson(TypedDict):
 
 
 class EndedJson(TypedDict):
-    """An experiment for a caller who may end it, and may not read its service."""
+    """An experiment as shown to a caller who may stop it, but may not read its service."""
 
     ID: str
     State: str
 
 
 class ClusterJson(TypedDict, total=False):
-    """The cluster's agreement to experiments.
+    """Whether and when the cluster allows chaos experiments.
 
     Without `For` it has no end. `Hours` are the times at which faults may begin, such as `Mon-Fri
     09:00-15:00`, in `TimeZone`. The same `Seed` gives the same schedule of random kills.

@@ -42,8 +42,8 @@ class Traffic(TypedDict):
 class StepForecast(TypedDict):
     """Expected seconds of a step; null without traffic.
 
-    `Alike` is the duration with a version that is alike. `Errors` and `Latency` tell how long it
-    takes to find a version that is worse by twice the limit.
+    `Alike` is the duration if the new version is as good as the old one. `Errors` and `Latency` are
+    the time that it takes to detect a version that is worse by twice the limit.
     """
 
     Share: float

@@ -54,8 +54,8 @@ class VersionCallsJson(TypedDict):
 class ComparisonJson(TypedDict):
     """The comparison in the present step, up to ten seconds old.
 
-    `CallsNeeded` is the expected number of further calls to the new version until the verdict;
-    null if the calls so far do not tell. `Waiting`: the new version has no healthy instance yet.
+    `CallsNeeded` is the expected number of further calls to the new version until the verdict; null
+    if the calls so far allow no estimate. `Waiting`: the new version has no healthy instance yet.
     `UnjudgedShare` is the share of the present calls that are not compared.
     """
 

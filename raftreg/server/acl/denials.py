@@ -26,9 +26,9 @@ from raftreg.server.api.base import Context, Endpoints, read_body
 
 
 class DenialJson(TypedDict):
-    """Denials of a node that one rule would end.
+    """Denials of a node that one rule would resolve.
 
-    `Below` is true if the permission is missing for names that begin with `Name`. `TokenFrom` tells
+    `Below` is true if the permission is missing for names that begin with `Name`. `TokenFrom` says
     where the requests had the token: `query`, `header`, `bearer`, `default` (that of the process),
     `dns`, `agent` (its own requests), `registration` or `none`. `Lasting` is true if no request was
     counted, but the next registration of `Node` would lack the permission.
@@ -86,8 +86,9 @@ class AccessModes(Endpoints):
     @operation(
         "Lists the requests that lacked a permission",
         tag="acl",
-        about="Of the last day, from all servers and agents, the newest first. In audit mode these "
-        "requests were answered. Permissions that the token has by now are left out.",
+        about="The list covers the last day on all servers and agents, the newest first. In audit "
+        "mode these requests were allowed. Permissions that the token has by now are left "
+        "out.",
         needs=Need(Resource.ACL, Level.READ),
         query=(DATACENTER,),
         answer=list[DenialJson],
@@ -112,7 +113,7 @@ class AccessModes(Endpoints):
     @operation(
         "Clears the list of requests that lacked a permission",
         tag="acl",
-        about="A kind of request is listed again when it is repeated. Lasting denials stay.",
+        about="A denial is listed again when it recurs. Denials marked `Lasting` stay.",
         needs=Need(Resource.ACL, Level.WRITE),
         query=(DATACENTER,),
         answer=bool,
@@ -145,11 +146,11 @@ class AccessModes(Endpoints):
         return Reply(dumps(body))
 
     @operation(
-        "Switches between counting missing permissions and refusing requests",
+        "Switches between audit mode and enforcement",
         tag="acl",
-        about="For the whole cluster. `enforce` is refused while an agent follows that is too old "
-        "to check permissions, since it would answer everybody, and while a live agent would lose "
-        "registrations.",
+        about="The mode applies to the whole cluster. `enforce` is refused while a connected agent "
+        "is too old to check permissions, since it would allow all requests, and while a "
+        "live agent would lose registrations.",
         needs=Need(Resource.ACL, Level.WRITE),
         query=(DATACENTER, Param("force", "enforce although agents lack permissions", Flag)),
         body=ModeJson,

@@ -72,7 +72,7 @@ class Invitations(AclEndpoints):
         return Reply(msgspec.json.encode(invitation_json(row, row.created_ms, word.text())))
 
     @operation(
-        "Lists the invitations, also those that have ended",
+        "Lists the invitations, also those that are no longer valid",
         tag="acl",
         needs=READ,
         query=(DATACENTER,),

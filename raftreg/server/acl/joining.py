@@ -103,14 +103,14 @@ class Joining(AclEndpoints):
         return Reply(certificates_only(ca_of(self._context.settings)), 200, TEXT)
 
     @operation(
-        "Admits a host by an invitation",
+        "Joins a host to the cluster with an invitation",
         tag="acl",
         needs=PUBLIC,
         body=JoinBody,
         answer=Welcome,
         also={
             **OFF,
-            403: "the invitation is unknown, or has ended",
+            403: "the invitation is unknown, or no longer valid",
             409: "the name is taken",
             429: "too many unknown invitations from this address",
         },
@@ -192,7 +192,7 @@ class Joining(AclEndpoints):
         "Deletes the tokens that a host got when it joined; false if it has none",
         tag="acl",
         needs=Need(Resource.NODE, Level.WRITE, "node"),
-        about="Those of a server also need `acl:write`.",
+        about="Deleting the tokens of a server also needs `acl:write`.",
         query=(DATACENTER,),
         answer=bool,
         also=OFF,

@@ -160,7 +160,7 @@ class _Others(AclEndpoints):
     # -- questions and rules -----------------------------------------------------------------
 
     @operation(
-        "Tells which permissions the caller has",
+        "Checks which permissions the caller has",
         tag="acl",
         needs=BY_HANDLER,
         query=(DATACENTER,),
@@ -279,7 +279,7 @@ class _Others(AclEndpoints):
     # -- what does not exist here ------------------------------------------------------------
 
     @operation(
-        "Shows the replication between datacenters: none",
+        "Shows that replication between datacenters is off",
         tag="acl",
         needs=PUBLIC,
         query=(DATACENTER,),
@@ -318,7 +318,7 @@ class _Others(AclEndpoints):
         raise PermissionDenied("Permission denied: this token was not created by a login")
 
     @operation(
-        "Lists auth methods or binding rules: none",
+        "Returns an empty list: auth methods and binding rules are not supported",
         tag="acl",
         needs=READ,
         query=(DATACENTER,),
@@ -332,7 +332,10 @@ class _Others(AclEndpoints):
         return reading.reply(index, [])
 
     @operation(
-        "Shows an auth method or binding rule: there is none", tag="acl", needs=READ, also=MISSING
+        "Always 404: auth methods and binding rules are not supported",
+        tag="acl",
+        needs=READ,
+        also=MISSING,
     )
     @while_on
     async def no_row(self, request: web.Request) -> NoReturn:
@@ -341,7 +344,7 @@ class _Others(AclEndpoints):
         raise NotFound(f"{quoted(name)} not found: {_NO_METHODS}")
 
     @operation(
-        "Deletes an auth method or binding rule: there is none",
+        "Does nothing: auth methods and binding rules are not supported",
         tag="acl",
         needs=WRITE,
         answer=bool,

@@ -63,7 +63,7 @@ _FILTERS = (
     Param("policy", "only tokens that link to the policy with this id"),
     Param("role", "only tokens that link to the role with this id"),
     Param("servicename", "only tokens with the identity of this service"),
-    Param("authmethod", "only tokens of this auth method: none"),
+    Param("authmethod", "only tokens of this auth method; no token matches"),
 )
 
 
@@ -97,12 +97,12 @@ class Tokens(AclEndpoints):
         tag="acl",
         needs=PUBLIC,
         about="It works once. After the loss of all management tokens, `raftreg acl reset` on the "
-        "host of a server permits one more, at that server.",
+        "host of a server allows another bootstrap at that server.",
         query=(DATACENTER,),
         body=BootstrapBody,
         body_required=False,
         answer=BootstrapJson,
-        also={**OFF, 403: "there has been a bootstrap"},
+        also={**OFF, 403: "the cluster is bootstrapped already"},
     )
     @while_on
     async def bootstrap(self, request: web.Request) -> Reply:
@@ -161,7 +161,7 @@ class Tokens(AclEndpoints):
         return await self._created(request, token, secret)
 
     @operation(
-        "Creates a token with the rights of another one",
+        "Creates a token with the permissions of another one",
         tag="acl",
         needs=WRITE,
         query=(DATACENTER,),
@@ -198,7 +198,7 @@ class Tokens(AclEndpoints):
         return Reply(json.dumps(token_json(row, self.table, secret)), head=write_head(outcome))
 
     @operation(
-        "Replaces the rights and the description of a token",
+        "Replaces the permissions and the description of a token",
         tag="acl",
         needs=WRITE,
         about="A `SecretID` of `<hidden>`, as in responses, means that it stays.",

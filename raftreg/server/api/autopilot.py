@@ -187,7 +187,7 @@ class Autopilot(Endpoints):
         tag="operator",
         needs=Need(Resource.OPERATOR, Level.WRITE),
         about="`LastContactThreshold` and `MaxTrailingLogs` have an effect; the others are stored.",
-        query=(DATACENTER, Param("cas", "only if this is the present ModifyIndex", Unsigned)),
+        query=(DATACENTER, Param("cas", "only if this is the current ModifyIndex", Unsigned)),
         body=AutopilotBody,
         answer=bool,
     )
@@ -240,7 +240,10 @@ class Autopilot(Endpoints):
         "Counts nodes, services and instances",
         tag="operator",
         needs=Need(Resource.OPERATOR, Level.READ),
-        query=(*READ_PARAMS, Param("global", "all datacenters: there is only this one", Flag)),
+        query=(
+            *READ_PARAMS,
+            Param("global", "all datacenters; without effect, since a cluster has one", Flag),
+        ),
         answer=UsageJson,
     )
     async def usage(self, request: web.Request) -> Reply:

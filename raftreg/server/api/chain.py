@@ -25,7 +25,7 @@ from raftreg.schema.config_body import typed
 from raftreg.server.api.base import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.certificate_issuer import CertificateIssuer
 
-_COMPILE_DC = Param("compile-dc", "datacenter to compile for: only this one")
+_COMPILE_DC = Param("compile-dc", "datacenter to compile for; must be that of this cluster")
 
 
 class ChainBody(TypedDict, total=False):

@@ -141,7 +141,7 @@ class ConfigEntries(Endpoints):
         "Deletes a configuration entry; it need not exist",
         tag="config",
         needs=BY_HANDLER,
-        about="An entry that other entries need is not deleted. With `cas` the response tells "
+        about="An entry that other entries need is not deleted. With `cas` the response says "
         "whether the entry was deleted; without `cas` it is an empty object.",
         query=(DATACENTER, _CAS, *STAMP),
         answer=bool | dict[str, Any],

@@ -96,7 +96,7 @@ class BatchJson(TypedDict):
 
 
 class RestoredJson(ChangeJson):
-    """The change of an entry by an undo.
+    """The change of an entry by a rollback.
 
     `Entry` is its new content, without indexes; null if it is deleted.
     """
@@ -105,9 +105,9 @@ class RestoredJson(ChangeJson):
 
 
 class RollbackJson(TypedDict):
-    """The changes of an undo, and their common revision.
+    """The changes of a rollback, and their common revision.
 
-    `LastChange` is the revision of the newest change of the three entries before the undo.
+    `LastChange` is the revision of the newest change of the three entries before the rollback.
     `IsOfRollout`: a rollout made this change.
     """
 
@@ -170,7 +170,7 @@ class ConfigHistory(Endpoints):
         "Lists the versions of a configuration entry",
         tag="mesh",
         needs=BY_HANDLER,
-        about="The newest first: up to 100 besides the present one, fewer if the whole history is "
+        about="The newest first: up to 100 besides the current one, fewer if the whole history is "
         "large. A write that changes nothing makes no version.",
         reads=True,
         answer=list[EntryVersionJson],
@@ -222,8 +222,8 @@ class ConfigHistory(Endpoints):
         "Restores a version of a configuration entry",
         tag="mesh",
         needs=BY_HANDLER,
-        about="Writes the entry again as it was at this index, if it fits the present rules and "
-        "entries. If it was deleted then, it is deleted.",
+        about="Writes the entry again as it was at this index, if it is valid together with the "
+        "current entries. If it was deleted then, it is deleted.",
         query=(
             DATACENTER,
             Param("revision", "the version in force at this index", Unsigned, required=True),
@@ -286,11 +286,12 @@ class ConfigHistory(Endpoints):
         return Reply(dumps(answer), head=head)
 
     @operation(
-        "Undoes the last change of a service's router, splitter and resolver",
+        "Rolls back the last change of a service's router, splitter and resolver",
         tag="mesh",
         needs=Need(Resource.SERVICE, Level.WRITE, "service"),
-        about="Entries that were written together are restored together. Each further undo goes "
-        "one change further back. The first split stays, with all calls at the old version.",
+        about="Entries that were written together are restored together. Each further rollback "
+        "goes back one more change. The first split stays, with all traffic on the old "
+        "version.",
         query=(
             DATACENTER,
             Param("dry-run", "return the changes, but write nothing", Flag),
@@ -300,7 +301,7 @@ class ConfigHistory(Endpoints):
         answer=RollbackJson,
         also={
             404: "no earlier version is known",
-            409: "there is a newer change, or the undo would give calls to a new version",
+            409: "there is a newer change, or the rollback would send traffic to a new version",
         },
     )
     async def rollback(self, request: web.Request) -> Reply:

@@ -124,7 +124,7 @@ class CoordinateRoutes(Endpoints):
         needs=BY_HANDLER,
         about="Updates are written in batches, within about a second. An update for an unknown "
         "node is ignored.",
-        query=(Param("dc", "datacenter: only this one"),),
+        query=(Param("dc", "datacenter; must be that of this cluster"),),
         body=CoordinateBody,
     )
     async def update(self, request: web.Request) -> Reply:
@@ -138,7 +138,7 @@ class CoordinateRoutes(Endpoints):
         return Reply(b"", kind=TEXT)
 
     @operation(
-        "Answers at once, for measuring the round-trip time",
+        "Responds at once, for measuring the round-trip time",
         tag="internal",
         needs=BY_HANDLER,
         query=(Param("node", "the client's node"),),

@@ -113,8 +113,8 @@ class Events(Endpoints):
         "Lists the user events for this node, the oldest first",
         tag="event",
         needs=BY_HANDLER,
-        about="`X-Consul-Index` is derived from the id of the last event in the list, so it does "
-        "not rise. With `index` the request blocks until the list ends with another event.",
+        about="`X-Consul-Index` is derived from the id of the last event in the list, so it is not "
+        "monotonic. With `index` the request blocks until the list ends with another event.",
         reads=True,
         query=(Param("name", "only events of this name"),),
         answer=list[EventJson],

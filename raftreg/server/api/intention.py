@@ -201,8 +201,8 @@ class Intentions(Endpoints):
         "Checks whether a service may call another",
         tag="connect",
         needs=BY_HANDLER,
-        about="`Allowed` is false if the intention has permissions, which decide for each "
-        "request. Without an intention it is true, since there are no ACLs.",
+        about="`Allowed` is false if the intention has permissions, which decide for each request. "
+        "Without an intention it is true, whatever the default policy of access control is.",
         reads=True,
         query=(
             _SOURCE,

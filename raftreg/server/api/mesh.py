@@ -33,7 +33,7 @@ from raftreg.server.api.base import Context, Endpoints, read_body
 from raftreg.server.call_records import CallRecords
 from raftreg.server.service_history import ServiceHistory
 
-_PRETTY = Param("pretty", "indent", Flag)
+_PRETTY = Param("pretty", "indent the JSON", Flag)
 _Row = TypeVar("_Row", TrafficRowJson, LegJson, BreakerCountJson, BreakerJson)
 
 
@@ -105,7 +105,7 @@ class CallRecordRoutes(Endpoints):
         return _reply(request, body, options)
 
     @operation(
-        "Shows the retry delays of a service, with the data behind them",
+        "Shows the learned retry backoff of a service, with the data behind it",
         tag="mesh",
         needs=Need(Resource.SERVICE, Level.READ, "service"),
         about="Not in Consul. Proxies measure how long failures last. From their reports the "

@@ -40,7 +40,7 @@ from raftreg.server.writes import REQUEST_ID_HEADER, RefusedByRules, write_head
 
 LIMIT_MAX = 1 << 31
 _NOT_FOUND = b"Query not found"
-_DC = Param("dc", "datacenter: only this one")
+_DC = Param("dc", "datacenter; must be that of this cluster")
 _LIMIT = Param("limit", "largest number of instances; 0 for all", Unsigned)
 _NEAR = Param("near", "sort by distance from this node, `_agent` or `_ip`")
 _UNKNOWN = {404: "no such query"}
@@ -216,7 +216,7 @@ class PreparedQueries(Endpoints):
         return reading.reply(index, self._executed(done))
 
     @operation(
-        "Shows the query that a name matches, rendered",
+        "Shows the query that a name matches, with its template filled in",
         tag="query",
         needs=BY_HANDLER,
         reads=True,

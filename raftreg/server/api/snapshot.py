@@ -29,7 +29,7 @@ PART_BYTES = 512 * 1024
 #: Attempts for a part, which may wait in vain while the server writes a large snapshot.
 PART_ATTEMPTS = 6
 SEND_BYTES = 256 * 1024
-_KEEP_TOKENS = Param("keep-tokens", "keep the present tokens, policies and roles", Flag)
+_KEEP_TOKENS = Param("keep-tokens", "keep the current tokens, policies and roles", Flag)
 
 
 class Snapshots(Endpoints):
@@ -46,7 +46,7 @@ class Snapshots(Endpoints):
         return [web.get("/v1/snapshot", self.save), web.put("/v1/snapshot", self.restore)]
 
     @operation(
-        "Saves the whole state as an archive",
+        "Saves a snapshot of the whole state, as a backup",
         tag="snapshot",
         needs=Need(Resource.ACL, Level.WRITE),
         query=(DATACENTER, Param("stale", "the state of this server, even without a leader", Flag)),
@@ -71,7 +71,7 @@ class Snapshots(Endpoints):
                 return await _send(request, archive, size, head)
 
     @operation(
-        "Replaces the whole state by an archive",
+        "Restores a snapshot, which replaces the whole state",
         tag="snapshot",
         needs=BY_HANDLER,
         query=(DATACENTER, _KEEP_TOKENS),

@@ -22,7 +22,7 @@ PROTOCOL_VERSION = "3"
 READ_PARAMS = (
     DATACENTER,
     Param("stale", "the view of this server, even without a leader", Flag),
-    Param("pretty", "indent", Flag),
+    Param("pretty", "indent the JSON", Flag),
 )
 
 
@@ -81,7 +81,7 @@ class Operator(Endpoints):
         return Reply(dumps(addresses))
 
     @operation(
-        "Lists the members of the cluster",
+        "Lists the servers of the Raft cluster",
         tag="operator",
         needs=Need(Resource.OPERATOR, Level.READ),
         query=READ_PARAMS,
@@ -99,13 +99,13 @@ class Operator(Endpoints):
         return Reply(dumps(body, pretty=options.pretty))
 
     @operation(
-        "Removes a member",
+        "Removes a server from the Raft cluster",
         tag="operator",
         needs=Need(Resource.OPERATOR, Level.WRITE),
         query=(
             DATACENTER,
             Param("id", "the server's id or name"),
-            Param("address", "its host:port"),
+            Param("address", "the server's host:port"),
         ),
         also={500: "there is no such member"},
     )
@@ -117,14 +117,14 @@ class Operator(Endpoints):
         return Reply(b"", kind=b"text/plain; charset=utf-8")
 
     @operation(
-        "Adds a member, which votes once it has caught up",
+        "Adds a server to the Raft cluster, which votes once it has caught up",
         tag="operator",
         needs=Need(Resource.OPERATOR, Level.WRITE),
         query=(
             DATACENTER,
             Param("id", "the server's id", required=True),
-            Param("address", "its host:port", required=True),
-            Param("name", "its name"),
+            Param("address", "the server's host:port", required=True),
+            Param("name", "the server's name"),
         ),
         answer=bool,
     )
@@ -152,7 +152,7 @@ class Operator(Endpoints):
         query=(
             DATACENTER,
             Param("id", "the server's id or name"),
-            Param("address", "its host:port"),
+            Param("address", "the server's host:port"),
         ),
         answer=TransferJson,
         also={500: "there is no such member"},

@@ -187,7 +187,7 @@ class Transactions(Endpoints):
         query=(
             DATACENTER,
             Param("stale", "only for a transaction that only reads", Flag),
-            Param("pretty", "indent", Flag),
+            Param("pretty", "indent the JSON", Flag),
         ),
         body=TxnBody,
         answer=TxnJson,

@@ -111,7 +111,7 @@ class UserInterface(Endpoints):
         ]
 
     @operation(
-        "Tells whether access control is on, and which token the request has",
+        "Shows whether access control is on, and which token the request has",
         tag="internal",
         needs=PUBLIC,
         about="Not in Consul. `AccessControl` is `off`, `audit` or `enforce`.",
@@ -195,7 +195,7 @@ class UserInterface(Endpoints):
         return await self._answer(request, options, ("ui-services", options.filter), render)
 
     @operation(
-        "Lists the services exported to a peer: none",
+        "Returns an empty list: no services are exported to peers",
         tag="internal",
         needs=BY_HANDLER,
         reads=True,

@@ -24,8 +24,8 @@ class Findings(Endpoints):
         "Lists weaknesses of services, each with its remedy",
         tag="mesh",
         needs=BY_HANDLER,
-        about="Not in Consul. Such as services with one instance, and keys that nobody has written "
-        "for 90 days. Changes nothing.",
+        about="Not in Consul. Examples are services with one instance, and keys that were not "
+        "written for 90 days. The request changes nothing.",
         query=(DATACENTER, Param("service", "only findings about this service")),
         answer=FindingsJson,
     )

@@ -76,7 +76,7 @@ class ChaosExperiments(Endpoints):
         ]
 
     @operation(
-        "Lists the last 500 experiments, the newest first",
+        "Lists the last 500 chaos experiments, the newest first",
         tag="mesh",
         needs=BY_HANDLER,
         reads=True,
@@ -116,7 +116,7 @@ class ChaosExperiments(Endpoints):
         return reading.reply(found.index, _visible(reading.access, body))
 
     @operation(
-        "Returns the picture of an experiment's report",
+        "Returns the chart of an experiment's report",
         tag="mesh",
         needs=BY_HANDLER,
         query=(DATACENTER,),
@@ -133,15 +133,20 @@ class ChaosExperiments(Endpoints):
         return web.Response(text=svg(body), content_type="image/svg+xml")
 
     @operation(
-        "Starts an experiment, or tells what it would do",
+        "Starts a chaos experiment, which injects a fault into an instance",
         tag="mesh",
         needs=BY_HANDLER,
-        about="The owner of the service, the host and the cluster must have agreed. The fault "
-        "begins after 30 seconds in which the calls are measured, and ends by itself.",
+        about="Experiments must be allowed for the cluster, on the host, and for the service. The "
+        "fault begins after 30 seconds in which a baseline is measured, and expires by "
+        "itself.",
         query=(DATACENTER, Param("dry-run", "only return the plan", Flag), *STAMP),
         body=ExperimentStartJson,
         answer=AnyOf((ExperimentJson, PlanJson)),
-        also={403: "an agreement is missing", 404: "no such instance", 409: "not possible now"},
+        also={
+            403: "the cluster, the host or the service does not allow the experiment",
+            404: "no such instance",
+            409: "not possible now",
+        },
     )
     async def start(self, request: web.Request) -> Reply:
         """Let the leader plan the experiment, and start it."""
@@ -161,7 +166,7 @@ class ChaosExperiments(Endpoints):
         return Reply(dumps(experiment_json(started.number, found)))
 
     @operation(
-        "Ends an experiment",
+        "Stops an experiment",
         tag="mesh",
         needs=BY_HANDLER,
         about="The fault ends within two seconds. Any valid token may do this. Without the "
@@ -180,10 +185,10 @@ class ChaosExperiments(Endpoints):
         return Reply(dumps(_ended(authorization_of(request), number, found)))
 
     @operation(
-        "Ends all experiments, or those of a service",
+        "Stops all experiments, or those of a service",
         tag="mesh",
         needs=BY_HANDLER,
-        about="Responses are those for each experiment by itself.",
+        about="The response has an entry for each experiment, as if it were stopped alone.",
         query=(DATACENTER, Param("service", "only experiments of this service"), *STAMP),
         answer=AnyOf((list[ExperimentJson], list[EndedJson])),
     )
@@ -200,7 +205,7 @@ class ChaosExperiments(Endpoints):
         return Reply(dumps(rows))
 
     @operation(
-        "Reads the cluster's agreement to experiments",
+        "Shows whether and when the cluster allows chaos experiments",
         tag="mesh",
         needs=Need(Resource.OPERATOR, Level.READ),
         reads=True,

@@ -91,7 +91,7 @@ class ExpiryHoldJson(TypedDict):
 class ClusterHealthJson(TypedDict):
     """Health of the cluster. `FailureTolerance` is the number of servers that may fail.
 
-    `ExpiryHold` is not in Consul, and missing while leases end on time.
+    `ExpiryHold` is not in Consul, and missing while leases expire on time.
     """
 
     Healthy: bool

@@ -70,7 +70,7 @@ ATTEMPTS: Final = 5
 _READ: Final = Need(Resource.SERVICE, Level.READ, "service")
 _WRITE: Final = Need(Resource.SERVICE, Level.WRITE, "service")
 _MISSING: Final = {404: "no rollout of the service is known"}
-_REFUSED: Final = _MISSING | {409: "not possible in the present state"}
+_REFUSED: Final = _MISSING | {409: "not possible in the current state"}
 
 #: Makes a rollout from the present one, and the routing to restore (None: that of the rollout).
 Step = Callable[[State, StoredRollout | None], tuple[Rollout, Bodies | None]]
@@ -154,19 +154,19 @@ class Rollouts(Endpoints):
         return reading.reply(found.index, found.value)
 
     @operation(
-        "Starts a rollout",
+        "Starts a canary rollout",
         tag="mesh",
-        about="The new version gets the calls of the first step. The leader compares both versions "
-        "and goes on, or back.",
+        about="The new version gets the traffic of the first step. The leader compares both "
+        "versions, and then advances or rolls back.",
         needs=_WRITE,
         query=(
             DATACENTER,
-            Param("dry-run", "only tell how long the steps will take", Flag),
+            Param("dry-run", "only estimate how long the steps will take", Flag),
             *STAMP,
         ),
         body=StartJson,
         answer=AnyOf((RolloutJson, ForecastJson)),
-        also={409: "a rollout of the service runs"},
+        also={409: "a rollout of the service is in progress"},
     )
     async def start(self, request: web.Request) -> Reply:
         """Write the rollout and its first split, or return a forecast of its steps."""
@@ -188,7 +188,7 @@ class Rollouts(Endpoints):
         return await self._change(request, service, begin)
 
     @operation(
-        "Pauses a rollout: no further steps, but a worse version is still undone",
+        "Pauses a rollout: no further steps, but a worse version is still rolled back",
         tag="mesh",
         needs=_WRITE,
         query=(DATACENTER, *STAMP),
@@ -200,7 +200,7 @@ class Rollouts(Endpoints):
         return await self._event(request, Event.PAUSE)
 
     @operation(
-        "Resumes a paused rollout, and begins the comparison of the step anew",
+        "Resumes a paused rollout, and restarts the comparison of the step",
         tag="mesh",
         needs=_WRITE,
         query=(DATACENTER, *STAMP),
@@ -212,7 +212,7 @@ class Rollouts(Endpoints):
         return await self._event(request, Event.RESUME)
 
     @operation(
-        "Goes to the next step without a verdict",
+        "Advances to the next step without waiting for the comparison",
         tag="mesh",
         needs=_WRITE,
         query=(
@@ -233,7 +233,7 @@ class Rollouts(Endpoints):
         return await self._event(request, Event.PROMOTE, wanted)
 
     @operation(
-        "Takes all calls from the new version, or restores an earlier split",
+        "Rolls back: sends all traffic to the old version, or restores an earlier split",
         tag="mesh",
         needs=_WRITE,
         query=(

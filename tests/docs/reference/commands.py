@@ -108,7 +108,6 @@ def _own(rows: list[Row], shared: Mapping[str, list[Row]]) -> tuple[list[Row], l
 
 def _section(path: str, command: click.Command, shared: Mapping[str, list[Row]]) -> list[str]:
     rows, titles = _own(_rows(path, command), shared)
-    groups = ", ".join(md.link(title, title[0].lower() + title[1:]) for title in titles)
     below = [
         f"{md.link(f'{path} {name}', f'`{name}`')}: {md.inline(summary(each))}"
         for name, each in subcommands(command)
@@ -120,7 +119,7 @@ def _section(path: str, command: click.Command, shared: Mapping[str, list[Row]])
         *_text(command.epilog),
         md.bullets(below),
         md.table(Row._fields, rows),
-        md.wrapped(groups and f"Shared: {groups.replace('[consul', '[Consul')}."),
+        md.wrapped(f"Also takes: {', '.join(map(md.link, titles))}.") if titles else "",
     ]
 
 
@@ -161,14 +160,15 @@ def _row(path: str, option: click.Option, context: click.Context) -> Row:
     default = md.inline(notes["default"]) if "default" in notes else _default(option)
     record = option.get_help_record(context)
     assert record is not None
-    return Row(f"`{record[0]}`", default, " ".join(filter(None, parts)))
+    return Row(f"`{record[0].removesuffix(' RANGE')}`", default, " ".join(filter(None, parts)))
 
 
 def _range(bounds: click.IntRange | click.FloatRange) -> str:
+    """Return a sentence with the bounds of a number; "" if it has no lower bound."""
     if bounds.min is None:
         return ""
-    low = f"{'above' if bounds.min_open else 'from'} {bounds.min:,.15g}"
-    return f"Range: {low}." if bounds.max is None else f"Range: {low} to {bounds.max:,.15g}."
+    low = f"{'From above' if bounds.min_open else 'From'} {bounds.min:,}"
+    return f"{low} up." if bounds.max is None else f"{low} to {bounds.max:,}."
 
 
 def _default(option: click.Option) -> str:

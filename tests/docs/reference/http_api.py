@@ -61,7 +61,9 @@ def page() -> str:
             route = (method.upper(), path)
             sections[_subject(path)] += _operation(" ".join(route), operation, needs[route])
     sections["Admin port of a sidecar"] = _admin_port()
-    sections["Schemas"] = ["Fields in **bold** are required, and always present in responses."]
+    sections["Schemas"] = [
+        "Fields in **bold** are required in requests, and always present in responses."
+    ]
     for name, schema in document["components"]["schemas"].items():
         sections["Schemas"] += _schema(name, schema)
     blocks = [md.wrapped(_INTRODUCTION), md.bullets(map(md.link, sections))]
@@ -183,7 +185,7 @@ def _schema(name: str, schema: _Json) -> list[str]:
             f"**`{field}`**" if field in schema["required"] else f"`{field}`",
             _type(each),
             f"`{json.dumps(each['default'])}`" if "default" in each else "",
-            md.inline(meanings.get(field.replace("_", "").lower(), "")),
+            md.inline(meanings.get(field.replace("_", "").replace("Seconds", "S").lower(), "")),
         )
         for field, each in sorted(schema["properties"].items())
     ]
@@ -201,7 +203,8 @@ def _type(schema: _Json) -> str:
         kinds = {_type(each) for each in schema["anyOf"]}
         return " or ".join(sorted(kinds, key=lambda kind: (kind == "null", kind)))
     if "enum" in schema:
-        return "one of " + md.codes(sorted(str(each) or '""' for each in schema["enum"]))
+        words = md.codes(sorted(str(each) or '""' for each in schema["enum"]))
+        return f"one of {words}" if len(schema["enum"]) > 1 else words
     if "prefixItems" in schema:
         return f"array ({', '.join(map(_type, schema['prefixItems']))})"
     for key, word in (("items", "array"), ("additionalProperties", "map")):

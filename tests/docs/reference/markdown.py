@@ -42,7 +42,7 @@ def inline(text: str) -> str:
     def convert(found: re.Match[str]) -> str:
         if found["page"]:
             target = posixpath.relpath(f"/{found['page']}", "/docs/reference")
-            return f"[{found['page'].removeprefix('docs/')}]({target}{found['anchor'] or ''})"
+            return f"[{posixpath.basename(target)}]({target}{found['anchor'] or ''})"
         if found["name"]:
             return f"`{found['name']}`"
         return found["code"] or f"\\{found['sign']}"

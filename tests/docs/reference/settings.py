@@ -121,7 +121,9 @@ def _default(field: msgspec.structs.FieldInfo) -> str:
 
 
 def _in_units(name: str, value: object) -> str:
-    """Return a large duration or size in a larger unit, such as " (72 h)"; "" for other values."""
+    """Return the unit of a duration, or a large value in a larger unit, such as " (6 h)"."""
+    if name.endswith("_s") and isinstance(value, int | float) and 0 < value <= 3600:
+        return " (seconds)"
     units = {" MiB": 1 << 20} if "_bytes" in name else {}
     if name.endswith("_s"):
         units = {" days": 86_400, " h": 3600}

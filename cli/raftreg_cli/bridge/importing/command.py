@@ -16,21 +16,28 @@ from raftreg_cli.bridge.plan import Side
 
 
 @click.command("import")
-@click.option("--write", "writes", is_flag=True, help="Write; without it, only show what differs.")
+@click.option(
+    "--write",
+    "writes",
+    is_flag=True,
+    help="Write the objects. Without it, only show the differences.",
+)
 @click.option(
     "--replace",
     "replaced",
     multiple=True,
     metavar="NAME",
-    help="Also write this object, which was changed or deleted in raftreg. May be repeated.",
+    help="Overwrite this object although it was changed or deleted in raftreg. Repeatable.",
 )
-@click.option("--delete", "deletes", is_flag=True, help="Delete what was deleted in Consul.")
+@click.option(
+    "--delete", "deletes", is_flag=True, help="Delete the objects that were deleted in Consul."
+)
 @with_both
 async def import_(sides: Sides, /, writes: bool, replaced: tuple[str, ...], deletes: bool) -> int:
     """Copy tokens, policies, roles, configuration entries, intentions and prepared queries.
 
-    Tokens keep their secrets, so programs go on with those that they have. Run it again at any
-    time: what was changed in raftreg since is listed, and stays.
+    Tokens keep their secrets, so programs need no new ones. You can run it again at any time:
+    objects that were changed in raftreg meanwhile are listed, and not overwritten.
     """
     index = (await sides.checked("read"))[Side.CONSUL].index
     for side in Side:

@@ -37,7 +37,7 @@ class FaultKind(enum.Enum):
 
 
 class ObjectiveSettings(Settings, frozen=True, kw_only=True):
-    """Quality that the callers of a service need. Only in service-defaults.
+    """Service level objective (SLO) of a service. Only in service-defaults.
 
     Attributes:
         error_rate: Greatest share of calls that may fail.
@@ -63,12 +63,12 @@ class ScheduleSettings(Settings, frozen=True, kw_only=True):
 
 
 class ChaosSettings(Settings, frozen=True, kw_only=True):
-    """Agreement of a service's owner to experiments. Only in service-defaults.
+    """The chaos experiments that a service allows. Only in service-defaults.
 
     Attributes:
         enabled: The owner agrees.
-        faults: Kinds of faults that the owner agrees to.
-        healthy_min: Healthy instances that must be left besides the one that is hit.
+        faults: Kinds of faults that the service allows.
+        healthy_min: Healthy instances that must be left besides the target instance.
         schedule: Random kills; None: an experiment begins only when a person starts it.
     """
 

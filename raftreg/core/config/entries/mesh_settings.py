@@ -44,15 +44,17 @@ def _require_lower_case(field: str, names: Iterable[str]) -> None:
 
 
 class TimeoutSettings(Settings, frozen=True, kw_only=True):
-    """Time limits of calls.
+    """Timeouts of calls.
 
     Attributes:
-        request_s: For the whole call with all attempts and waits; 0: no limit.
-        per_try_s: For one attempt, until the head of the response; 0: the rest of the call's time.
-        idle_s: Without a byte in either direction; 0: no limit.
+        request_s: Timeout of the whole call, with all attempts and backoff; 0: no limit.
+        per_try_s: Timeout of one attempt, until the response headers arrive; 0: the rest of the
+            call's time.
+        idle_s: Timeout while no byte is sent in either direction; 0: no limit.
         heed_caller: Whether request headers of the caller can shorten the limit. They never extend
             it.
-        hop_s: Subtracted from the time that is passed on to the next service, for the way back.
+        hop_s: Time reserved for the response: it is subtracted from the deadline that is passed on
+            to the next service.
     """
 
     request_s: Day = 15.0
@@ -69,7 +71,7 @@ class SlowStart(Settings, frozen=True, kw_only=True):
     """Gradual increase of the traffic to a new instance.
 
     Attributes:
-        window_s: Time from the first sight of an instance until it has its full weight.
+        window_s: Time from the discovery of an instance until it has its full weight.
         aggression: Shape of the increase. 1: linear; above 1: fast at first; below 1: slow at
             first.
         min_weight: Share of its weight that a new instance has at once.
@@ -107,23 +109,26 @@ class BreakerSettings(Settings, frozen=True, kw_only=True):
     """Thresholds and timing of a circuit breaker. A threshold of 0 is off.
 
     Attributes:
-        consecutive_failures_max: Failures in a row that open it, at any volume.
-        error_rate_max: Share of failed calls in the window that opens it.
-        slow_rate_max: Share of slow calls in the window that opens it; needs `slow_call_s`.
-        slow_call_s: Duration from which a call is slow; 0: no call is.
+        consecutive_failures_max: Consecutive failures that open the breaker, at any volume.
+        error_rate_max: Share of failed calls in the window that opens the breaker.
+        slow_rate_max: Share of slow calls in the window that opens the breaker; needs
+            `slow_call_s`.
+        slow_call_s: Latency from which a call counts as slow; 0: no call does.
         volume_min: Calls that the window must hold before the two rates count.
         window_kind: Whether the window covers the last seconds or the last calls.
         window_s: Length of a window of the kind `time`.
-        window_buckets: Parts of such a window. Old calls are dropped part by part.
+        window_buckets: Number of buckets of such a window. Old calls are dropped bucket by bucket.
         window_calls: Length of a window of the kind `count`.
-        open_s: Time that it stays open when it opens for the first time.
-        open_factor: Factor by which that time grows each further time.
-        open_s_max: Longest time that it stays open.
+        open_s: Time for which the breaker stays open the first time.
+        open_factor: Factor by which that time grows each time the breaker opens again.
+        open_s_max: Longest time for which the breaker stays open.
         open_jitter: Largest share of that time that is taken off at random, so that callers do not
             all return at once.
-        health_s: Time that it must stay closed for the next time to count as the first again.
-        trials_max: Trial calls at one time while it is half-open.
-        trial_successes_min: Successful trials that close it. One failed trial opens it again.
+        health_s: Time for which the breaker must stay closed until its open time is reset to
+            `open_s`.
+        trials_max: Concurrent trial calls while the breaker is half-open.
+        trial_successes_min: Successful trials that close the breaker. One failed trial opens it
+            again.
         trial_patience_s: Time after which trials count as failed, if all are taken and none has
             ended. If such a trial succeeds later, the next ones get twice its duration.
     """
@@ -170,8 +175,8 @@ class OutlierSettings(Settings, frozen=True, kw_only=True):
         interval_s: Time over which rates are counted.
         base_ejection_s: Length of the first ejection. Each further one is longer by this time.
         max_ejection_s: Longest ejection.
-        max_ejected: Share of the instances that can be ejected at one time. One can always be, but
-            never the last; 0: no ejection.
+        max_ejected: Share of the instances that can be ejected at one time. One instance can always
+            be ejected, but never the last one; 0: no ejection.
         success_rate_factor: Standard deviations below the mean success rate that eject an instance;
             0: off.
         success_rate_instances: Fewest instances with enough calls for this rule.
@@ -236,8 +241,8 @@ class BulkheadSettings(Settings, frozen=True, kw_only=True):
     """Limits on the concurrent calls to a service, and on those that wait.
 
     Attributes:
-        concurrent_max: Calls at one time.
-        queue_max: Calls that can wait; 0: none.
+        concurrent_max: Limit for concurrent calls.
+        queue_max: Calls that can wait in the queue; 0: none.
         wait_s_max: Longest wait.
         lifo_above: Length of the queue above which the newest call is served first; 0: never.
         adaptive: Makes the limit adapt to latencies, in place of `concurrent_max`; None: it does
@@ -257,8 +262,8 @@ class Rate(Settings, frozen=True, kw_only=True):
     """Calls that one source can make.
 
     Attributes:
-        per_s: Calls per second in the long run.
-        burst: Calls at once after a pause.
+        per_s: Sustained calls per second.
+        burst: Calls that may arrive at once after an idle time.
     """
 
     per_s: Annotated[float, Limits(ge=0.0001, le=10_000_000)]
@@ -274,13 +279,13 @@ class By(enum.Enum):
 
 
 class RateLimitSettings(Settings, frozen=True, kw_only=True):
-    """Limits on the calls of each source.
+    """Rate limits for the calls of each source.
 
     Attributes:
-        rate: For sources that are not in `rates`; must be given.
+        rate: Rate of the sources that are not in `rates`; must be given.
         by: Property that identifies a source.
         header: Name of the header in lower case, if sources are identified by one.
-        rates: For single sources, by name.
+        rates: Rates of single sources, by name.
         sources_max: Sources that are counted separately. Those in `rates` always are; all others
             above this number share one rate.
     """
@@ -302,7 +307,7 @@ class RateLimitSettings(Settings, frozen=True, kw_only=True):
 
 
 class BackoffSettings(Settings, frozen=True, kw_only=True):
-    """Waits before retries while no better ones are learned: exponential with full jitter.
+    """Backoff before retries until a better one is learned: exponential with full jitter.
 
     Attributes:
         base_s: Upper bound of the first wait.
@@ -344,13 +349,13 @@ class RetrySettings(Settings, frozen=True, kw_only=True):
     Attributes:
         conditions: Results that are retried.
         retries_max: Retries of one call.
-        per_try_timeout_s: Time limit of one attempt, until the head of the response; None: the rest
+        per_try_timeout_s: Timeout of one attempt, until the response headers arrive; None: the rest
             of the call's time.
         status_codes: Further status codes that are retried.
         headers: Response headers, in lower case, that also make a call be retried.
         unsafe_methods: Whether methods that are not idempotent are retried even if the request may
             have taken effect.
-        backoff: Waits before retries.
+        backoff: Backoff before retries.
     """
 
     conditions: frozenset[Condition] = frozenset(
@@ -387,7 +392,7 @@ class BudgetSettings(Settings, frozen=True, kw_only=True):
 
 
 class LearnSettings(Settings, frozen=True, kw_only=True):
-    """Settings for learning the best times of retries from earlier failures.
+    """Settings for learning the best retry backoff from earlier failures.
 
     Attributes:
         retries_max: Retries of one call.
@@ -444,7 +449,7 @@ class LastGoodSettings(Settings, frozen=True, kw_only=True, tag="last-good"):
     Attributes:
         age_s_max: Greatest age of a response.
         body_bytes_max: Longest body that is kept.
-        total_bytes_max: Size of all responses together. The least recently used go first.
+        total_bytes_max: Size of all responses together. The least recently used are evicted first.
         entries_max: Number of responses.
         vary_by: Request headers, in lower case, whose values distinguish responses.
     """

@@ -76,7 +76,7 @@ FaultBlackhole = json_type(Blackhole, "FaultBlackhole")
 
 
 class BalanceBlock(TypedDict, total=False):
-    """Choice of an instance. A policy of the service-resolver overrides the one here."""
+    """Load balancing. A policy of the service-resolver overrides the one here."""
 
     Policy: Literal["round_robin", "random", "least_request", "peak_ewma"]
     PeakEwma: PeakEwmaBlock
@@ -134,7 +134,7 @@ class FaultBlock(TypedDict, total=False):
 
 
 class StickyBlock(TypedDict, total=False):
-    """A part of a request by which a split always chooses the same leg."""
+    """A part of a request by which a split always chooses the same version (sticky routing)."""
 
     Field: Literal["header", "cookie", "query_parameter", "source-ip", "source"]
     Name: str
