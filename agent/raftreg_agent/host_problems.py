@@ -119,7 +119,8 @@ def _cut_off(local: LocalAgent, view: CatalogView | None) -> Problem | None:
             return Problem(
                 "no_server",
                 f"{node} reaches no server ({reason}): {_NOT_FOUND}, and changes are refused.",
-                "Check that the servers run, and `join`, TLS and the firewall of this host.",
+                "Check that the servers run and serve their API on the network (`client`). "
+                "Check `join`, TLS and the firewall of this host.",
                 public=True,
             )
         fact = f"The lease of {node} is not renewed ({reason}): {_NOT_FOUND}."

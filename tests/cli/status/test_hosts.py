@@ -161,7 +161,8 @@ async def test_an_agent_without_servers_is_shown(
     nowhere = {"join": (f"127.0.0.1:{free_port()}",)}
     async with host(found, MANAGEMENT, **nowhere) as (app, shell):
         await until_codes(app, "no_server", "view_empty")
-        await shown(shell, "n1 reaches no server", "Check that the servers run", code=6)
+        remedy = "Check that the servers run and serve their API on the network (`client`)"
+        await shown(shell, "n1 reaches no server", remedy, code=6)
 
 
 async def test_a_frozen_copy_is_a_problem(found: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
