@@ -46,7 +46,7 @@ def arguments(text: str) -> list[str]:
     for word in lexer:
         if set(word) <= set(_PUNCTUATION):
             break
-        words.append(word)
+        words.append("1" if re.fullmatch(r"\$[a-z]+", word) else word)  # a variable of the page
     return words
 
 

@@ -2,11 +2,15 @@
 
 A page that tests run has only fenced blocks:
 
-* `console`: lines with `$ ` are commands, and a backslash continues them. The lines below a
-  command are its output. A command that ends with `# keeps running` gets a terminal of its own.
+* `console`: lines with `$ ` are commands. A backslash continues a command, `; do` continues it up
+  to `done`, and `<<'EOF'` up to `EOF`. The lines below a command are its output.
   If the prompts name hosts, as `server-1$ `, the block is left to `tests/hosts`.
 * `python`: a program. A `text` block right after it is its output.
 * Any other language is not run, such as `sh` for the installation.
+
+A command must succeed, unless it ends with a comment such as `# exit code 4`. A command that ends
+with `# keeps running` gets a terminal of its own. A command that ends with `&` is a job of the
+shell, which later commands may kill. `unshare` opens an inner shell, and `exit` closes it.
 
 Output is compared line by line. Spacing, IP addresses, ids, times, rates and revisions may differ.
 `…` stands for any text in a line; alone, it stands for any number of lines. Where the page shows
@@ -23,10 +27,20 @@ KEEPS_RUNNING = "# keeps running"
 ANYTHING = "…"
 _FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _INDENTED = re.compile(r"^\n( {4}\S.*)", re.MULTILINE)
-_COMMAND = re.compile(r"^([\w-]*)\$ +((?:.*\\\n)*.*)\n((?:(?![\w-]*\$ ).*\n)*)", re.MULTILINE)
+_COMMAND = re.compile(
+    r"^([\w-]*)\$ +"
+    r"(.*; do\n(?:.*\n)*?done|.*<<'EOF'\n(?:.*\n)*?EOF|(?:.*\\\n)*.*)\n"
+    r"((?:(?![\w-]*\$ ).*\n)*)",
+    re.MULTILINE,
+)
+_EXIT_CODE = re.compile(r"# exit code (\d+)$")
 _HOST_PROMPT = re.compile(r"[\w-]+\$ ")
 #: Commands that change nothing. A reader is slower than a test, so these may be repeated.
-_READS = re.compile(r"(curl(?!.* -[XdT])|dig|raftreg (lookup|status|members|kv get|mesh top)) ")
+#: `on HOST` is the function by which docs/start.md runs a command on a simulated host.
+_READS = re.compile(
+    r"(sudo |on \S+ )?(curl(?!.* -[XdT])|dig|cat [\w.]+|raftreg "
+    r"(lookup|status|members|health|services list|session list|kv get|kv list|mesh top)) "
+)
 _VARYING = {
     "<id>": r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b",
     "<time>": r"\b(\d{4}-\d\d-\d\d[T ])?\d\d:\d\d:\d\d[\d.]*Z?|\b[\d.]+ ?(µs|ms|s|min)\b",
@@ -51,10 +65,28 @@ class Step:
         """True if the reader goes on in another terminal."""
         return self.command.endswith(KEEPS_RUNNING)
 
+    @property
+    def is_job(self) -> bool:
+        """True if the command runs in the background of the reader's shell."""
+        return self.command.endswith("&")
+
+    @property
+    def shell_levels(self) -> int:
+        """1 if the command opens an inner shell, -1 if it closes one, else 0."""
+        if self.command == "exit":
+            return -1
+        return 1 if self.command.startswith("unshare ") else 0
+
+    @property
+    def exit_code(self) -> int:
+        """The exit code that the page shows; 0 if it shows none."""
+        shown = _EXIT_CODE.search(self.command)
+        return int(shown[1]) if shown else 0
+
     def accepts(self, output: str) -> bool:
-        """Return whether output is as shown. A command that keeps running may print more."""
+        """Return whether output is as shown. A job or a command that keeps running may say more."""
         lines = _normalised(self.shown) or [ANYTHING]
-        if self.keeps_running:
+        if self.keeps_running or self.is_job:
             lines = [ANYTHING, *lines, ANYTHING]
         pattern = "".join(
             r"(?:.*\n)*" if line == ANYTHING else re.escape(line).replace(ANYTHING, ".*") + r"\n"
@@ -113,7 +145,7 @@ def _commands(text: str, line: int) -> list[Step]:
             line + text.count("\n", 0, each.start()),
             command=each[2],
             shown=each[3],
-            only_reads=bool(_READS.match(f"{each[2].removeprefix('sudo ')} ")),
+            only_reads=bool(_READS.match(f"{each[2]} ")),
             host=each[1],
         )
         for each in _COMMAND.finditer(text)

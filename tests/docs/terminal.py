@@ -39,20 +39,23 @@ class Terminal:
         self._running: dict[str, Step] = {}  # by process id
 
     async def follow(self, step: Step) -> None:
-        """Run a step, and assert that it succeeds with the output that the page shows.
+        """Run a step, and assert that it has the exit code and the output that the page shows.
 
-        A step that only reads is repeated until it does. All steps that keep running must still run
-        afterwards.
+        A step that only reads is repeated until it does. The output of a job is awaited. All steps
+        that keep running must still run afterwards.
         """
+        if step.shell_levels:
+            await self._change_shell(step)
+            return
         file = self._output(step)
         where = f"line {step.line}: {step.command}"
+        in_background = step.keeps_running or step.is_job
+        script = f"{{ {step.command}\n}} >{file} 2>&1 </dev/null; echo $?"
 
         async def as_shown() -> bool:
-            code = "0"
-            if not step.keeps_running:
-                code = await self.ask(f"{{ {step.command}\n}} >{file} 2>&1 </dev/null; echo $?")
+            code = "0" if in_background else await self.ask(script)
             output = file.read_text()
-            assert code == "0", f"{where}\nexit code {code}:\n{output}"
+            assert code == str(step.exit_code), f"{where}\nexit code {code}:\n{output}"
             assert step.accepts(output), f"{where}\nshown:\n{step.shown}printed:\n{output}"
             return True
 
@@ -60,7 +63,9 @@ class Terminal:
             file.touch()
             pid = await self.ask(f"( {step.command}\n) >{file} 2>&1 </dev/null & echo $!")
             self._running[pid] = step
-        if step.keeps_running or step.only_reads:
+        elif step.is_job:
+            await self.ask(script)
+        if in_background or step.only_reads:
             await until(where, as_shown, limit_s=self._limit_s, poll_s=0.2)
         else:
             await as_shown()
@@ -74,6 +79,12 @@ class Terminal:
         assert self._shell.stdout is not None
         self._shell.stdin.write(f"{script}\n".encode())
         return (await self._shell.stdout.readline()).decode().strip()
+
+    async def _change_shell(self, step: Step) -> None:
+        """Open or close an inner shell. It reads the next commands from the same pipe."""
+        before = int(await self.ask("echo $SHLVL"))
+        after = await self.ask(f"{step.command}\nset -o pipefail; echo $SHLVL")
+        assert after == str(before + step.shell_levels), f"line {step.line}: {step.command} failed"
 
     def _output(self, step: Step) -> Path:
         return self._outputs / f"line-{step.line}.out"

@@ -53,6 +53,31 @@ def test_steps_on_hosts_are_apart_and_have_their_heading():
     assert [step.command for step in steps(page)] == [step.command for step in steps(PAGE)]
 
 
+@pytest.mark.parametrize(
+    "command", ["for n in 1 2; do\n  echo $n\ndone", "cat >a.json <<'EOF'\n{\n}\nEOF"]
+)
+def test_a_loop_or_a_here_document_is_one_command(command):
+    page = f"```console\n$ {command}\noutput\n$ {command}\n```\n"
+    assert [(step.command, step.shown, step.only_reads) for step in steps(page)] == [
+        (command, "output\n", False),
+        (command, "", False),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("command", "only_reads"),
+    [
+        ("on host-1 raftreg kv get a", True),
+        ("on host-1 raftreg kv put a b", False),
+        ("sudo raftreg status", True),
+        ("curl -s -X PUT localhost", False),
+    ],
+)
+def test_only_reads_may_be_repeated(command, only_reads):
+    (step,) = steps(f"```console\n$ {command}\n```\n")
+    assert step.only_reads is only_reads
+
+
 @pytest.mark.parametrize("page", ["Run:\n\n    raftreg dev\n", "```console\nraftreg dev\n```\n"])
 def test_no_block_is_left_out_by_mistake(page):
     with pytest.raises(ValueError, match="block"):
