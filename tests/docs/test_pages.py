@@ -19,6 +19,8 @@ PAGES = [
     for page in sorted(wheel.ROOT.glob(pattern))
     if "\n```console\n$ " in page.read_text()
 ]
+#: One step may wait for six processes to start, and each failed attempt of it takes 10 s.
+STEP_LIMIT_S = 120.0
 
 
 @pytest.fixture(scope="module")
@@ -28,20 +30,29 @@ def programs(tmp_path_factory):
     return wheel.install(wheel.build(directory / "dist"), directory / "environment")
 
 
+@pytest.mark.timeout(600)  # the start page starts a cluster, and waits for two elections
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(wheel.ROOT)))
 async def test_a_page_runs_from_top_to_bottom(page, programs, tmp_path):
     find("curl"), find("dig")
-    async with terminal(tmp_path, programs) as reader:
+    async with terminal(tmp_path, programs, STEP_LIMIT_S) as reader:
         source = await reader.ask("python3 -c 'import raftreg; print(raftreg.__file__)'")
         assert Path(source).is_relative_to(programs.parent)
         for step in steps(page.read_text()):
             await reader.follow(step)
 
 
-def test_only_the_installation_of_the_readme_is_not_run():
-    readme = wheel.ROOT / "README.md"
-    assert readme in PAGES
-    assert [line for line in not_run(readme.read_text()) if not line.startswith("make ")] == []
+@pytest.mark.parametrize(
+    "name",
+    [
+        "README.md",
+        "docs/start.md",
+        *(f"docs/guides/{guide}.md" for guide in ("services", "dns", "keys", "locks", "mesh")),
+    ],
+)
+def test_only_the_installation_of_a_first_page_is_not_run(name):
+    page = wheel.ROOT / name
+    assert page in PAGES
+    assert [line for line in not_run(page.read_text()) if not line.startswith("make ")] == []
 
 
 @pytest.mark.parametrize(
@@ -49,6 +60,10 @@ def test_only_the_installation_of_the_readme_is_not_run():
     [
         ("$ echo critical\npassing\n", "printed:\ncritical"),
         ("$ false | cat\n", "exit code 1"),
+        ("$ true  # exit code 4\n", "exit code 0"),
+        ("$ unshare --no-such-option bash\n", "bash failed"),
+        ("$ unshare --net bash\n$ false | cat\n", "exit code 1"),
+        ("$ sleep 100 &\nready\n", "not within"),
         ("$ true  # keeps running\n$ wait\n", "line 2 has ended"),
         ("$ sleep 100  # keeps running\nready\n", "not within"),
     ],
