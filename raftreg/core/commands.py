@@ -60,6 +60,9 @@ class KVVerb(enum.Enum):
     DELETE_CAS = "delete-cas"
     RENEW = "renew"
 
+    #: Members are unique. The hash of `Enum` is a Python function, which each write would call.
+    __hash__ = object.__hash__
+
 
 class CatalogVerb(enum.Enum):
     """Operations of a transaction on nodes, services and checks."""

@@ -15,6 +15,7 @@ from raftreg.core import kv, levels, registration, sessions
 from raftreg.core.changes import Changes
 from raftreg.core.commands import CatalogVerb, CheckOp, KVOp, KVVerb, NodeOp, ServiceOp, Txn
 from raftreg.core.results import Refused, TxnItem, TxnResult, quoted
+from raftreg.core.shared_keys import shared_keys
 from raftreg.core.sorted_entries import Selection
 from raftreg.core.state import State
 from raftreg.model import TXN_OPERATIONS_MAX, Check, KVEntry, Node, ServiceInstance
@@ -70,6 +71,8 @@ def _refusal(state: State, command: Txn) -> Refused | None:
     if count > count_max:
         message = f"Transaction contains too many operations ({count} > {count_max})"
         return Refused("too_large", message, 413)
+    if shared_keys(state) is None:
+        return None
     keys = (operation for operation in command.operations if isinstance(operation, KVOp))
     return next(filter(None, (kv.owner_refusal(state, operation) for operation in keys)), None)
 
