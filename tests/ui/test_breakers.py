@@ -55,7 +55,7 @@ async def test_the_cause_comes_first(api: Running, browser: Browser) -> None:
     await browser.open(f"{api.url}/ui/#/breakers")
     await browser.shows("Breakers for stock are open", "h1")
     assert "stock" in await browser.text("tbody tr th")
-    assert "api itself is cut off from stock" in await browser.text("tbody")
+    assert "api itself has an open breaker for stock" in await browser.text("tbody")
     assert "mail" in await browser.text("tbody tr:last-child")
 
 

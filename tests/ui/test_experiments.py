@@ -29,7 +29,7 @@ async def test_a_fault_is_stopped(stage: Stage, browser: Browser) -> None:
     """From the first view, which shows what callers notice."""
     await browser.open(f"{stage.server.url}/ui/#/experiments")
     await browser.shows("No experiment is running", "h1")
-    await browser.shows("This cluster has agreed to experiments", ".verdict")
+    await browser.shows("This cluster allows experiments", ".verdict")
     await stage.running(For="60s", Instance="api-n2")
     await browser.shows("1 experiment running", "h1")
     assert "api-n2 on n2, taken out of discovery for 60 s" in await browser.text("h2")

@@ -86,4 +86,4 @@ async def test_the_last_15_minutes(browser: Browser) -> None:
         assert [line["isDashed"] for line in lines] == [False, False, True, False, True]
         assert all(line["left"] > 90 for line in lines)
         await browser.click(".figures summary")
-        await browser.shows("not known", ".figures tbody tr:last-child")
+        await browser.shows("unknown", ".figures tbody tr:last-child")

@@ -115,6 +115,6 @@ async def test_the_map_keeps_its_calls_without_a_leader(api: Running, browser: B
     failing = f"async (url, options) => /traffic/.test(url) ? {refusal} : send(url, options)"
     await browser.js(f"void (send => (window.fetch = {failing}))(fetch)")
     await register(api, "api", "n1", "passing")
-    await browser.shows("Old data", ".age")
+    await browser.shows("Stale data", ".age")
     assert await browser.text("h1") == "Calls to api fail"
     assert "no calls" not in await browser.text(".map")

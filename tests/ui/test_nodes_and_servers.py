@@ -85,7 +85,7 @@ async def test_may_a_server_stop(api: Running, browser: Browser) -> None:
     await browser.open(f"{api.url}/ui/#/cluster")
     await browser.shows("The registry is healthy", "h1")
     text = await browser.text("main")
-    assert "the registry stops with it" in text
+    assert "no fault tolerance" in text
     assert "0 entries" in text
 
 
@@ -93,7 +93,7 @@ async def test_may_a_server_stop(api: Running, browser: Browser) -> None:
 async def test_a_registry_without_a_leader(
     api: Running, browser: Browser, monkeypatch: pytest.MonkeyPatch, age_s: float | None
 ) -> None:
-    """Old data appear while other reads wait for an election, with their true time or none."""
+    """Stale data appear while other reads wait for an election, with their true time or none."""
     await register(api, "api", "n1", "passing")
     alone = replace(
         api.replica.status(), role=Role.FOLLOWER, leader_id=None, leader_contact_age_s=age_s

@@ -68,12 +68,12 @@ async def test_the_page_asks_once_who_writes(api: Running, browser: Browser) -> 
     await browser.js("localStorage.removeItem('raftreg-author')")
     await browser.shows("web may call api", ".answer")
     await browser.click(".answer + .row button")
-    await browser.shows("Who makes this change?", "dialog")
+    await browser.shows("Who is making this change?", "dialog")
     await browser.type("\ue00c")  # Escape
-    await browser.shows("Not written: You have cancelled it", ".card")
+    await browser.shows("Not saved: You cancelled the change", ".card")
     assert await api.json("GET", "/v1/connect/intentions") == []
     await browser.click(".answer + .row button")
-    await browser.shows("Who makes this change?", "dialog")
+    await browser.shows("Who is making this change?", "dialog")
     await browser.click(AUTHOR)
     await browser.type(MARKUP + ENTER)
     await browser.shows("web may not call api", ".answer")

@@ -68,9 +68,9 @@ async def test_a_worse_version_says_why(service: Service, browser: Browser) -> N
     await browser.shows("v2 has 1 %", "h1")
     await service.report(old(80), new(20), times=13)
     assert "others" in await browser.shows(" ms", ".numbers tbody")
-    text = await browser.shows("Unclear so far", "main")
+    text = await browser.shows("Inconclusive so far", "main")
     assert "v2 may have 1 % more errors than the others, and be 20 % slower (twice that" in text
-    assert "It is undone if it is over a limit by more than chance" in text
+    assert "It is rolled back if it exceeds a limit, unless chance" in text
     await service.report(old(80), new(20, bad=10), times=20)
     shown = await browser.shows("v2 was undone at 1 %", ".verdict")
     assert "v2 is worse" in shown

@@ -148,7 +148,7 @@ async def test_a_first_split_is_not_deleted_from_the_changes(
     await browser.open(f"{api.url}/ui/#/changes")
     assert "created: v1 90 %, v2 10 %" in await browser.shows("service-splitter", "tbody tr")
     await browser.click("tbody tr a")
-    assert "Undo this change" not in await browser.shows("Undo it in the view of api", "main")
+    assert "Undo this change" not in await browser.shows("Undo it on the page of api", "main")
     await browser.click("section .row a")
     await browser.shows("Undo: back to v1 100 %, v2 0 %", ".routing")
 
@@ -220,7 +220,7 @@ async def test_an_instance_that_is_gone_for_good(api: Running, browser: Browser)
     await register(api, "api", "n1", "critical")
     await register(api, "api", "n2", "passing")
     await browser.open(f"{api.url}/ui/#/services/api")
-    await browser.shows("Gone for good?", ".checks")
+    await browser.shows("Deregister", ".checks")
     await browser.click(".gone summary")
     await browser.shows("raftreg services deregister api --node n1", ".gone")
     await browser.click(".gone button")
@@ -243,7 +243,7 @@ async def test_an_instance_with_an_agent(api: Running, browser: Browser) -> None
     lease = {"nodes": [{"name": "n1", "digest": "", "ttl_s": 600}], "sessions": []}
     await api.json("PUT", "/v1/internal/renew", json=lease)
     await browser.open(f"{api.url}/ui/#/services/api")
-    await browser.shows("Gone for good?", ".checks")
+    await browser.shows("Deregister", ".checks")
     await browser.click(".gone summary")
     assert "--node" not in await browser.shows("raftreg services deregister api", ".gone")
     assert await browser.js("document.querySelector('.gone button')") is None

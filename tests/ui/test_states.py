@@ -24,7 +24,7 @@ async def test_every_view_without_a_server(browser: Browser) -> None:
         await browser.js("location.hash = arguments[0]", place)
         title = await browser.text(f"header nav a[href='{place}']")
         await browser.shows(title, "header nav a[aria-current]")
-        await browser.shows("The registry does not answer", "main [role=alert]")
+        await browser.shows("The registry does not respond", "main [role=alert]")
     async with running(SystemClock(), http_port=port):
         await browser.shows("Live", "main .age")
         assert await browser.text("main [role=alert]") == ""

@@ -20,7 +20,7 @@ export function useWrites() {
       const reason = await write();
       setNote(typeof reason === "string" && reason ? { isBad: true, text: reason } : { text: done });
     } catch (error) {
-      const lead = error.status === 0 ? "Perhaps not written" : "Not written";
+      const lead = error.status === 0 ? "May not have been saved" : "Not saved";
       setNote({ isBad: true, text: `${lead}: ${error.message}` });
     } finally {
       busy.current = false;

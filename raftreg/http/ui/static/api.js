@@ -6,7 +6,7 @@ const TOKEN = "raftreg-token";
 const NEVER_MS = 2 ** 31 - 1; // as the age of data: the process has had no leader since its start
 export const CALLER = "internal/ui/caller?stale";
 export const TIMEOUT_MS = 12_000;
-export const NO_ANSWER = "The registry does not answer";
+export const NO_ANSWER = "The registry does not respond";
 
 /** An answer other than 2xx. Without an answer, `status` is 0. */
 export class Refusal extends Error {

@@ -43,8 +43,8 @@ function place() {
 const load = ({ view, name }) => ((name && VIEWS[view].one) || VIEWS[view].view)().catch(() => Missing);
 
 function Missing() {
-  return html`<div class="note bad" role="alert">The registry does not answer, and the browser has not loaded this view yet.
-    <p><button onClick=${() => location.reload()}>Load the page again</button></p></div>`;
+  return html`<div class="note bad" role="alert">The registry does not respond, and the browser has not loaded this view yet.
+    <p><button onClick=${() => location.reload()}>Reload the page</button></p></div>`;
 }
 
 /** `first`: the view of the address at the start. Another view replaces the old one when it is loaded. */
@@ -68,7 +68,7 @@ function App({ first }) {
     document.title = `${at.name || VIEWS[at.view].title} · raftreg`;
   }, [at]);
   return html`
-    <a class="skip" href="#main" onClick=${toMain}>Skip to the content</a>
+    <a class="skip" href="#main" onClick=${toMain}>Skip to content</a>
     <header>
       <a class="brand" href="#/services"><img src=${ICON} alt="" width="24" height="24" />raftreg</a>
       <button class="menu" aria-expanded=${isOpen} aria-controls="views" onClick=${() => setOpen(!isOpen)}>${VIEWS[at.view].title}</button>

@@ -32,7 +32,7 @@ async function answered() {
   const place = document.body.appendChild(document.createElement("div"));
   try {
     const name = await new Promise((resolve, reject) => {
-      render(html`<${Question} resolve=${resolve} cancel=${() => reject(new Error("You have cancelled it"))} />`, place);
+      render(html`<${Question} resolve=${resolve} cancel=${() => reject(new Error("You cancelled the change"))} />`, place);
     });
     localStorage.setItem(NAME, name);
     return name;
@@ -56,11 +56,11 @@ function Question({ resolve, cancel }) {
   };
   return html`<dialog ref=${dialog} onCancel=${() => end(cancel)} aria-labelledby="author-question">
     <form class="editor" onSubmit=${submit}>
-      <h2 id="author-question">Who makes this change?</h2>
-      <p>Colleagues see the name in the history. This browser keeps it.</p>
+      <h2 id="author-question">Who is making this change?</h2>
+      <p>The change history shows this name. This browser remembers it.</p>
       <input ref=${field} name="author" aria-label="Your name" defaultValue=${author.get()} maxlength=${NAME_CHARS_MAX}
         required pattern=".*\\S.*" autocomplete="username" autocapitalize="off" spellcheck="false" />
-      <div class="row"><button class="main">Go on</button><button type="button" onClick=${() => end(resolve, "")}>Go on without a name</button></div>
+      <div class="row"><button class="main">Continue</button><button type="button" onClick=${() => end(resolve, "")}>Continue without a name</button></div>
     </form>
   </dialog>`;
 }

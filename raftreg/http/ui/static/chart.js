@@ -34,7 +34,7 @@ export function Charts({ rows, lines, charts: given, marks = [], caption }) {
     <div class="charts">${charts.map((chart) => html`
       <${Chart} key=${chart.title} ...${{ chart, rows, marks, x, shown, pick, leave }} isPicked=${shown.at === picked} />`)}
     </div>
-    <details class="figures"><summary>The same as a table</summary>
+    <details class="figures"><summary>Show as a table</summary>
       <${Figures} ...${{ rows, charts, caption }} />
     </details>`;
 }

@@ -108,7 +108,7 @@ async function requireLeader(signal) {
 const extended = (target, more) => (more ? `${target}${target.includes("?") ? "&" : "?"}${more}` : target);
 
 async function read({ path, accept }, more, signal) {
-  if (more === "stale" && OF_LEADER.test(path)) throw new Refusal(503, "Only a leader has these data");
+  if (more === "stale" && OF_LEADER.test(path)) throw new Refusal(503, "Only the leader has this data");
   return ask(extended(path, more), { accept, signal });
 }
 

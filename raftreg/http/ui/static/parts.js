@@ -112,8 +112,8 @@ export function Page({ title, what, live, children }) {
 function Age({ live }) {
   if (!live.answers) return null;
   return live.outage
-    ? html`<span class="age old">Old data</span>`
-    : html`<span class="age" title="Changes appear by themselves">Live</span>`;
+    ? html`<span class="age old">Stale data</span>`
+    : html`<span class="age" title="Updates automatically">Live</span>`;
 }
 
 function Outage({ live, what }) {
@@ -123,7 +123,7 @@ function Outage({ live, what }) {
     ? `${what} can't be read.`
     : html`${live.outage.status ? "The registry can't confirm its data" : "No contact with the registry"}${since}.`;
   return html`<div class="note bad" role="alert">
-    <strong>${lead}</strong> ${live.answers && (since ? "You see the data from then." : "You see data of unknown age.")} ${live.outage.message}. The page tries again by itself.
+    <strong>${lead}</strong> ${live.answers && (since ? "Showing the data from that time." : "Showing data of unknown age.")} ${live.outage.message}. The page retries automatically.
   </div>`;
 }
 
@@ -270,7 +270,7 @@ function Check({ check, isOfSidecar }) {
   return html`<div class="check"><${Mark} status=${check.Status} />
     <div><span class="unseen">${check.Status}: </span>${isOfSidecar && html`<strong>Sidecar: </strong>`}${name}
       ${check.Notes && html`<p class="quiet">${check.Notes}</p>`}
-      ${contact ? html`<p class="quiet">No answer, ${contact}</p>` : check.Output && html`<pre>${check.Output.trim()}</pre>`}</div>
+      ${contact ? html`<p class="quiet">No response, ${contact}</p>` : check.Output && html`<pre>${check.Output.trim()}</pre>`}</div>
   </div>`;
 }
 

@@ -84,11 +84,11 @@ function verdictOf(edges, problems, isFiltered) {
 function Problems({ rows, total }) {
   return html`<table class="breakers" aria-rowcount=${total + 1}>
     <caption class="unseen">Breakers, bulkheads and instances that need attention</caption>
-    <thead><tr><th>Calls</th><th>Problem</th><th>Seen by</th></tr></thead>
+    <thead><tr><th>Calls</th><th>Problem</th><th>Reported by</th></tr></thead>
     <tbody>${rows.map(({ key, problem, proxies, total: all, causes }) => html`<tr key=${key}>
       <th scope="row"><${Ends} row=${proxies[0]} /></th>
       <td><span class="state ${PROBLEMS[problem].status}"><${Mark} status=${PROBLEMS[problem].status} />${PROBLEMS[problem].word}</span>
-        ${causes.length > 0 && html`<div>${proxies[0].Destination} itself is cut off from ${listed(causes)}</div>`}
+        ${causes.length > 0 && html`<div>${proxies[0].Destination} itself has an open breaker for ${listed(causes)}</div>`}
         ${details(problem, proxies).map((text) => html`<div class="quiet" key=${text}>${text}</div>`)}</td>
       <td>${all > 1 && html`<div>${proxies.length} of ${all} sidecars</div>`}<${Callers} proxies=${proxies} /></td>
     </tr>`)}</tbody>

@@ -18,7 +18,7 @@ export function Changes() {
   const word = text.toLowerCase();
   const texts = ({ Kind, Name, Author, Message, Fields }) => [Kind, Name, Author, Message, ...Fields];
   const rows = (live.answers?.[0].data ?? []).filter((row) => texts(row).some((value) => value.toLowerCase().includes(word)));
-  return html`<${Page} what="Changes" live=${live} title=${html`<h1 tabindex="-1">What changed lately?</h1>`}>
+  return html`<${Page} what="Changes" live=${live} title=${html`<h1 tabindex="-1">Recent changes</h1>`}>
     ${() => html`<section>
       <div class="row spread"><p class="quiet">Configuration and intentions</p>
         <${Search} text=${text} change=${setText} what="changes" hint="Service, author or field" /></div>
@@ -33,7 +33,7 @@ export function Changes() {
 /** `present`: the revision that the view is about, if all changes are of one entry. */
 function Table({ rows, total, present }) {
   return html`<table class="changes" aria-rowcount=${total + 1}>
-    <thead><tr>${!present && html`<th>Entry</th>`}<th>Change</th><th>Who</th></tr></thead>
+    <thead><tr>${!present && html`<th>Entry</th>`}<th>Change</th><th>Author</th></tr></thead>
     <tbody>${rows.map((row) => html`<tr key="${row.Revision}/${row.Kind}/${row.Name}" aria-current=${row.Revision === present ? "true" : null}>
       ${!present && html`<th scope="row"><a href=${address(row)}>${row.Name}</a><div class="quiet">${row.Kind}</div></th>`}
       <td>${present && row.Revision !== present ? html`<a href=${address(row)}>${summary(row)}</a>` : summary(row)}
@@ -68,7 +68,7 @@ export function summary({ Name, Change: change, Fields, RestoredFrom, Splits }) 
 function You() {
   const [name, setName] = useState(author.get());
   const rename = () => author.ask().then(setName, () => {});
-  return name && !token.get() && html`<p class="hint">Your changes are recorded as ${name}. <button class="link" onClick=${rename}>Another name</button></p>`;
+  return name && !token.get() && html`<p class="hint">Your changes are recorded as ${name}. <button class="link" onClick=${rename}>Change name</button></p>`;
 }
 
 /** One change: its address is the kind, the name and the revision of the entry. */
@@ -101,7 +101,7 @@ function Details({ version, before, present }) {
   const rows = difference(settings(before), settings(Entry));
   const isRouting = Kind === "service-splitter" || (Kind === "service-resolver" && rows.some(({ field }) => SUBSETS.test(field)));
   // The version before may no longer be kept.
-  const plan = before || change === "created" ? planOf(version, before, present) : { reason: "The version before is no longer kept." };
+  const plan = before || change === "created" ? planOf(version, before, present) : { reason: "The previous version is no longer kept." };
   return html`<section>
     ${Message && html`<p>${Message}</p>`}
     <table class="difference">
@@ -111,8 +111,8 @@ function Details({ version, before, present }) {
       </tr>`)}</tbody>
     </table>
     ${isRouting
-      ? html`<div class="row"><a href=${path`#/services/${Name}`}>Undo it in the view of ${Name}</a></div>
-          <p class="quiet">This change moves calls between versions. That view shows the shares after an undo.</p>`
+      ? html`<div class="row"><a href=${path`#/services/${Name}`}>Undo it on the page of ${Name}</a></div>
+          <p class="quiet">This change shifts traffic between versions. That page previews the weights after an undo.</p>`
       : html`<div class="row">
           <button disabled=${!plan.write || lack} title=${lack} onClick=${() => run("Undone", plan.write)}>Undo this change</button>
           ${plan.reason ? html`<span class="quiet">${plan.reason}</span>` : html`<${Lack} text=${lack} />`}
@@ -143,7 +143,7 @@ function planOf({ Kind, Name, Revision, Change, Entry }, before, present) {
     const wanted = entryOf(Kind, Name, undone(settings(before), settings(Entry), settings(present)));
     if (!wanted) return { write: send(`${entry}?cas=${cas}`, { method: "DELETE" }) };
     if (wanted.PrivateKey) throw new Overlap(); // the registry does not show private keys
-    if (!difference(settings(wanted), settings(present)).length) return { reason: "It was undone already." };
+    if (!difference(settings(wanted), settings(present)).length) return { reason: "This change was already undone." };
     return { write: send(`config?cas=${cas}`, { method: "PUT", body: JSON.stringify(wanted) }) };
   } catch (error) {
     if (!(error instanceof Overlap)) throw error;

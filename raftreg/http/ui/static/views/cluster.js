@@ -21,10 +21,10 @@ export function Cluster() {
 
 /** Without a leader, nobody knows the health of the servers. */
 function outageOf({ message }, health) {
-  if (message !== NO_LEADER) return { status: "unknown", text: "The state of the registry is not known" };
+  if (message !== NO_LEADER) return { status: "unknown", text: "The state of the registry is unknown" };
   const voters = health?.Servers.filter((server) => server.Voter).length;
-  const needed = voters ? `${Math.floor(voters / 2) + 1} of the ${voters} servers` : "most servers";
-  return { status: "critical", text: "The registry has stopped", about: `It takes no changes until ${needed} run and reach each other` };
+  const needed = voters ? `${Math.floor(voters / 2) + 1} of the ${voters} servers` : "a majority of the servers";
+  return { status: "critical", text: "The registry has stopped", about: `No quorum: it accepts no writes until ${needed} run and reach each other` };
 }
 
 function verdictOf({ Healthy, FailureTolerance, Servers, ExpiryHold: hold }) {
@@ -48,8 +48,8 @@ function verdictOf({ Healthy, FailureTolerance, Servers, ExpiryHold: hold }) {
     ? `${count(bad, "server")} of ${Servers.length} unhealthy`
     : full.length ? `The disk of ${full.join(" and ")} is nearly full` : "The registry is healthy";
   const about = FailureTolerance
-    ? `${count(FailureTolerance, "server")} may stop without harm`
-    : Servers.length === 1 ? "One server: the registry stops with it" : "No other server may stop: the registry would stop";
+    ? `${count(FailureTolerance, "server")} may fail without loss of quorum`
+    : Servers.length === 1 ? "Single server: no fault tolerance" : "If one more server fails, quorum is lost";
   const status = Healthy && !full.length ? "passing" : FailureTolerance || Healthy ? "warning" : "critical";
   return { status, text, about };
 }
@@ -62,14 +62,14 @@ function Servers({ servers, isOld }) {
   const haveBackups = servers.some((server) => server.Backup);
   return html`<section><h2>Servers</h2><table class="numbers">
     <thead><tr><th>Server</th><th class="left">Status</th><th class="left">Role</th><th class="wide">Last contact</th><th class="wide">Behind</th>
-      ${areOnDisk && html`<th>Disk free</th><th class="wide" title="99 of 100 syncs of the log in the last minute took at most this long">Log sync, p99</th>`}
+      ${areOnDisk && html`<th>Disk free</th><th class="wide" title="99th percentile of the fsync time of the Raft log in the last minute">Log sync, p99</th>`}
       ${haveBackups && html`<th>Backup</th>`}</tr></thead>
     <tbody>${servers.map((server) => html`<tr key=${server.ID}>
       <th scope="row">${server.Name}<div class="quiet">${server.Address}</div></th>
       <td class="left">${isOld
-        ? html`<${State} status="unknown" word="not known" />`
+        ? html`<${State} status="unknown" word="unknown" />`
         : html`<${State} status=${server.Healthy ? "passing" : "critical"} word=${server.Healthy ? "healthy" : "unhealthy"} />`}</td>
-      <td class="left">${server.Leader ? "leader" : server.Voter ? "voter" : "no vote yet"}</td>
+      <td class="left">${server.Leader ? "leader" : server.Voter ? "voter" : "non-voter"}</td>
       <td class="wide">${server.Leader || isOld ? "" : contact(server.LastContact)}</td>
       <td class="wide">${!isOld && count(newest - server.LastIndex, "entry", "entries")}</td>
       ${areOnDisk && html`<td class=${isNearlyFull(server) ? "critical" : ""}>${disk(server)}</td>

@@ -26,7 +26,7 @@ export function Experiments() {
         <${Report} experiment=${experiment} live=${live} />
       </section>`)}
       ${ended.length > 0 && html`<section><h2>Ended</h2><${Some} rows=${ended} step=${50}>${(rows) => html`<${Table} rows=${rows} total=${ended.length} />`}<//></section>`}
-      ${!experiments.length && html`<p class="empty">An experiment hits one instance of a service for a short time, and shows what its callers notice.</p>`}
+      ${!experiments.length && html`<p class="empty">A chaos experiment injects a short fault into one instance of a service, and measures the effect on its callers.</p>`}
       <p class="hint">Start one: <code>raftreg chaos start SERVICE maintenance --for 60s</code></p>`}
   <//>`;
 }
@@ -39,9 +39,9 @@ function summary(open, agreement) {
 
 /** Say whether and when the cluster's operators agree to experiments. */
 function allowed({ Enabled, Until, Hours, TimeZone }) {
-  if (!Enabled || (Until && Date.parse(Until) < Date.now())) return "This cluster has not agreed to experiments: raftreg chaos on";
+  if (!Enabled || (Until && Date.parse(Until) < Date.now())) return "This cluster does not allow experiments. To allow them: raftreg chaos on";
   const when = [Hours && `${Hours} ${TimeZone}`, Until && `until ${moment(Until)}`].filter(Boolean).join(", ");
-  return `This cluster has agreed to experiments${when && `: ${when}`}`;
+  return `This cluster allows experiments${when && `: ${when}`}`;
 }
 
 const FAULTS = {
@@ -68,7 +68,7 @@ function result({ State: state, Reason, Verdict: verdict }) {
 
 function Table({ rows, total }) {
   return html`<table class="experiments" aria-rowcount=${total + 1}>
-    <thead><tr><th>Service</th><th>Result</th><th class="wide">Fault</th><th class="wide">Began</th><th class="wide">Who</th></tr></thead>
+    <thead><tr><th>Service</th><th>Result</th><th class="wide">Fault</th><th class="wide">Started</th><th class="wide">Author</th></tr></thead>
     <tbody>${rows.map((row) => html`<tr key=${row.ID}>
       <th scope="row"><a href="#/experiments/${row.ID}">${row.Service}<span class="unseen">, experiment ${row.ID}</span></a></th>
       <td><${State} ...${result(row)} /></td>
@@ -89,7 +89,7 @@ export function Experiment({ name }) {
     <${Page} what="Experiment" live=${live} title=${html`<${Verdict} ...${title} />`}>
       ${() => experiment
         ? html`<section><${Report} experiment=${experiment} live=${live} /></section>`
-        : html`<p class="empty">This experiment is not known. The registry keeps the last 500.</p>`}
+        : html`<p class="empty">Experiment not found. The registry keeps the last 500.</p>`}
     <//>`;
 }
 
@@ -143,12 +143,12 @@ function useSeen(service, { answers, at }) {
 }
 
 function Course({ experiment: { State: state, Began, Before, During, After }, seen }) {
-  if (!Began) return state === "checking" && html`<p class="empty">The fault begins after 30 seconds in which the calls are measured.</p>`;
+  if (!Began) return state === "checking" && html`<p class="empty">The fault starts after a baseline measurement of 30 seconds.</p>`;
   const begin = Date.parse(Began);
   const stored = [...Before, ...During, ...After].map((point, at) => ({ ...point, at: begin + (at + 1 - Before.length) * POINT_MS }));
   const rows = state === "done" ? stored : [...stored, ...seen.filter(({ at }) => at > (stored.at(-1)?.at ?? begin))];
   const marks = [{ at: begin, text: "fault" }, ...(After.length ? [{ at: begin + During.length * POINT_MS, text: "end" }] : [])];
-  return html`<${Charts} rows=${rows} charts=${CHARTS} lines=${LINES} marks=${marks} caption="What all callers noticed" />`;
+  return html`<${Charts} rows=${rows} charts=${CHARTS} lines=${LINES} marks=${marks} caption="Errors and latency of all callers" />`;
 }
 
 function Callers({ callers }) {

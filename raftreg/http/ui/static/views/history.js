@@ -5,7 +5,7 @@ import { Charts } from "../chart.js";
 import { percent, rate } from "../figures.js";
 
 const share = (field) => (point) => (point.Calls ? point[field] / point.Calls : null);
-const none = (point) => (point.Calls === 0 ? "no calls" : "not known");
+const none = (point) => (point.Calls === 0 ? "no calls" : "unknown");
 
 const CALLS = [
   { title: "Calls", format: rate, least: 1, none, lines: [{ name: "all callers", style: "new", of: (point) => point.perSecond }] },
@@ -15,7 +15,7 @@ const CALLS = [
   },
 ];
 const INSTANCES = {
-  title: "Instances", format: String, least: 1, none: () => "not known",
+  title: "Instances", format: String, least: 1, none: () => "unknown",
   lines: [{ name: "healthy", style: "new", of: (point) => point.Healthy }, { name: "all", style: "old", of: (point) => point.Instances }],
 };
 

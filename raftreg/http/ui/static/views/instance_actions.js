@@ -35,7 +35,7 @@ export function Maintenance({ entry }) {
     ${!hasAgent || ownNode === node
       ? html`<div class="row">${isOn
           ? html`<button disabled=${lack} onClick=${change}>End maintenance</button>`
-          : html`<${Asking} label="Start maintenance" question="Discovery leaves ${service.ID} out until you end it." sure="Start it" lack=${lack} run=${change} />`}
+          : html`<${Asking} label="Start maintenance" question="${service.ID} is excluded from discovery until you end maintenance." sure="Start it" lack=${lack} run=${change} />`}
           <${Lack} text=${lack} /></div>${outcome}`
       : ownNode !== null && html`<p>The agent of ${node} ${isOn ? "ends" : "starts"} it. Use its web page, or run there:</p>
           <pre class="command">raftreg maint --${isOn ? "disable" : "enable"} --service ${shellWord(service.ID)}</pre>`}
@@ -51,11 +51,11 @@ export function Gone({ entry: { Node: { Node: node }, Service: service, Checks: 
     await put("catalog/deregister", { Node: node, ServiceID: service.ID });
     reload();
   });
-  return html`<details class="action gone"><summary>Gone for good?</summary>
+  return html`<details class="action gone"><summary>Deregister</summary>
     ${hostCheckOf(checks)?.Status === "passing"
       ? html`<p>The agent of ${node} would register this instance again. Remove it there:</p><pre class="command">${command}</pre>`
       : html`<div class="row"><${Asking} label="Remove this instance" question="Remove ${service.ID} on ${node} from the registry?"
           sure="Remove it" lack=${lack} run=${remove} /><${Lack} text=${lack} /></div>
-          <p>The same by a command:</p><pre class="command">${command} --node ${shellWord(node)}</pre>${outcome}`}
+          <p>Equivalent command:</p><pre class="command">${command} --node ${shellWord(node)}</pre>${outcome}`}
   </details>`;
 }

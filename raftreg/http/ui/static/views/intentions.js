@@ -31,9 +31,9 @@ export function Intentions({ params }) {
       <section>
         <h2>Rules</h2>
         ${rules.data.length
-          ? html`<p class="quiet">The first rule that fits decides.</p>
+          ? html`<p class="quiet">The first matching rule applies.</p>
               <${Some} rows=${rules.data}>${(rows) => html`<${Rules} rows=${rows} total=${rules.data.length} />`}<//>`
-          : html`<p class="empty">No rule ${live.isFiltered ? "is visible" : "exists"}. Check a pair of services to make one.</p>`}
+          : html`<p class="empty">No rule ${live.isFiltered ? "is visible" : "exists"}. Check a pair of services to create one.</p>`}
       </section>`}
   <//>`;
 }
@@ -73,7 +73,7 @@ async function write(source, destination, action) {
   const done = Sources.length
     ? await ask(`config?${cas}`, { method: "PUT", body: JSON.stringify({ ...entry, Sources }) })
     : await ask(`${target}?${cas}`, { method: "DELETE" });
-  return done.data === false ? "Not written: somebody has changed the rules meanwhile. Please try again." : "";
+  return done.data === false ? "Not saved: somebody has changed the rules meanwhile. Please try again." : "";
 }
 
 function Rules({ rows, total }) {
@@ -91,6 +91,6 @@ function Rules({ rows, total }) {
 const name = (service) => (service === "*" ? "every service" : service);
 
 function effect({ Action, Permissions }) {
-  if (Permissions?.length) return { status: "warning", word: "by request" };
+  if (Permissions?.length) return { status: "warning", word: "depends on the request" };
   return Action === "allow" ? { status: "passing", word: "allowed" } : { status: "critical", word: "denied" };
 }

@@ -94,7 +94,7 @@ function Form({ name, target, newest }) {
   /** Send a write with the version that it replaces. The registry refuses it if there is a newer one. */
   const write = (done, method, query, body) => run(done, async () => {
     const { data } = await ask(`${target}?cas=${known.ModifyIndex}${query}`, { method, body });
-    if (data !== true) return "Not written: the key has changed meanwhile, or it is locked";
+    if (data !== true) return "Not saved: the key has changed meanwhile, or it is locked";
     setDraft((now) => (now === draft ? null : now)); // the user may have gone on typing
   });
   const save = (event) => {
@@ -103,7 +103,7 @@ function Form({ name, target, newest }) {
     write("Saved", "PUT", `&flags=${known.Flags}${known.TTL ? `&ttl=${known.TTL}` : ""}`, encode(draft ?? "", decode(known.Value).text));
   };
   const remove = newest.ModifyIndex > 0 && draft === null && html`<${Asking} label="Delete" lack=${lack} run=${() => write("Deleted", "DELETE", "")}
-    question="The value can't be restored." sure="Delete this key for good" />`;
+    question="The value can't be restored." sure="Delete this key permanently" />`;
   const edit = (text) => {
     if (draft === null) setBase(newest);
     forget();
@@ -116,12 +116,12 @@ function Form({ name, target, newest }) {
       <strong>${newest.ModifyIndex ? "Somebody has changed this key meanwhile." : "Somebody has deleted this key meanwhile."}</strong>
       ${newest.ModifyIndex > 0 && html` Its value is now:<pre>${value.text ?? value.hex}</pre>`}
       <div class="row">
-        <button type="button" onClick=${() => setBase(newest)}>Go on with my text</button>
+        <button type="button" onClick=${() => setBase(newest)}>Keep my text</button>
         <button type="button" onClick=${() => setDraft(null)}>Discard my text</button>
       </div>
     </div>`}
     ${value.text === null && draft === null
-      ? html`<p>This value is no plain text. It can be changed with <code>raftreg kv put</code>.</p><pre class="card">${value.hex}</pre><div class="row">${remove}<${Lack} text=${lack} /></div>`
+      ? html`<p>This value is binary. It can be changed with <code>raftreg kv put</code>.</p><pre class="card">${value.hex}</pre><div class="row">${remove}<${Lack} text=${lack} /></div>`
       : html`<form onSubmit=${save}>
           <label class="unseen" for="value">Value of ${name}</label>
           <textarea id="value" rows="12" spellcheck="false" value=${draft ?? value.text} onInput=${(event) => edit(event.target.value)} />

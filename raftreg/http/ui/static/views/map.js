@@ -76,8 +76,8 @@ function verdictOf(edges, services) {
   if (texts.length) return { status: "critical", text: `Calls ${texts.join(", calls ")}`, about };
   const ill = names.filter((name) => services.has(name) && statusOf(services.get(name)) !== "passing");
   if (ill.length) return { status: "warning", text: `Checks of ${named(ill)} fail`, about };
-  if (edges.some((edge) => edge.level)) return { status: "warning", text: "A few calls are not served", about };
-  return { status: "passing", text: "Calls are served", about };
+  if (edges.some((edge) => edge.level)) return { status: "warning", text: "A few calls fail or are denied", about };
+  return { status: "passing", text: "Calls succeed", about };
 }
 
 /**

@@ -76,7 +76,7 @@ export function Node({ name }) {
     <${Page} what="Node" live=${live} title=${html`<${Verdict} status=${status} text=${name} about=${about} />`}>
       ${() => node && html`
         ${pairs(node.Meta).length > 0 && html`<section><${Labels} values=${pairs(node.Meta)} /></section>`}
-        ${isSilent && html`<p class="note">If this host is gone for good, remove it with its services: <code>raftreg forget ${shellWord(name)}</code></p>`}
+        ${isSilent && html`<p class="note">If this host is permanently gone, remove it with its services: <code>raftreg forget ${shellWord(name)}</code></p>`}
         <section><h2>Checks of the host</h2><div class="card"><${CheckList} checks=${ofHost} /></div></section>
         <section><h2>Instances</h2>
           ${services.length

@@ -65,7 +65,7 @@ async function bodyOf(service, version) {
 
 function forecast({ version, forecast: { Steps, Traffic } }) {
   const shares = `${version} gets ${Steps.map((step) => step.Share).join(", ")} and 100 % of the calls.`;
-  const end = "If it is worse than the others by more than the limits, it loses its share at once.";
+  const end = "If its errors or latency exceed the limits, it is rolled back automatically.";
   if (Steps.some((step) => step.Alike === null)) return `${shares} There are no calls at the moment, so the first step waits for them. ${end}`;
   const seconds = Steps.reduce((sum, step) => sum + step.Alike, 0);
   return `${shares} At ${rate(Traffic.PerSecond)} this takes about ${duration(seconds * 1_000 + WATCHED_MS)}. ${end}`;

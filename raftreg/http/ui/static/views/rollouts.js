@@ -26,7 +26,7 @@ export function Rollouts() {
     ${() => html`
       ${running.length > 0 && html`<section><h2>Running</h2><${Table} rows=${running} /></section>`}
       ${ended.length > 0 && html`<section><h2>Ended</h2><${Some} rows=${ended}>${(rows) => html`<${Table} rows=${rows} />`}<//></section>`}
-      ${!rollouts.length && html`<p class="empty">A rollout gives a new version more calls step by step, and takes them back if it is worse.</p>`}
+      ${!rollouts.length && html`<p class="empty">A canary rollout shifts traffic to a new version in steps, and rolls back if that version is worse.</p>`}
       <section><form class="row" onSubmit=${choose}>
         <label>Service <input name="service" required placeholder="api" autocapitalize="off" spellcheck="false" /></label><button>New rollout</button>
       </form></section>`}
@@ -42,7 +42,7 @@ function summary(running) {
 
 function Table({ rows }) {
   return html`<table class="rollouts" aria-rowcount=${rows.length + 1}>
-    <thead><tr><th>Service</th><th>State</th><th>New version</th><th class="wide">Why</th></tr></thead>
+    <thead><tr><th>Service</th><th>State</th><th>New version</th><th class="wide">Reason</th></tr></thead>
     <tbody>${rows.map((rollout) => html`<tr key=${rollout.Service}>
       <th scope="row"><a href=${path`#/rollouts/${rollout.Service}`}>${rollout.Service}</a></th>
       <td><${State} status=${MARKS[rollout.State]} word=${rollout.State} /></td>
@@ -94,21 +94,21 @@ function Progress({ rollout }) {
       <li key=${share} class=${at < Step - 1 || state === "done" ? "passed" : at === Step - 1 ? `now ${MARKS[state]}` : ""}
         aria-current=${at === Step - 1 ? "step" : null}>${share} %</li>`)}</ol>
     <div class="row">
-      ${isRunning && state !== "paused" && button("Pause", "pause", "Paused: no further steps. A worse version is still undone.")}
-      ${state === "paused" && button("Resume", "resume", "Resumed: the comparison of this step begins anew.")}
+      ${isRunning && state !== "paused" && button("Pause", "pause", "Paused: no further steps. A worse version is still rolled back.")}
+      ${state === "paused" && button("Resume", "resume", "Resumed: the comparison of this step restarts.")}
       ${isRunning && next && button(`Promote to ${next} %`, `promote?step=${Step + 1}`, `${New} gets ${next} % of the calls.`)}
-      ${isRunning && html`<${Asking} label="Finish" lack=${lack} run=${send("promote?full", `${New} has all calls.`)} sure="Give it all calls"
-        question="${New} gets all calls now. It is not compared any more, and not undone by itself." />`}
+      ${isRunning && html`<${Asking} label="Finish" lack=${lack} run=${send("promote?full", `${New} has all calls.`)} sure="Send it all traffic"
+        question="${New} gets all calls now. Comparison and automatic rollback stop." />`}
       ${(isRunning || state === "done") && html`<${Asking} label="Undo" lack=${lack} run=${send("undo", `${New} has no share of the calls any more.`)} sure="Undo now"
-        question="${New} loses its calls at once, and only gets those that no other version can take. A new rollout would begin at the first step." />`}
+        question="${New} is rolled back at once, and then gets calls only by failover. A new rollout would begin at the first step." />`}
       <${Lack} text=${lack} />
     </div>
     ${outcome}
-    ${state === "undone" && !rollout.Reason?.endsWith("was restored") && html`<p class="hint">${New} still gets the calls that no other version can take: while their instances are unhealthy, or their breaker is open (by default up to a minute after they recover). Stop ${New} to end that.</p>`}
+    ${state === "undone" && !rollout.Reason?.endsWith("was restored") && html`<p class="hint">${New} still gets calls by failover while the other versions have no healthy instance or an open breaker (by default up to a minute after they recover). Stop ${New} to end that.</p>`}
   </section>`;
 }
 
-const VERDICTS = { alike: "Alike so far", worse: "The new version is worse", unclear: "Unclear so far" };
+const VERDICTS = { alike: "No difference so far", worse: "The new version is worse", unclear: "Inconclusive so far" };
 
 /** Both versions in the present step. */
 function Comparison({ rollout }) {
@@ -127,11 +127,11 @@ function Comparison({ rollout }) {
   return html`<section>
     <h2>${VERDICTS[verdict]}${CallsNeeded ? `: about ${count(CallsNeeded, "more call")} to ${New} needed` : ""}</h2>
     <table class="numbers">
-      <thead><tr><th>Version</th><th>Calls</th><th>Errors</th><th class="wide">4xx</th><th>Median</th><th title="90 of 100 calls are faster">p90</th></tr></thead>
+      <thead><tr><th>Version</th><th>Calls</th><th>Errors</th><th class="wide">4xx</th><th>Median</th><th title="90th percentile of latency">p90</th></tr></thead>
       <tbody>${row("others", Old)}${row(New, own, tooMany)}</tbody>
     </table>
-    <p class="hint">${New} may have ${percent(Limits.Errors)} more errors than the others, and be ${percent(Limits.Latency)} slower (twice that while it has under 10 % of the calls). It is undone if it is over a limit by more than chance, a short burst of errors or a slow host can explain.
-      ${UnjudgedShare > 0 && html` ${percent(UnjudgedShare)} of the present calls can't be compared.`}</p>
+    <p class="hint">${New} may have ${percent(Limits.Errors)} more errors than the others, and be ${percent(Limits.Latency)} slower (twice that while it has under 10 % of the calls). It is rolled back if it exceeds a limit, unless chance, a short burst of errors or one slow host explains that.
+      ${UnjudgedShare > 0 && html` ${percent(UnjudgedShare)} of the current calls can't be compared.`}</p>
   </section>`;
 }
 
@@ -148,7 +148,7 @@ function Course({ rollout: { New, Course: windows = [] } }) {
   const rows = windows.map((window) => ({ ...window, at: Date.parse(window.End) }));
   const marks = rows.filter(({ Share }, at) => Share !== rows[at - 1]?.Share).map(({ at, Share }) => ({ at, text: `${Share} %` }));
   const lines = [{ name: "others", style: "old", of: (row) => row.Old }, { name: New, style: "new", of: (row) => row.New }];
-  return html`<section><h2>Since the beginning</h2>
+  return html`<section><h2>Since the start</h2>
     <${Charts} rows=${rows} charts=${CHARTS} lines=${lines} marks=${marks} caption="Errors and latency of both versions" />
   </section>`;
 }
@@ -156,7 +156,7 @@ function Course({ rollout: { New, Course: windows = [] } }) {
 function History({ rows }) {
   if (!Array.isArray(rows)) return null;
   return html`<section><h2>History</h2><${Some} rows=${rows} step=${20}>${(shown) => html`<table class="history" aria-rowcount=${rows.length + 1}>
-    <thead><tr><th>When</th><th>Version</th><th>State</th><th class="wide">Who</th><th class="wide">Why</th></tr></thead>
+    <thead><tr><th>When</th><th>Version</th><th>State</th><th class="wide">Author</th><th class="wide">Reason</th></tr></thead>
     <tbody>${shown.map((row) => html`<tr key=${row.Revision}>
       <td title=${moment(row.Time)}>${ago(row.Time)}</td>
       <td>${row.New}: ${row.Share} %</td>

@@ -36,7 +36,7 @@ export function Routing({ name, splitter, changes, calls, version, reload, isEdi
     await ask(path`mesh/rollback/${name}?cas=${undo.LastChange}`, { method: "PUT" });
     reload();
   });
-  const save = (Operations) => run("The new split is in force.", async () => {
+  const save = (Operations) => run("The new split is active.", async () => {
     await ask("mesh/config", { method: "PUT", body: JSON.stringify({ Operations }) });
     edit(false);
     reload();
@@ -44,7 +44,7 @@ export function Routing({ name, splitter, changes, calls, version, reload, isEdi
   return html`<section class="card routing" aria-label="Routing">
     ${splitter
       ? html`<${Split} legs=${splitter.Splits} name=${name} calls=${calls} />`
-      : html`<div><h2>Split</h2><p class="quiet">The calls to ${name} are not split.</p></div>`}
+      : html`<div><h2>Traffic split</h2><p class="quiet">The calls to ${name} are not split.</p></div>`}
     ${isEditing
       ? html`<${Editor} name=${name} splitter=${splitter} version=${version} save=${save} cancel=${() => edit(false)} />`
       : html`<div class="row">
@@ -94,7 +94,7 @@ function callsTo({ Service, ServiceSubset }, name, calls) {
 function Split({ legs, name, calls }) {
   const parts = legs.map((leg) => ({ leg, rows: callsTo(leg, name, calls) }));
   return html`<div class="split">
-    <h2>Split</h2>
+    <h2>Traffic split</h2>
     <div class="bar" aria-hidden="true">${legs.map((leg, at) => html`<i key=${at} style=${{ flexGrow: leg.Weight ?? 0 }} />`)}</div>
     <ul>${parts.map(({ leg, rows }, at) => html`<li key=${at}><strong>${shares([leg], name)}</strong>
       ${rows.length > 0 && html`<span class="quiet"> <${Rate} rows=${rows} /></span>`}</li>`)}</ul>
@@ -102,7 +102,7 @@ function Split({ legs, name, calls }) {
 }
 
 function History({ changes }) {
-  return html`<table class="plain"><caption class="unseen">Newest changes of the routing</caption>
+  return html`<table class="plain"><caption class="unseen">Recent routing changes</caption>
     <tbody>${changes.slice(0, CHANGES_SHOWN).map((row) => html`<tr key="${row.Revision}/${row.Kind}">
       <td class="quiet" title=${moment(row.Time)}>${row.Time ? ago(row.Time) : "unknown time"}</td>
       <td>${who(row)}</td>
@@ -160,8 +160,8 @@ function Editor({ name, splitter, version, save, cancel }) {
         ${leg.healthy ? count(leg.healthy, "healthy instance") : `no healthy instance${hundredths(leg) ? ": its calls fail" : ""}`}</span>`}
     </label>`)}
     ${base?.Splits.some((leg) => leg.Raftreg) && html`<p class="quiet">A rollout made this split. If it still runs, your change ends it.</p>`}
-    ${defaults && html`<label class="agreement"><input type="checkbox" required /> <span>${name} speaks HTTP: only HTTP calls can be split. Its callers treat it so from then on.</span></label>`}
-    ${isOld && html`<p class="note" role="alert">Somebody has changed the split meanwhile. <button type="button" onClick=${beginAnew}>Begin with the new one</button></p>`}
+    ${defaults && html`<label class="agreement"><input type="checkbox" required /> <span>${name} speaks HTTP. Only HTTP traffic can be split, so saving sets its protocol to http.</span></label>`}
+    ${isOld && html`<p class="note" role="alert">Somebody has changed the split meanwhile. <button type="button" onClick=${beginAnew}>Load the current split</button></p>`}
     <div class="row">
       <button class="main" disabled=${isOld || left !== 0}>Save</button>${back}
       <span role="status" class="quiet">${left ? `${Math.abs(left) / 100} % ${left > 0 ? "are missing" : "too much"}` : ""}</span>

@@ -43,7 +43,7 @@ export function Services({ params }) {
       ${() => html`
         <${CutOff} />
         <div class="tools"><${Search} text=${text} change=${change} what="services" hint="Name, tag, version, address or filter"
-          title=${'A word, also of a node or an instance id, or a filter such as: "prod" in Tags and "v2" in Meta.version'} /></div>
+          title=${'Part of a name, address, node or instance id, or a filter such as: "prod" in Tags and "v2" in Meta.version'} /></div>
         ${search.message && html`<div class="note" role="alert">${search.message}</div>`}
         ${shownBad.length > 0 && html`<${Table} title="Needs attention" rows=${shownBad} />`}
         ${shownGood.length > 0 && html`<${Table} title="Healthy" rows=${shownGood} />`}

@@ -15,7 +15,7 @@ export function Sessions() {
 
 function Table({ rows, total }) {
   return html`<table class="sessions" aria-rowcount=${total + 1}>
-    <thead><tr><th>Session</th><th>Node</th><th>Ends</th><th class="wide">Its keys are then</th></tr></thead>
+    <thead><tr><th>Session</th><th>Node</th><th>Expires</th><th class="wide">Keys on expiry</th></tr></thead>
     <tbody>${rows.map((session) => html`<tr key=${session.ID}>
       <th scope="row">${session.Name}<div class="quiet"><code>${session.ID}</code></div></th>
       <td><a href=${path`#/nodes/${session.Node}`}>${session.Node}</a></td>

@@ -10,7 +10,7 @@ export function Tokens() {
   const live = useLive(mode === "off" ? CALLER : "acl/tokens"); // without access control, that list is refused
   return html`<${Page} what="Tokens" live=${live}>${([{ data }]) => html`<section>
     ${Array.isArray(data) && html`<${List} tokens=${data} />`}
-    ${mode === "audit" && html`<p class="hint">Access control only counts missing permissions, and refuses nothing.</p>`}
+    ${mode === "audit" && html`<p class="hint">Access control is in audit mode: it counts missing permissions, and denies nothing.</p>`}
     ${data.AccessControl === "off" && html`<p class="empty">Access control is off: everybody who can reach the API may read and change everything.</p>`}
   </section>`}<//>`;
 }

@@ -34,7 +34,7 @@ export function CallTable({ edges, ends, view = "#/services", breakers = [] }) {
   return html`<table class="numbers" aria-rowcount=${edges.length + 1}>
     <thead><tr>
       ${Object.entries(ends).map(([end, title]) => html`<th key=${end} class="left">${title}</th>`)}
-      <th>Calls</th><th>Errors</th><th class=${wide}>Median</th><th class=${wide} title="99 of 100 calls are faster">p99</th><th class="wide">Retries</th>
+      <th>Calls</th><th>Errors</th><th class=${wide}>Median</th><th class=${wide} title="99th percentile of latency">p99</th><th class="wide">Retries</th>
     </tr></thead>
     <tbody>${edges.toSorted(byErrors).map((edge) => html`<tr key="${edge.Source}\n${edge.Destination}">
       ${Object.keys(ends).map((end, at) => (at
