@@ -1,4 +1,4 @@
-"""Keys that raftreg and Consul share while hosts move over.
+"""Keys that raftreg and Consul share while hosts migrate.
 
 Each key has one owner, which alone decides about its writes and locks. raftreg's servers forward
 requests for Consul's keys (`raftreg.server.shared_keys`). A bridge copies raftreg's keys to Consul,

@@ -1,1 +1,1 @@
-"""`raftreg bridge`: copies hosts and services between Consul and raftreg while hosts move over."""
+"""`raftreg bridge`: copies hosts and services between Consul and raftreg while hosts migrate."""

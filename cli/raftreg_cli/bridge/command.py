@@ -1,4 +1,4 @@
-"""`raftreg bridge`: commands to move over from Consul host by host."""
+"""`raftreg bridge`: commands to migrate from Consul host by host."""
 
 from __future__ import annotations
 

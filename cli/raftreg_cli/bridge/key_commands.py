@@ -1,4 +1,4 @@
-"""`raftreg bridge share-keys` and `raftreg bridge switch`: keys and locks move over."""
+"""`raftreg bridge share-keys` and `raftreg bridge switch`: migrate keys and locks."""
 
 from __future__ import annotations
 
