@@ -128,6 +128,9 @@ class Replica:
     async def start(self, *, begin: bool = True) -> None:
         """Open the log, restore the state and listen.
 
+        It returns when all entries that are known to be committed are applied again. Until then a
+        stale read would find a state that is older than before the restart, or empty.
+
         Args:
             begin: False: form or join no cluster before `begin` is called.
 
@@ -155,6 +158,10 @@ class Replica:
         self._cluster.connect_seeds()
         if begin:
             self.begin()
+        committed = self._journal.getRaftCommitIndex()
+        while self.runner.running and self.node.status().applied_index < committed:
+            self.runner.wake()
+            await asyncio.sleep(0)  # each turn of the loop applies a part
         self.runner.wake()
 
     def begin(self) -> None:
@@ -260,6 +267,7 @@ class Replica:
         await self.transport.stop()
         self._snapshot_thread.stop()
         if not self.failed.done():
+            self._journal.note_commit()
             self._journal.close()
         self._disk.close()
 

@@ -72,6 +72,25 @@ async def test_after_a_kill_another_server_leads(tmp_path: Path) -> None:
         assert cluster.words[leader].words == [b"before", b"after"]
 
 
+async def test_a_server_has_its_state_again_when_it_has_started(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Stale reads begin then, and must not go back: also without a leader, and in a long replay."""
+    async with cluster_in(tmp_path) as cluster:
+        await cluster.begin("a", "b", "c")
+        words = [b"%d" % number for number in range(30)]
+        for word in words:
+            await cluster.replicas["a"].propose(word)
+        await cluster.all_have(words[-1])
+        for name in "abc":
+            await cluster.stop(name)
+        monkeypatch.setattr("raftreg.raft.engine.APPLY_PROPOSALS_MAX", 1)
+        for name in "abc":
+            await cluster.start(name, expect=3)
+            assert cluster.words[name].words == words
+            await cluster.stop(name)
+
+
 async def test_a_restart_of_all_keeps_everything(tmp_path: Path) -> None:
     """Also with other addresses and ports for all of them at once, and over snapshots."""
     async with cluster_in(tmp_path, limits=SMALL) as cluster:
