@@ -9,16 +9,19 @@ Operations, each with a key: f `read` (the invocation's value is the consistency
 * A read of level "stale" need not be linearizable. It must return absence, or a value whose write
   was invoked before the response. The stale reads of one process at one node must not go back:
   neither in their index nor in their value, if the order of the two writes is certain (all writes
-  of one value had returned before any write of the other was invoked).
+  of one value had returned before any write of the other was invoked). A crash of that
+  node, or the loss of its data, excuses this: it forgets the last commits, or all of them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from jepsen_like.checkers.findings import Fault, Faults
 from jepsen_like.checkers.linear import Outcome, check
 from jepsen_like.checkers.linear_search import Op
 from jepsen_like.checkers.linear_shrink import explain, smallest_part
@@ -29,6 +32,12 @@ from jepsen_like.history import NEMESIS, Event, MalformedHistory, Type
 MISMATCH: Final = "another value is there"
 ANOMALIES_MAX: Final = 100
 SHOWN_MAX: Final = 20  #: operations shown of a violation that could not be reduced
+#: Starts of the names of faults that kill or empty a server. Orderly restarts are not among them.
+_CRASHES: Final = (
+    *("kill-", "power-loss-", "torn-write", "fsync-error", "disk-full", "flip-", "wipe-one"),
+    *("membership", "snapshot-restart", "late-starter", "choked-leader"),
+    *("replace-servers", "move-servers", "swap-servers"),
+)
 Scalar: TypeAlias = int | float | str | bool | None
 
 
@@ -74,7 +83,7 @@ def check_register(events: Sequence[Event], *, steps_max: int | None = None) -> 
     """
     gathered = gather(events)
     outcome = check(gathered.parts, CAS_REGISTER.initial, steps_max=steps_max)
-    anomalies = list(stale_anomalies(gathered))
+    anomalies = list(stale_anomalies(gathered, events))
     if outcome.linearizable is False:
         anomalies.insert(0, _violation(gathered, outcome, events))
     valid, why = _valid(gathered, outcome, anomalies)
@@ -253,7 +262,7 @@ class _Writes(msgspec.Struct):
     last_ret: float
 
 
-def stale_anomalies(gathered: Gathered) -> Iterator[Anomaly]:
+def stale_anomalies(gathered: Gathered, events: Sequence[Event]) -> Iterator[Anomaly]:
     """Yield the anomalies of stale reads; see the module for the rules."""
     if not gathered.stale:
         return
@@ -268,8 +277,24 @@ def stale_anomalies(gathered: Gathered) -> Iterator[Anomaly]:
                 "begun"
             )
             yield Anomaly("stale-read-of-nothing", text, (read.call, read.ret))
-    for reads in sequences.values():
-        yield from _backwards(reads, writes.get(reads[0].key, {}))
+    crashes = [fault for fault in Faults(events).all if fault.name.startswith(_CRASHES)]
+    for (_, node, key), reads in sequences.items():
+        own = [fault for fault in crashes if fault.names(node or "")] if len(reads) > 1 else []
+        for part in _between_crashes(reads, own, events):
+            yield from _backwards(part, writes.get(key, {}))
+
+
+def _between_crashes(
+    reads: Sequence[StaleRead], crashes: Sequence[Fault], events: Sequence[Event]
+) -> list[list[StaleRead]]:
+    """Split the reads at one node wherever one of these faults was active between two of them."""
+    parts = [[reads[0]]]
+    for before, read in pairwise(reads):
+        start_ns, end_ns = events[before.call].time_ns, events[read.ret].time_ns
+        if any(one.start_ns <= end_ns and (one.end_ns or end_ns) >= start_ns for one in crashes):
+            parts.append([])
+        parts[-1].append(read)
+    return parts
 
 
 def _writes(ops: Sequence[Op]) -> dict[Scalar, _Writes]:

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from jepsen_like.checkers.register import MISMATCH, check_register
 from jepsen_like.checkers.verdict import Valid, Verdict
-from jepsen_like.history import Event, MalformedHistory, Type
+from jepsen_like.history import NEMESIS, Event, MalformedHistory, Type
 from tests.support.properties import examples
 
 
@@ -140,6 +140,24 @@ def test_stale_reads_show_only_written_values() -> None:
     assert [a.kind for a in verdict.anomalies] == ["stale-read-of-nothing"]
     record = Record().add(0, Type.INVOKE, "write", 1).add(0, Type.FAIL, "write", 1)
     assert record.done("read", "stale", 1).verdict().valid is Valid.FALSE
+
+
+@pytest.mark.parametrize(
+    ("fault", "host", "valid"),
+    [
+        ("kill-one", "n1", Valid.TRUE),
+        ("kill-one", "n2", Valid.FALSE),
+        ("rolling-restart", "n1", Valid.FALSE),
+        ("partition-leader", "n1", Valid.FALSE),
+    ],
+)
+def test_only_a_crash_of_the_node_lets_stale_reads_go_back(
+    fault: str, host: str, valid: Valid
+) -> None:
+    record = Record().done("write", 1).done("write", 2).done("read", "stale", 2, node="n1")
+    record.add(NEMESIS, Type.INFO, f"start-{fault}", {"hosts": [host]})
+    record.add(NEMESIS, Type.INFO, f"stop-{fault}", {})
+    assert record.done("read", "stale", 1, node="n1").verdict().valid is valid
 
 
 def test_stale_reads_never_go_back() -> None:
