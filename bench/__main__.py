@@ -18,8 +18,10 @@ from bench.earlier import Earlier, checked_out
 from bench.failure import BenchFailure
 from bench.holds.store import SIZES
 from bench.measurement import RunSettings
-from bench.report import Report, Row, details_markdown, markdown, put_into, show
+from bench.report import Report, Row, details_markdown, markdown, show
 from bench.scenarios import SCENARIOS
+from bench.summary import summary
+from jepsen_like.sections import NoSection, fill_section
 from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.errors import RaftregError
 
@@ -79,13 +81,21 @@ FILE_COLUMNS = 200  #: width of the table if the output is not a terminal
     "--into",
     "document",
     type=click.Path(dir_okay=False, exists=True, writable=True, path_type=Path),
-    help="Replace the table in this document.",
+    help="Replace the full table in this document.",
+)
+@click.option(
+    "--summary-into",
+    "short_document",
+    type=click.Path(dir_okay=False, exists=True, writable=True, path_type=Path),
+    help="Replace the short tables in this document.",
 )
 @click.option(
     "--from",
     "results",
     type=click.Path(dir_okay=False, exists=True, path_type=Path),
-    help="Measure nothing; print the results that an earlier run wrote with --json.",
+    multiple=True,
+    help="Measure nothing; print the results that a run wrote with --json. Repeatable: a later "
+    "file adds rows, and replaces those of the same name.",
 )
 def main(  # noqa: PLR0913, PLR0917 - click passes one argument per option
     only: tuple[str, ...],
@@ -98,13 +108,13 @@ def main(  # noqa: PLR0913, PLR0917 - click passes one argument per option
     commit: str | None,
     as_markdown: bool,
     document: Path | None,
-    results: Path | None,
+    short_document: Path | None,
+    results: tuple[Path, ...],
 ) -> None:
     """Measure three real servers on loopback, with fsync on."""
     notes = Console(stderr=True, highlight=False)
-    if results is not None:
-        report = msgspec.json.decode(results.read_bytes(), type=Report)
-        _print(report, document, as_markdown=as_markdown)
+    if results:
+        _print(_read(results), document, short_document, as_markdown=as_markdown)
         sys.exit(0)
     earlier = None if commit is None else _earlier(commit)
     consul = None if earlier else _consul(consul_binary, notes)
@@ -138,7 +148,7 @@ def main(  # noqa: PLR0913, PLR0917 - click passes one argument per option
         text = msgspec.json.format(msgspec.json.encode(report), indent=2)
         json_file.write_bytes(text + b"\n")
     if run.rows:
-        _print(report, document, as_markdown=as_markdown)
+        _print(report, document, short_document, as_markdown=as_markdown)
     sys.exit(run.exit_code)
 
 
@@ -198,14 +208,24 @@ def _consul(binary: Path | None, notes: Console) -> Consul | None:
     return found
 
 
-def _print(report: Report, document: Path | None, *, as_markdown: bool) -> None:
-    """Print the results. With `document`, also replace the tables in it."""
-    if document is not None:
-        try:
-            text = put_into(document.read_text(encoding="utf-8"), markdown(report))
-        except ValueError as error:
-            raise click.BadParameter(f"{document}: {error}", param_hint="--into") from error
-        document.write_text(text, encoding="utf-8")
+def _read(files: tuple[Path, ...]) -> Report:
+    """Return the first report, with the rows of all."""
+    reports = [msgspec.json.decode(file.read_bytes(), type=Report) for file in files]
+    rows = {row.name: row for report in reports for row in report.rows}
+    return msgspec.structs.replace(reports[0], rows=[*rows.values()])
+
+
+def _print(
+    report: Report, document: Path | None, short_document: Path | None, *, as_markdown: bool
+) -> None:
+    """Print the results, and replace the tables in the documents that are given."""
+    try:
+        if document is not None:
+            fill_section(document, "bench", f"\n{markdown(report)}\n")
+        if short_document is not None:
+            fill_section(short_document, "bench:summary", f"\n{summary(report)}\n")
+    except NoSection as error:
+        raise click.UsageError(str(error)) from error
     if as_markdown:
         print(details_markdown(report) + markdown(report), end="")
         return

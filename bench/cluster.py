@@ -110,14 +110,14 @@ class Cluster:
         return int(psutil.Process(pid).memory_info().rss)
 
     def cpu_s(self, name: str) -> float:
-        """Return the processor seconds that a process has used so far, in user mode and in the
+        """Return the CPU seconds that a process has used so far, in user mode and in the
         kernel.
         """
         times = psutil.Process(self.processes[name].pid).cpu_times()
         return float(times.user + times.system)
 
     def all_cpu_s(self) -> float:
-        """Return the processor seconds of all running processes."""
+        """Return the CPU seconds of all running processes."""
         return sum(self.cpu_s(name) for name, one in self.processes.items() if one.running)
 
     async def put(self, host: Host, path: str, body: bytes, timeout_s: float = 2.0) -> bool:
@@ -144,13 +144,17 @@ class Cluster:
         except (aiohttp.ClientError, TimeoutError):
             return 0, b"", 0
 
-    async def first_write(self, among: list[str], since: float) -> float:
+    async def first_write(
+        self, among: list[str], since: float, attempt_s: float = READY_S_MAX
+    ) -> float:
         """Return the seconds from `since` to the first write that any of these servers accepts.
+
+        A write without a response is sent again after `attempt_s`.
 
         Raises:
             BenchFailure: None did within `READY_S_MAX`.
         """
-        tries = [asyncio.ensure_future(self._write_until(self.servers[n])) for n in among]  # noqa: TID251  # ended below
+        tries = [asyncio.ensure_future(self._write_until(n, attempt_s)) for n in among]  # noqa: TID251  # ended below
         try:
             done, _ = await asyncio.wait(
                 tries, timeout=READY_S_MAX, return_when=asyncio.FIRST_COMPLETED
@@ -164,9 +168,9 @@ class Cluster:
             raise BenchFailure(f"no server took a write in {READY_S_MAX:.0f} s{self._tails()}")
         return at - since
 
-    async def _write_until(self, host: Host) -> None:
+    async def _write_until(self, name: str, attempt_s: float) -> None:
         # Polling is the measurement: a server does not report when it begins to listen.
-        while not await self.put(host, "/v1/kv/first", b"x", READY_S_MAX):  # noqa: ASYNC110
+        while not await self.put(self.servers[name], "/v1/kv/first", b"x", attempt_s):  # noqa: ASYNC110
             await asyncio.sleep(_PAUSE_S)
 
     def _tails(self) -> str:

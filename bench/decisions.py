@@ -1,4 +1,4 @@
-"""Measures the processor time of the mesh's decisions about a call, and the share of each guard.
+"""Measures the CPU time of the mesh's decisions about a call, and the share of each guard.
 
 The share of a guard is the time with it, less the time without it. Decisions are measured alone,
 because the time of a breaker is far below the variation between runs of whole requests.
@@ -44,7 +44,7 @@ OneCall = Callable[[], None]
 
 
 def time_decisions(turns: int) -> list[Row]:
-    """Measure all variants in alternation, by the processor time of the calling thread."""
+    """Measure all variants in alternation, by the CPU time of the calling thread."""
     whole = _call(CallMeter().tell)
     without = {name: _call(CallMeter().tell, **off) for name, off in _WITHOUT.items()}
     without["metrics"] = _call(_nobody)
@@ -58,7 +58,7 @@ def time_decisions(turns: int) -> list[Row]:
         for name, call in alone.items():
             parts_us[name].append(_time_us(call) - _time_us(_nothing))
     parts = [_row(f"of it {name}", part_us) for name, part_us in parts_us.items()]
-    return [_row("processor time of all decisions on a call", whole_us), *parts]
+    return [_row("CPU time of all decisions on a call", whole_us), *parts]
 
 
 def _row(name: str, samples_us: list[float]) -> Row:
@@ -66,7 +66,7 @@ def _row(name: str, samples_us: list[float]) -> Row:
 
 
 def _time_us(call: OneCall) -> float:
-    """Return the processor time of one call, in microseconds."""
+    """Return the CPU time of one call, in microseconds."""
     began_s = time.thread_time()
     for _ in range(CALLS):
         call()

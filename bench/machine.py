@@ -42,15 +42,15 @@ def _event_loop() -> str:
         return "asyncio"
 
 
-#: Shortest processor time of all cores for a meaningful share.
+#: Shortest CPU time of all cores for a meaningful share.
 TELLING_S = 1.0
 
 
 class OtherLoad:
-    """Measures the processor time of other programs from now on.
+    """Measures the CPU time of other programs from now on.
 
     Args:
-        ours_s: Returns the processor seconds of the clusters under test.
+        ours_s: Returns the CPU seconds of the clusters under test.
     """
 
     def __init__(self, ours_s: Callable[[], float]) -> None:
@@ -76,6 +76,6 @@ class OtherLoad:
 
 
 def _own_s() -> float:
-    """Return the processor seconds of this process and of its ended children."""
+    """Return the CPU seconds of this process and of its ended children."""
     used = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
     return sum(one.ru_utime + one.ru_stime for one in used)

@@ -86,7 +86,7 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
         lines: The rows of its results.
         turn: Measures once, given the cluster and the number of the turn; returns figures by line.
         repeats: Number of turns; None: that of the settings.
-        restarts: It ends processes, so the processor time of the clusters is unknown.
+        restarts: It ends processes, so the CPU time of the clusters is unknown.
         together: The turns of all systems run at the same time.
     """
 
@@ -238,15 +238,15 @@ def _joined(turns: list[Sequence[Figures]], position: int) -> Figures:
 
 
 def rate(tally: Tally, cpu_s: float | None = None) -> Figures:
-    """Return responses per second, with latency and processor time per response in the note."""
+    """Return responses per second, with latency and CPU time per response in the note."""
     note = f"p50 {tally.p50_ms:.1f} ms, p99 {tally.p99_ms:.1f} ms"
     if cpu_s is not None and tally.answers_total:
-        note += f", {cpu_s / tally.answers_total * 1e6:.0f} µs of processor each"
+        note += f", {cpu_s / tally.answers_total * 1e6:.0f} µs of CPU each"
     return Figures([tally.per_s], note)
 
 
 async def timed(servers: Cluster, name: str, job: Job | DnsJob) -> tuple[Tally, float]:
-    """Send a load; return its result and the processor seconds that process `name` used for it."""
+    """Send a load; return its result and the CPU seconds that process `name` used for it."""
     before_s = servers.cpu_s(name)
     tally = await servers.load(job)
     return tally, servers.cpu_s(name) - before_s

@@ -10,8 +10,8 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
-#: Comments around the table in a document.
-BEGIN, END = "<!-- bench -->", "<!-- /bench -->"
+#: Goals and etcd's results are no measurements of a run, so documents lack these columns.
+_TERMINAL_ONLY = ("goal", "etcd 3.5")
 
 
 class Published(msgspec.Struct, frozen=True):
@@ -94,7 +94,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
         note: Additional information.
         consul_note: Additional information about Consul's results.
         load_average: Load average over one minute at the beginning.
-        others: Share of the machine's processor time that other programs used, 0 to 1.
+        others: Share of the machine's CPU time that other programs used, 0 to 1.
         details: Single results behind the samples; None if the row has none.
     """
 
@@ -290,12 +290,11 @@ def heading(report: Report) -> str:
     """Return the text above the table: machine, the other system, load."""
     machine = ", ".join(f"{key} {value}" for key, value in report.machine.items())
     consul = report.consul or "none; figures marked 'published' are of Consul 1.8"
-    beside = f"earlier: {report.earlier}" if report.earlier else f"Consul beside us: {consul}"
+    beside = f"earlier: {report.earlier}" if report.earlier else f"Consul: {consul}"
     return (
         f"{machine}\n"
         f"{beside}\n"
-        f"load average before {report.load_before:.1f}, after {report.load_after:.1f}; "
-        "figures of a machine that others use too are too low"
+        f"load average before {report.load_before:.1f}, after {report.load_after:.1f}"
     )
 
 
@@ -319,17 +318,15 @@ def show(report: Report, console: Console) -> None:
 
 
 def markdown(report: Report) -> str:
-    """Return the table as Markdown for `docs/performance.md`."""
+    """Return the table as Markdown."""
     columns, rows = _table(report)
+    kept = [at for at, (name, _) in enumerate(columns) if name not in _TERMINAL_ONLY]
     lines = [
-        "| " + " | ".join(name or "notes" for name, _ in columns) + " |",
-        "|" + "|".join("---:" if justify == "right" else "---" for _, justify in columns) + "|",
+        "| " + " | ".join(columns[at][0] or "notes" for at in kept) + " |",
+        "|" + "|".join("---:" if columns[at][1] == "right" else "---" for at in kept) + "|",
     ]
-    for row, plain in rows:
-        cells = [cell.replace("|", "\\|") for cell in plain]
-        if row.reached is False:
-            cells[4] += " (missed)"
-        lines.append("| " + " | ".join(cells) + " |")
+    for _, cells in rows:
+        lines.append("| " + " | ".join(cells[at].replace("|", "\\|") for at in kept) + " |")
     text = heading(report).replace("\n", "  \n")
     return f"{text}\n\n" + "\n".join(lines) + "\n"
 
@@ -342,19 +339,6 @@ def details_markdown(report: Report) -> str:
         cells = (" | ".join(cell.replace("|", "\\|") for cell in row) for row in rows)
         lines += [details.title, "", *(f"| {each} |" for each in cells), ""]
     return "".join(f"{line}\n" for line in lines)
-
-
-def put_into(document: str, table: str) -> str:
-    """Replace the table between the two comments in a document.
-
-    Raises:
-        ValueError: The document lacks the comments.
-    """
-    head, begin, rest = document.partition(BEGIN)
-    _, end, tail = rest.partition(END)
-    if not (begin and end):
-        raise ValueError(f"there is no {BEGIN} … {END}")
-    return f"{head}{begin}\n\n{table}\n{end}{tail}"
 
 
 def _style(row: Row) -> str:

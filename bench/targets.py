@@ -42,7 +42,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     pid: int
 
     def cpu_s(self) -> float:
-        """Return the processor seconds that it has used so far, including its child processes."""
+        """Return the CPU seconds that it has used so far, including its child processes."""
         first = psutil.Process(self.pid)
         times = [one.cpu_times() for one in (first, *first.children(recursive=True))]
         return float(sum(one.user + one.system for one in times))

@@ -19,7 +19,7 @@ TURN_S, TURN_S_QUICK = 1.5, 0.5
 
 
 class Measured(msgspec.Struct):
-    """Results of a target by turn, with the processor seconds that it used."""
+    """Results of a target by turn, with the CPU seconds that it used."""
 
     target: Target
     tallies: list[Tally] = []
@@ -27,7 +27,7 @@ class Measured(msgspec.Struct):
 
     @property
     def cpu_us(self) -> list[float]:
-        """Processor time per response, in microseconds."""
+        """CPU time per response, in microseconds."""
         answers = [max(1, one.answers_total) for one in self.tallies]
         return [cpu_s / n * 1e6 for cpu_s, n in zip(self.cpu_s, answers, strict=True)]
 

@@ -110,7 +110,7 @@ class Tally(msgspec.Struct, frozen=True, kw_only=True):
         p50_ms, p99_ms, max_ms: Latency of the successful responses.
         seconds: Length of the measurement.
         answers_total: All responses, including those of the warm-up.
-        generator_cpu_s: Processor time of the generator itself.
+        generator_cpu_s: CPU time of the generator itself.
         failed_last_s: Time of the last failure, by `time.perf_counter`, which all processes of a
             host share; 0 without failures.
     """
@@ -133,7 +133,7 @@ class WatchTally(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         median_ms, last_ms: For each round, the time of the median watcher and of the last one.
         early: Responses without the change, which is legal; the watchers repeated the query.
-        generator_cpu_s: Processor time of the generator itself.
+        generator_cpu_s: CPU time of the generator itself.
     """
 
     median_ms: list[float]

@@ -236,6 +236,7 @@ def _traced(job: Job, connection: int) -> list[bytes]:
 _KINDS: dict[str, Callable[[Job, int], list[bytes]]] = {
     "put": lambda job, number: kv_puts(job.address, number, job.value_bytes),
     "get": lambda job, number: kv_gets(job.address, number, job.keys, ""),
+    "get-consistent": lambda job, number: kv_gets(job.address, number, job.keys, "?consistent"),
     "get-stale": lambda job, number: kv_gets(job.address, number, job.keys, "?stale"),
     "catalog": lambda job, number: catalog_registrations(job.address, number, job.salt),
     "agent": lambda job, number: agent_registrations(job.address, number, job.salt),

@@ -1,4 +1,4 @@
-"""Measures processor time per response, and memory per row."""
+"""Measures CPU time per response, and memory per row."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ node_prefix "" { policy = "read" }
 
 
 async def processor(settings: RunSettings) -> list[Row]:
-    """Measure the processor seconds for a million responses under load."""
+    """Measure the CPU time per response under load."""
 
     def dns(host: Host) -> DnsJob:
         return DnsJob(
@@ -89,7 +89,7 @@ def _cost(
     job_for: Callable[[Host], Job | DnsJob],
     secrets: tuple[str, ...] = (),
 ) -> Measurement:
-    """Measure the processor time per response of the server or agent that `where` chooses.
+    """Measure the CPU time per response of the server or agent that `where` chooses.
 
     Requests have the tokens `secrets` in turn, but only at a cluster with access control.
 
@@ -109,7 +109,7 @@ def _cost(
         tally, cpu_s = await timed(servers, name, job)
         return [Figures([cpu_s / tally.answers_total * 1e6], f"at {tally.per_s:,.0f}/s")]
 
-    line = Line(name=f"processor time a million answers: {what}", unit="s", more_is_better=False)
+    line = Line(name=f"CPU time per response: {what}", unit="µs", more_is_better=False)
     return Measurement(lines=(line,), turn=turn, together=together)
 
 

@@ -148,18 +148,18 @@ def _watch(
         note = f"{tally.early} early answers" if tally.early else ""
         return [Figures(tally.median_ms, note), Figures(tally.last_ms)]
 
-    told = f"change to the {{}} of {count:,} watchers told, through {what}"
+    label = f"change to the {{}} of {count:,} watchers, through {what}"
     return Measurement(
         lines=(
             Line(
-                name=told.format("median"),
+                name=label.format("median"),
                 unit="ms",
                 more_is_better=False,
                 consul=published(consul),
                 goal=Times(3),
             ),
             Line(
-                name=told.format("last"),
+                name=label.format("last"),
                 unit="ms",
                 more_is_better=False,
                 # Only the median was published; Consul's last watcher was notified later.

@@ -19,6 +19,8 @@ from raftreg_cli.demo.plan import Host
 SERVICE = "bench-web"
 GONE_S_MAX = 30.0
 HOSTS = 5
+#: A write that a follower has passed on to a silent leader may never get a response.
+ATTEMPT_S = 0.1
 
 
 async def leader_lost(settings: RunSettings) -> list[Row]:
@@ -67,7 +69,7 @@ async def _kill_leader(servers: Cluster, number: int) -> Sequence[Figures]:
     del number  # all turns are equal
     leader = await servers.leader()
     at = await servers.kill([leader])
-    taken_s = await servers.first_write(_others(servers, leader), at)
+    taken_s = await servers.first_write(_others(servers, leader), at, ATTEMPT_S)
     await servers.start([leader])
     await servers.ready()
     return [Figures([taken_s])]
@@ -78,7 +80,7 @@ async def _silence_leader(servers: Cluster, number: int) -> Sequence[Figures]:
     del number
     leader = await servers.leader()
     at = servers.pause(leader)
-    taken_s = await servers.first_write(_others(servers, leader), at)
+    taken_s = await servers.first_write(_others(servers, leader), at, ATTEMPT_S)
     servers.resume(leader)
     await servers.ready()
     return [Figures([taken_s])]

@@ -41,8 +41,10 @@ async def run(settings: RunSettings) -> list[Row]:
     for what, leads, write, query in (
         ("write, idle, at the leader", True, True, ""),
         ("write, idle, at a follower", False, True, ""),
-        ("linearizable read, idle, at the leader", True, False, ""),
-        ("linearizable read, idle, at a follower", False, False, ""),
+        # Both are linearizable in raftreg. Consul's default read relies on the leader's lease.
+        ("consistent read, idle, at the leader", True, False, "?consistent"),
+        ("consistent read, idle, at a follower", False, False, "?consistent"),
+        ("default read, idle, at the leader", True, False, ""),
         ("stale read, idle", False, False, "?stale"),
     ):
         measurements.append(_latency(what, times, leads=leads, write=write, query=query))

@@ -70,13 +70,13 @@ async def run(settings: RunSettings) -> list[Row]:
     refused = f"{service.refused} calls failed meanwhile" if service.refused else ""
     rows = [
         Row(
-            name="split written to the first answer of the other version",
+            name="split written to the first response of the other version",
             unit="ms",
             samples=moved_ms,
             goal=Goal(100),
             note=refused,
         ),
-        Row(name="instance registered to its first answer", unit="ms", samples=added_ms),
+        Row(name="instance registered to its first response", unit="ms", samples=added_ms),
         *_felt(deaths),
         *await _through_envoy(settings),
     ]
@@ -105,7 +105,7 @@ async def _through_envoy(settings: RunSettings) -> list[Row]:
         moved_ms = await _moved_ms(settings, service)
     return [
         Row(
-            name="split written to the first answer of the other version, Envoy as the sidecar",
+            name="split written to the first response of the other version, Envoy as the sidecar",
             unit="ms",
             samples=moved_ms,
             goal=Goal(1000),

@@ -60,7 +60,7 @@ async def _sidecars(settings: RunSettings) -> AsyncIterator[list[Target]]:
 
 
 async def _extras(settings: RunSettings, targets: list[Target]) -> list[Row]:
-    """Return the additional processor time of the caller's sidecar per request, for each
+    """Return the additional CPU time of the caller's sidecar per request, for each
     feature.
     """
 
@@ -76,7 +76,7 @@ async def _extras(settings: RunSettings, targets: list[Target]) -> list[Row]:
     watch, (plain, *others) = await in_turn(settings, "requests with", targets, job)
     rows = [
         Row(
-            name=f"processor time that a request takes more with {one.target.name}",
+            name=f"more CPU time per request with {one.target.name}",
             unit="µs",
             samples=[more - less for more, less in zip(one.cpu_us, plain.cpu_us, strict=True)],
         )

@@ -20,7 +20,7 @@ from bench.turns import in_turn, turn_s
 CONNECTIONS = 64
 PACE_PER_S = 200.0
 OURS = "raftreg"
-#: Proxy whose result with one worker is raftreg's goal: the first with this name.
+#: Its result with its usual workers is raftreg's goal: the last proxy with this name.
 RIVAL = "Envoy"
 
 
@@ -28,9 +28,7 @@ async def run(settings: RunSettings) -> list[Row]:
     """Measure at full load, then at a rate without a queue."""
     async with _fronts(settings) as targets:
         alike = await _under_load(settings, targets, "path")
-        names = (OURS, RIVAL, settings.earlier.name if settings.earlier else OURS)
-        rivals = [target for target in targets if target.name.startswith(names)]
-        traced = await _under_load(settings, rivals, "traced", ", each in a trace of its own")
+        traced = await _under_load(settings, targets, "traced", ", each in a trace of its own")
         rows = [*alike, *traced, *await _at_a_pace(settings, targets)]
     return rows if settings.earlier is None else _with_earlier(rows, settings.earlier.name)
 
@@ -75,7 +73,7 @@ async def _sidecar(
 async def _under_load(
     settings: RunSettings, targets: Sequence[Target], kind: str, how: str = ""
 ) -> list[Row]:
-    """Measure the highest rate of each target, and its processor time per response.
+    """Measure the highest rate of each target, and its CPU time per response.
 
     With identical requests, as load generators send them, a proxy can reuse parsed data. Requests
     of kind "traced" all differ.
@@ -93,7 +91,7 @@ async def _under_load(
     watch, measured = await in_turn(settings, f"{CONNECTIONS} connections{how}", targets, job)
     rates = [
         Row(
-            name=f"1 KiB answers, {CONNECTIONS} connections{how}, {one.target.name}",
+            name=f"1 KiB responses, {CONNECTIONS} connections{how}, {one.target.name}",
             unit="/s",
             samples=[tally.per_s for tally in one.tallies],
             more_is_better=True,
@@ -103,7 +101,7 @@ async def _under_load(
     ]
     costs = [
         Row(
-            name=f"processor time an answer{how}, {one.target.name}",
+            name=f"CPU time per response{how}, {one.target.name}",
             unit="µs",
             samples=one.cpu_us,
         )
@@ -148,7 +146,7 @@ def _with_earlier(rows: list[Row], name: str) -> list[Row]:
 
 def _with_goal(rows: list[Row]) -> list[Row]:
     """Set the rival's result, if measured, as the goal of raftreg's rows."""
-    rival = next((row for row in rows if RIVAL in row.name), None)
+    rival = next((row for row in reversed(rows) if RIVAL in row.name), None)
     if rival is None:
         return rows
     goal = Goal(rival.median, whose=RIVAL)

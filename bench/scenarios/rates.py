@@ -96,16 +96,17 @@ async def gets(settings: RunSettings) -> list[Row]:
             settings,
             Line(
                 name=f"KV gets, {what}, {CONNECTIONS} connections",
-                consul=published(23_000),
+                consul=consul,
                 etcd=etcd,
                 goal=Times(2),
             ),
             at_leader,
             kind,
         )
-        for kind, what, etcd in (
-            ("get", "default", published(7_500)),
-            ("get-stale", "stale", published(10_600)),
+        for kind, what, consul, etcd in (
+            ("get-consistent", "consistent", None, published(7_500)),
+            ("get", "default", published(23_000), None),
+            ("get-stale", "stale", published(23_000), published(10_600)),
         )
     ]
     return await side_by_side(settings, measurements, prepare=fill_keys)

@@ -1,4 +1,4 @@
-"""Measures the web page in Chromium: time to the first rows, and processor time of an open page."""
+"""Measures the web page in Chromium: time to the first rows, and CPU time of an open page."""
 
 from __future__ import annotations
 
@@ -59,14 +59,14 @@ async def run(settings: RunSettings) -> list[Row]:
     rows = [
         Row(name=f"web page, {size}: first rows", unit="ms", samples=loads_ms, goal=Goal(1000)),
         Row(
-            name="web page, open and idle: processor time of the browser",
+            name="web page, open and idle: CPU time of the browser",
             unit="% of a core",
             samples=[page],
             goal=Goal(0.5),
             note=f"{empty:.2f} with an empty page",
         ),
         Row(
-            name="web page, open and idle: processor time of the leader",
+            name="web page, open and idle: CPU time of the leader",
             unit="% of a core",
             samples=[server],
             note=f"{alone:.2f} without a page",
@@ -105,7 +105,7 @@ async def _shares(seconds: float, server_s: Callable[[], float]) -> tuple[float,
 
 
 def _browser_s() -> float:
-    """Return the processor seconds of all processes of the browser."""
+    """Return the CPU seconds of all processes of the browser."""
     own = psutil.Process().children(recursive=True)
     times = [each.cpu_times() for each in own if each.name().startswith("chrom")]
     return sum(each.user + each.system for each in times)

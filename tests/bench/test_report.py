@@ -1,14 +1,18 @@
 from __future__ import annotations
 
 import io
+import shutil
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 from rich.console import Console
 
-from bench.report import BEGIN, END, Goal, Report, Row, Times, markdown, published, put_into, show
+from bench.__main__ import main
+from bench.report import Goal, Report, Row, Times, markdown, published, show
+from bench.summary import BESIDE_CONSUL, BESIDE_PROXIES, summary
 
 
 def _row(**fields: Any) -> Row:
@@ -45,7 +49,7 @@ def test_rows_are_judged(fields: dict[str, Any], ratio: float | None, reached: b
 
 
 def test_markdown_is_a_table() -> None:
-    """All rows have the same number of cells. Published results and missed goals are marked."""
+    """All rows have the same number of cells. Published results are marked; goals are left out."""
     report = _report(
         _row(more_is_better=True, consul=published(500), goal=Times(2), note="a|b"),
         _row(
@@ -61,7 +65,7 @@ def test_markdown_is_a_table() -> None:
     cells = [line.replace("\\|", "/").count("|") for line in lines]
     assert cells == [cells[0]] * 4
     assert "500 published" in lines[2]
-    assert "2 x Consul (missed)" in lines[2]
+    assert "2 x Consul" not in lines[2]
     assert "| 250 |" in lines[3]
     assert "published" not in lines[3]
     assert "1.5, 25%" in lines[3]
@@ -80,20 +84,37 @@ def test_report_can_be_read_from_its_file() -> None:
     assert msgspec.json.decode(msgspec.json.encode(report), type=Report) == report
 
 
-def test_table_takes_the_place_of_the_one_before() -> None:
-    """The document around it stays; one without a place for it is refused."""
-    document = f"# Performance\n{BEGIN}\nold\n{END}\nafter\n"
-    once = put_into(document, "| new |\n")
-    assert once == f"# Performance\n{BEGIN}\n\n| new |\n\n{END}\nafter\n"
-    assert put_into(once, "| new |\n") == once
-    with pytest.raises(ValueError, match="there is no"):
-        put_into("# Performance\n", "")
+DOCS = Path(__file__).parents[2] / "docs"
 
 
-def test_published_table_has_its_place() -> None:
-    """`make bench ARGS="--into docs/performance.md"` finds it."""
-    document = Path(__file__).parents[2] / "docs" / "performance.md"
-    assert "| new |" in put_into(document.read_text(encoding="utf-8"), "| new |\n")
+def test_the_summary_has_the_medians_beside_those_of_the_peers() -> None:
+    dns = _row(name="DNS A, 10 instances, agent", consul_samples=[7.0])
+    proxies = [_row(name=f"{start}nginx 1.22") for start in BESIDE_PROXIES.values()]
+    lines = summary(_report(dns, _row(), *proxies)).splitlines()
+    assert lines[2:4] == ["| DNS lookup of 10 instances, at an agent | 100/s | 7.00/s |", ""]
+    assert lines[-1] == "| nginx 1.22 | 100 | 100 | 100 |"
+
+
+def test_the_summary_names_rows_of_the_full_table() -> None:
+    full = (DOCS / "performance-results.md").read_text()
+    assert [name for name in BESIDE_CONSUL.values() if f"\n| {name} |" not in full] == []
+
+
+def test_results_of_several_runs_get_into_the_documents(tmp_path: Path) -> None:
+    """The later of two rows with one name counts. A document without a section is refused."""
+    name = "DNS A, 10 instances, agent"
+    arguments = []
+    for at, rows in enumerate([(_row(name=name), _row()), (_row(name=name, samples=[777.0]),)]):
+        (tmp_path / f"{at}.json").write_bytes(msgspec.json.encode(_report(*rows)))
+        arguments += ["--from", str(tmp_path / f"{at}.json")]
+    full = shutil.copy(DOCS / "performance-results.md", tmp_path)
+    short = shutil.copy(DOCS / "performance.md", tmp_path)
+    done = CliRunner().invoke(main, [*arguments, "--into", full, "--summary-into", short])
+    assert done.exit_code == 0, done.output
+    assert f"| {name} | 777 |" in Path(full).read_text()
+    assert "| gets | 100 |" in Path(full).read_text()
+    assert "at an agent | 777/s |" in Path(short).read_text()
+    assert CliRunner().invoke(main, [*arguments, "--into", short]).exit_code == 2
 
 
 def test_a_change_is_the_median_of_neighbouring_turns() -> None:

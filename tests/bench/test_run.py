@@ -138,7 +138,7 @@ async def test_sidecar_is_measured_beside_installed_proxies(tmp_path: Path, data
     )
     assert code == 0, err
     assert "nginx is not installed here, so it is left out" in err
-    for what in ("1 KiB answers, 64 connections", "latency added at 200 requests/s"):
+    for what in ("1 KiB responses, 64 connections", "latency added at 200 requests/s"):
         assert f"| {what}, raftreg |" in out
 
 
