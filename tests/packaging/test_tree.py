@@ -25,6 +25,11 @@ TEXTS = [
     ROOT / "Makefile",
     ROOT / "pyproject.toml",
 ]
+#: Code blocks, generated sections and rows of tables.
+_NO_PROSE = re.compile(
+    r"^ *```.*?^ *```|<!-- ([\w:-]+) -->.*?<!-- /\1 -->|^(?: *\|| {4}).*?$",
+    re.MULTILINE | re.DOTALL,
+)
 #: Modules that run what the bytes say.
 UNSAFE = {"pickle", "cPickle", "_pickle", "dill", "cloudpickle", "marshal", "shelve"}
 SKIPS = {
@@ -113,6 +118,17 @@ def anchors(page: str) -> set[str]:
     """Return the anchors of a page's headings, as GitHub makes them."""
     headings = re.findall(r"^#+ (.+)", page, re.MULTILINE)
     return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
+
+
+def test_prose_is_wrapped() -> None:
+    """Long lines make diffs unreadable. Tables, code and single links can't be wrapped."""
+    long = [
+        f"{file.relative_to(ROOT)}: {line[:40]}"
+        for file in DOCUMENTS
+        for line in _NO_PROSE.sub("", file.read_text()).splitlines()
+        if len(line) > 120 and " " in re.sub(r"`.*?`|\[.*?\]\(.*?\)", "", line).strip()
+    ]
+    assert long == []
 
 
 def test_code_that_documents_name_exists() -> None:
