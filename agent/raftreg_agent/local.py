@@ -439,16 +439,6 @@ class LocalAgent:
             InvalidRequest: A check can't run on this host.
             Rejected: The registry refuses it, or it could not be written to disk.
         """
-        await self.start_registration(definition, replace_checks=replace_checks, token=token)
-
-    def start_registration(
-        self, definition: ServiceDefinition, *, replace_checks: bool, token: str
-    ) -> Coroutine[Any, Any, None]:
-        """Register an instance on this host at once; see `register_service`.
-
-        Returns:
-            A coroutine that starts the sync, and ends when the disk and the catalog have it.
-        """
         service_id = definition.service.id
         sidecar = self.registrations.sidecar_with_port(definition)
         for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
@@ -459,7 +449,7 @@ class LocalAgent:
                 self.registrations.put_service(each, Source.API, replace_checks=replace_checks)
                 self._persistence.put_service(each.service.id)
                 self._persistence.put_token(service_key(each.service.id), token)
-        return self._settle(service_key(service_id))
+        await self._settle(service_key(service_id))
 
     async def deregister_service(
         self, service_id: str, shows: Callable[[str], bool] = lambda _: True
