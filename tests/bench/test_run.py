@@ -148,7 +148,7 @@ async def test_changes_reach_callers(data: Path) -> None:
         "--quick", "--only", "mesh-change", "--markdown", "--dir", str(data)
     )
     assert code == 0, err
-    assert "| split written to the first answer of the other version |" in out
+    assert "| split written to the first response of the other version |" in out
     assert "calls that failed |" in out
 
 

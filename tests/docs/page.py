@@ -10,7 +10,7 @@ A page that tests run has only fenced blocks:
 
 A command must succeed, unless it ends with a comment such as `# exit code 4`. A command that ends
 with `# keeps running` gets a terminal of its own. A command that ends with `&` is a job of the
-shell, which later commands may kill. `unshare` opens an inner shell, and `exit` closes it.
+shell, which later commands may kill. `unshare … bash` opens an inner shell, and `exit` closes it.
 
 Output is compared line by line. Spacing, IP addresses, ids, times, rates and revisions may differ.
 `…` stands for any text in a line; alone, it stands for any number of lines. Where the page shows
@@ -75,7 +75,7 @@ class Step:
         """1 if the command opens an inner shell, -1 if it closes one, else 0."""
         if self.command == "exit":
             return -1
-        return 1 if self.command.startswith("unshare ") else 0
+        return 1 if re.fullmatch(r"unshare .* bash", self.command) else 0
 
     @property
     def exit_code(self) -> int:
