@@ -75,7 +75,7 @@ class Step:
         """1 if the command opens an inner shell, -1 if it closes one, else 0."""
         if self.command == "exit":
             return -1
-        return 1 if re.fullmatch(r"unshare .* bash", self.command) else 0
+        return 1 if re.fullmatch(r"(?s)unshare .* bash'?", self.command) else 0
 
     @property
     def exit_code(self) -> int:
