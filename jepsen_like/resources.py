@@ -11,6 +11,8 @@ import os
 from pathlib import Path
 from typing import Final
 
+import psutil
+
 from jepsen_like.checkers.resources import RESOURCES
 from jepsen_like.environment.api import Environment
 from jepsen_like.recorder import Recorder
@@ -31,11 +33,11 @@ async def watch_resources(environment: Environment, recorder: Recorder) -> None:
 
 
 def use_of(pid: int, data_dir: Path) -> dict[str, int] | None:
-    """Return the use of a process and its data directory (Linux); None if the process has ended."""
+    """Return the use of a process and its data directory; None if the process has ended."""
     try:
-        pages = int(Path(f"/proc/{pid}/statm").read_text("ascii").split()[1])
-        descriptors = sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
-    except OSError:
+        process = psutil.Process(pid)
+        memory_bytes, descriptors = process.memory_info().rss, process.num_fds()
+    except psutil.Error:
         return None
     disk_bytes = 0
     for folder, _, names in os.walk(data_dir):
@@ -44,7 +46,7 @@ def use_of(pid: int, data_dir: Path) -> dict[str, int] | None:
                 disk_bytes += Path(folder, name).stat().st_size
     return {
         "pid": pid,
-        "memory_bytes": pages * os.sysconf("SC_PAGE_SIZE"),
+        "memory_bytes": memory_bytes,
         "descriptors": descriptors,
         "disk_bytes": disk_bytes,
     }

@@ -10,7 +10,7 @@ Operations, each with a key: f `read` (the invocation's value is the consistency
   was invoked before the response. The stale reads of one process at one node must not go back:
   neither in their index nor in their value, if the order of the two writes is certain (all writes
   of one value had returned before any write of the other was invoked). A crash of that
-  node, or the loss of its data, excuses this: it forgets the last commits, or all of them.
+  node, or the loss of its data, excuses this: the node forgets the last commits, or all of them.
 """
 
 from __future__ import annotations
@@ -279,7 +279,7 @@ def stale_anomalies(gathered: Gathered, events: Sequence[Event]) -> Iterator[Ano
             yield Anomaly("stale-read-of-nothing", text, (read.call, read.ret))
     crashes = [fault for fault in Faults(events).all if fault.name.startswith(_CRASHES)]
     for (_, node, key), reads in sequences.items():
-        own = [fault for fault in crashes if fault.names(node or "")] if len(reads) > 1 else []
+        own = [fault for fault in crashes if fault.names(node or "")]
         for part in _between_crashes(reads, own, events):
             yield from _backwards(part, writes.get(key, {}))
 
