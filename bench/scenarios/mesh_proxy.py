@@ -20,7 +20,7 @@ from bench.turns import in_turn, turn_s
 CONNECTIONS = 64
 PACE_PER_S = 200.0
 OURS = "raftreg"
-#: Its result with its usual workers is raftreg's goal: the last proxy with this name.
+#: The last proxy with this name has its usual workers. That proxy's result is raftreg's goal.
 RIVAL = "Envoy"
 
 

@@ -128,7 +128,7 @@ class Replica:
     async def start(self, *, begin: bool = True) -> None:
         """Open the log, restore the state and listen.
 
-        It returns when all entries that are known to be committed are applied again. Until then a
+        Return when all entries that are known to be committed are applied again. Until then a
         stale read would find a state that is older than before the restart, or empty.
 
         Args:

@@ -96,7 +96,7 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True):
 class CheckBody(TypedDict, total=False):
     """Registration of a check that an agent runs.
 
-    It has a TTL, or exactly one of HTTP, TCP, UDP, GRPC, H2PING, OSService, Args and Alias*.
+    A check has a TTL, or exactly one of HTTP, TCP, UDP, GRPC, H2PING, OSService, Args and Alias*.
     """
 
     CheckID: Name
