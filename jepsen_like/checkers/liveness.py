@@ -6,7 +6,7 @@ that began and ended between them. The removal of a host counts as a death.
 
 Rule (false-death): a fault has hindered the host between `MARGIN_S` before the last read without
 the death, and the first read with it. A fault hinders a host if it ends or pauses its agent, cuts
-it off from all servers, loses its packets, or delays them beyond `DELAY_S_MAX`.
+it off from all servers, or loses its packets.
 
 Why the margin is sound: a lease ends `LEASE_S` after its last renewal at the earliest, and the
 death is committed after the last read without it has begun. So a host that breaks the rule had a
@@ -40,8 +40,6 @@ START_S: Final = 5.0
 _BUSY_NOTED_S: Final = 2.0
 #: Faults that hinder every host. Servers that have moved can't be found until DNS follows.
 _EVERYWHERE: Final = frozenset({"loss", "bandwidth", "move-servers", "busy"})
-#: One way. A renewal takes up to three round trips, and must fit into a quarter of the lease.
-DELAY_S_MAX: Final = 0.1
 _NS: Final = 1_000_000_000
 
 
@@ -120,7 +118,6 @@ def _hindrances(faults: Sequence[Fault], host: str) -> Iterator[tuple[float, flo
             yield start_ns, end_ns + START_S * _NS
         elif (
             fault.name in _EVERYWHERE
-            or (fault.name == "delay" and facts.get("delay_s", 0) > DELAY_S_MAX)
             or host == facts.get("paused")
             or any(host in side for side in facts.get("sides", ()))
         ):

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import socket
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -75,6 +76,7 @@ from raftreg.server.chaos.routes import ChaosExperiments
 from raftreg.server.consul import Consul
 from raftreg.server.coordinates import CoordinateQueue, NearSorter
 from raftreg.server.disks import Disks
+from raftreg.server.expiry.early_renewals import EXTEND, extend_permitted
 from raftreg.server.expiry.external_ttl import ExternalTtls
 from raftreg.server.expiry.keys import KeyExpiry
 from raftreg.server.expiry.leases import Leases
@@ -239,6 +241,7 @@ class RegistryServer:
             is_closed=tables.is_closed,
             default_is_local=settings.acl.default_token_local,
         )
+        leader.handle(EXTEND, partial(extend_permitted, self.authorizer, self.leases.extend))
         self.access_reports = AccessReports(
             replica,
             leader,

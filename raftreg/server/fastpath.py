@@ -33,6 +33,7 @@ from raftreg.server.api.base import Context
 from raftreg.server.api.kv import NOSNIFF, PREFIX, ROUTE, expires_in_header
 from raftreg.server.api.renew import PATH as RENEW_PATH
 from raftreg.server.api.renew import RenewRoute
+from raftreg.server.expiry.early_renewals import EarlyRenewals
 from raftreg.server.expiry.renewals import BATCH_EVERY_S
 from raftreg.server.fastpath_pings import ping_endpoints
 from raftreg.server.json.kv import kv_json
@@ -104,7 +105,8 @@ def server_router(
             return None
         return WriteKey(shared, context, key, spawn, admission)
 
-    renew = RenewRoute(shared, context, ReadGate(confirm, spawn, BATCH_EVERY_S))
+    early = EarlyRenewals(context.leader, spawn)
+    renew = RenewRoute(shared, context, ReadGate(confirm, spawn, BATCH_EVERY_S), early)
     router = FastRouter(
         (
             FastEndpoint(b"GET", PREFIX.encode("ascii"), read),

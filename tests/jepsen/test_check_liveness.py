@@ -60,9 +60,8 @@ def test_the_margin_follows_the_lease_of_the_agents() -> None:
     assert AgentSettings().lease_ttl_s == LEASE_S
 
 
-@pytest.mark.parametrize(("delay_s", "valid"), [(0.09, Valid.FALSE), (0.11, Valid.TRUE)])
-def test_only_a_delay_above_the_limit_excuses_a_death(delay_s: float, valid: Valid) -> None:
-    assert judged(after("delay", {"delay_s": delay_s}), HEALED_S + 1) is valid
+def test_a_delay_excuses_no_death() -> None:
+    assert judged(after("delay", {"delay_s": 0.15}), HEALED_S + 1) is Valid.FALSE
 
 
 def test_hosts_that_stay_alive_are_valid() -> None:

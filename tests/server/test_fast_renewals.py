@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from contextlib import asynccontextmanager
 
@@ -14,6 +15,7 @@ from raftreg.errors import NoLeader
 from raftreg.http.overload import SIGN_S
 from raftreg.server.api.renew import CONFIRMED_S
 from raftreg.server.expiry import renewals
+from raftreg.server.expiry.early_renewals import EXTEND, Unconfirmed
 from tests.http.fastpath_server import comparable, serving
 from tests.server.access_rig import MANAGEMENT, put_token, token, turn_on
 from tests.support.waiting import eventually
@@ -128,6 +130,35 @@ async def test_a_server_that_lags_renews_only_by_confirmed_tables():
         replica.read_index = learns_of_deletion
         answer, is_fast = await ask(server, request(RENEW, renewal("a"), "gone"))
         assert (answer.endswith(b"ACL not found"), is_fast) == (True, True)
+
+
+async def test_a_slow_confirmation_delays_the_response_but_not_the_lease():
+    async with with_hosts(Mode.ENFORCE) as (server, secret), asyncio.TaskGroup() as tasks:
+        confirmed, heard_s = asyncio.Event(), server.server.leases._heard_s
+        server.server.authorizer.lags = lambda: True
+        server.server._context.replica.read_index = lambda *_: confirmed.wait()
+        server.clock.advance(1)
+        answer = tasks.create_task(ask(server, request(RENEW, renewal("a"), secret)))
+        await eventually(lambda: heard_s.get("a") == server.clock.monotonic())
+        assert not answer.done()
+        confirmed.set()
+        assert (await answer)[0].startswith(b"HTTP/1.1 200")
+
+
+async def test_the_leader_checks_unconfirmed_renewals_by_its_own_tables():
+    async with with_hosts(Mode.ENFORCE) as (server, secret):
+        accessor = server.server.authorizer.principals.find(secret, 0).accessor
+        request = Unconfirmed(tuple((renewals.NodeRenewal(name), accessor) for name in "ab"))
+
+        async def extended():
+            server.clock.advance(1)
+            await server.server._context.leader.send(EXTEND, request)
+            heard_s = server.server.leases._heard_s
+            return [name for name in "ab" if heard_s.get(name) == server.clock.monotonic()]
+
+        assert await extended() == ["a"]
+        await server.server.write(AclTokenDelete(accessors=(accessor,)))
+        assert await extended() == []
 
 
 async def test_a_busy_server_renews_by_tables_that_were_confirmed_lately(monkeypatch):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -21,6 +22,7 @@ from raftreg.http.fastpath.router import Caller
 from raftreg.http.operation import undocumented
 from raftreg.http.reply import Reply
 from raftreg.server.api.base import Context, Endpoints, read_body
+from raftreg.server.expiry.early_renewals import EarlyRenewals
 from raftreg.server.expiry.renewals import BATCH_MAX, NodeRenewal, Renewal, RenewalResponse
 
 PATH: Final = "/v1/internal/renew"
@@ -28,6 +30,8 @@ MSGPACK: Final = "application/msgpack"
 #: A follower with many renewals decides by tables of access control that were confirmed this long
 #: ago. A confirmation for each would double their delay when the servers are busy.
 CONFIRMED_S: Final = 2.0
+#: A larger body is not the renewal of one agent, and is not decoded twice.
+_AGENT_BODY_BYTES_MAX: Final = 16 * 1024
 
 # Attributes of an enum are slow in Python 3.11.
 _NODE: Final = Resource.NODE
@@ -67,11 +71,23 @@ class RenewRoute:
         context: The parts of the server.
         gate: Confirms the tables of access control, which a follower needs for renewals. It
             should be paced: each confirmation costs a round of Raft messages.
+        early: Gets the renewals that wait at the gate.
     """
 
-    __slots__ = ("_body_bytes_max", "_confirmed_s", "_context", "_gate", "_joined_s", "_shared")
+    __slots__ = (
+        "_body_bytes_max",
+        "_confirmed_s",
+        "_context",
+        "_early",
+        "_gate",
+        "_joined_s",
+        "_shared",
+    )
 
-    def __init__(self, shared: ReadContext, context: Context, gate: ReadGate) -> None:
+    def __init__(
+        self, shared: ReadContext, context: Context, gate: ReadGate, early: EarlyRenewals
+    ) -> None:
+        self._early = early
         self._gate = gate
         #: Start of the last renewal that has asked for a confirmation, and of one that got it.
         self._joined_s = self._confirmed_s = -math.inf
@@ -97,6 +113,9 @@ class RenewRoute:
         ):
             self._joined_s = caller.began_s
             self._gate.join(self, caller)  # see `Authorizer.catch_up`
+            if access.principal is not None and len(caller.body) <= _AGENT_BODY_BYTES_MAX:
+                with suppress(msgspec.DecodeError):  # `_submit` reports it
+                    self._early.add(_from_json.decode(caller.body).nodes, access.principal)
         else:
             self._submit(caller, access)
         return True
@@ -122,6 +141,7 @@ class RenewRoute:
             access = access or authorizer.find(caller.token) or authorizer.stale(caller.token)
             renewal = _permitted(context.machine.state, access, caller.body, is_msgpack=False)
             context.renewals.submit(renewal, partial(self._answer, caller, access, renewal))
+            self._early.discard(renewal.nodes)
         except RaftregError as error:
             self._refuse(caller, error)
 

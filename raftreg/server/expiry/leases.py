@@ -298,7 +298,7 @@ class Leases:
             raise NoLeader
         self.silence.hear(batch.server, batch.overload)
         # Before the confirmation, so that none of these leases expires while it is on its way.
-        self._extend(batch)
+        self.extend(batch)
         undecided = self._undecided(batch)
         await self._replica.read_index()
         if undecided:
@@ -313,7 +313,7 @@ class Leases:
         names = (node.name for node in undecided.nodes)
         return self._response(batch, frozenset((*names, *undecided.sessions)))
 
-    def _extend(self, renewal: Renewal) -> None:
+    def extend(self, renewal: Renewal) -> None:
         """Start the terms of these leases again, except for nodes that belong to another agent."""
         now, state = self._clock.monotonic(), self._machine.state
         rows, leases, ttls_s = state.catalog.nodes, self._nodes, self._node_ttls_s
@@ -373,7 +373,7 @@ class Leases:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 while True:
-                    self._extend(undecided)
+                    self.extend(undecided)
                     undecided = self._undecided(undecided)
                     if not undecided:
                         break

@@ -51,12 +51,12 @@ class Plant(msgspec.Struct, frozen=True):
 
 def session_not_renewed(patch: Patch) -> None:
     """The renewal of a session is confirmed but not stored."""
-    real = Leases._extend
+    real = Leases.extend
 
     def extend(self: Leases, renewal: Renewal) -> None:
         real(self, msgspec.structs.replace(renewal, sessions=()))
 
-    patch.setattr(Leases, "_extend", extend)
+    patch.setattr(Leases, "extend", extend)
 
 
 def no_term_after_an_election(patch: Patch) -> None:
