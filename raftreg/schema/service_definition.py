@@ -105,6 +105,7 @@ class ServiceDefinition(msgspec.Struct, frozen=True):
 _SERVICE_FIELDS = names("Service Ports SocketPath Namespace Partition Locality", ServiceBody)
 #: Fields that only responses have. Programs register objects that they got in a response.
 _RESPONSE_FIELDS = names("ContentHash CreateIndex Datacenter ModifyIndex PeerName")
+_ACCEPTED_FIELDS = _SERVICE_FIELDS | _RESPONSE_FIELDS
 
 
 def service_definition(obj: object, *, node: str = "", strict: bool = True) -> ServiceDefinition:
@@ -120,7 +121,7 @@ def service_definition(obj: object, *, node: str = "", strict: bool = True) -> S
     """
     fields = Fields(obj)
     if strict:
-        fields.refuse_unknown(_SERVICE_FIELDS | _RESPONSE_FIELDS)
+        fields.refuse_unknown(_ACCEPTED_FIELDS)
     name = fields.text("Name", "Service")
     if not name:
         raise InvalidRequest("Missing service name")
@@ -189,7 +190,7 @@ def _sidecar(obj: object, owner: ServiceInstance, *, strict: bool) -> ServiceDef
     """Read `Connect.SidecarService`, completed with the values of its service."""
     fields = Fields(obj, "Connect.SidecarService")
     if strict:
-        fields.refuse_unknown(_SERVICE_FIELDS | _RESPONSE_FIELDS)
+        fields.refuse_unknown(_ACCEPTED_FIELDS)
     name = fields.text("Name", "Service") or owner.name + SIDECAR_SUFFIX
     row = as_sidecar(instance_of(fields, name, sidecar_id(owner.id), owner.node), owner)
     check_mesh_parts(row, sidecar=True)

@@ -17,6 +17,7 @@ from raftreg.http.early_refusal import refuse_early
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import parse_bool
 from raftreg.http.reads.watch import WatchHub
+from raftreg.http.reply import Reply
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import ServiceInstance
 from raftreg.schema import catalog_json, json
@@ -137,7 +138,7 @@ class ServiceRoutes:
         ),
         body=ServiceBody,
     )
-    async def register(self, request: web.Request) -> web.Response:
+    async def register(self, request: web.Request) -> Reply:
         """Register an instance; respond when the catalog has it."""
         body = json.loads(await request.read())
         access = authorization_of(request)
@@ -154,7 +155,7 @@ class ServiceRoutes:
             definition, replace_checks=replace, token=token_of(request).secret
         )
         self._remarks.add(service_warnings(body))  # logs probable mistakes
-        return web.Response()
+        return Reply(b"", kind=b"")
 
     @operation(
         "Removes a service instance",
