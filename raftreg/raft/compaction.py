@@ -41,6 +41,9 @@ _LOG_BYTES_MIN = 256 * 1024
 _REWRITE_BYTES_MAX = 8 * 1024 * 1024
 #: Size of an entry on disk without its command, rounded up.
 _RECORD_BYTES = 64
+#: The entries after a snapshot stay for this long after a part of it was sent, within
+#: `trailing_bytes`. Without them its receiver would need the next snapshot, and never catch up.
+CATCH_UP_S = 60.0
 _NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
@@ -210,6 +213,8 @@ class Compaction:
         self._lacks_space = False
         self._newest: SnapshotMeta | None = None
         self._sending: dict[str, _Sending] = {}
+        #: Time at which a part of a snapshot was last sent, by the snapshot's index.
+        self._sent_at_s: dict[int, float] = {}
         self._receiver: SnapshotReceiver | None = None
         self.last_index = 0
         self.failures_total = 0
@@ -430,8 +435,10 @@ class Compaction:
             left_bytes: Limit for the size of the entries before these two.
         """
         first = snapshot_index - 1
-        trailing = self._journal.entries(first - self._limits.trailing_entries, first - 1)
-        for command, index, _ in reversed(trailing):
+        since_s = self._clock() - CATCH_UP_S
+        self._sent_at_s = {sent: at_s for sent, at_s in self._sent_at_s.items() if at_s > since_s}
+        oldest = min([snapshot_index - self._limits.trailing_entries, *self._sent_at_s]) - 1
+        for command, index, _ in reversed(self._journal.entries(oldest, first - 1)):
             left_bytes -= len(command)
             if left_bytes < 0:
                 break
@@ -465,6 +472,7 @@ class Compaction:
         except FileNotFoundError:
             del self._sending[peer.id]  # pruned: start again with the newest snapshot
             return None
+        self._sent_at_s[sending.meta.index] = self._clock()
         first = sending.offset == 0
         sending.offset += len(part)
         last = sending.offset >= size

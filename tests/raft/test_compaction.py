@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftreg.raft.compaction import Compaction, CompactionLimits
+from raftreg.raft.compaction import CATCH_UP_S, Compaction, CompactionLimits
 from raftreg.raft.errors import CorruptLog, CorruptSnapshot, ProtocolViolation
 from raftreg.raft.membership import Configuration, encode_configuration
 from raftreg.raft.storage.journal import DurableJournal
@@ -317,3 +317,27 @@ def test_one_snapshot_is_written_at_a_time() -> None:
     room.compaction.start_if_due(10, lambda _: Configuration())
     room.compaction.start_if_due(40, lambda _: Configuration())
     assert len(room.jobs.waiting) == 1
+
+
+@pytest.mark.parametrize("is_sent_whole", [False, True])
+def test_the_entries_after_a_sent_snapshot_stay_for_a_while(is_sent_whole: bool) -> None:
+    """Otherwise a follower that installs slowly would need one snapshot after the other."""
+    room = Room()
+    room.fill(30)
+    room.snapshot(10)
+    assert pieces(room) if is_sent_whole else room.compaction.getTransmissionData(To())
+    room.compaction.cancelTransmisstion(To())  # a follower that installs may lose its connection
+    room.snapshot(20)
+    assert room.journal.first_index == 9
+    room.scheduler.run_until(room.scheduler.now + CATCH_UP_S)
+    room.snapshot(30)
+    assert room.journal.first_index == 27
+
+
+def test_the_entries_after_a_sent_snapshot_are_limited_by_size() -> None:
+    room = Room()
+    room.fill(90)
+    room.snapshot(10)
+    pieces(room)
+    room.snapshot(90)
+    assert room.journal.first_index == 89 - LIMITS.trailing_bytes // len(b"\x0089")
