@@ -12,7 +12,7 @@ from rich.console import Console
 
 from bench.__main__ import main
 from bench.report import Goal, Report, Row, Times, markdown, published, show
-from bench.summary import BESIDE_PROXIES, summary
+from bench.summary import BESIDE_CONSUL, BESIDE_PROXIES, summary
 
 
 def _row(**fields: Any) -> Row:
@@ -93,6 +93,11 @@ def test_the_summary_has_the_medians_beside_those_of_the_peers() -> None:
     lines = summary(_report(dns, _row(), *proxies)).splitlines()
     assert lines[2:4] == ["| DNS lookup of 10 instances, at an agent | 100/s | 7.00/s |", ""]
     assert lines[-1] == "| nginx 1.22 | 100 | 100 | 100 |"
+
+
+def test_the_summary_names_rows_of_the_full_table() -> None:
+    full = (DOCS / "performance-results.md").read_text()
+    assert [name for name in BESIDE_CONSUL.values() if f"\n| {name} |" not in full] == []
 
 
 def test_results_of_several_runs_get_into_the_documents(tmp_path: Path) -> None:
