@@ -355,14 +355,25 @@ class Compaction:
         return freed_bytes >= max(state_bytes, self._limits.log_bytes_max // 4)
 
     def _due(self, applied_index: int) -> bool:
-        """Return True if the log has grown enough, and no failure is too recent."""
+        """Return True if the log has grown enough, and no failure is too recent.
+
+        While a snapshot is being sent, only the size of the log counts: the second snapshot after
+        it would prune its file, and a slow transfer would never end.
+        """
         limits = self._limits
         grown = applied_index - max(self.last_index, 1)
         if grown < 2 or self._clock() < self._not_before:
             return False
         grown_bytes = self._journal.size_bytes - self._bytes_at_last
-        return (
-            grown >= limits.entries_max or grown_bytes >= limits.log_bytes_max or self._lacks_space
+        has_many = grown >= limits.entries_max and not self._is_sending()
+        return has_many or grown_bytes >= limits.log_bytes_max or self._lacks_space
+
+    def _is_sending(self) -> bool:
+        """Return True during a transfer. A former leader's transfers lapse after `CATCH_UP_S`."""
+        since_s = self._clock() - CATCH_UP_S
+        return any(
+            self._sent_at_s.get(sending.meta.index, since_s) > since_s
+            for sending in self._sending.values()
         )
 
     def _write(

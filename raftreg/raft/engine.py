@@ -537,6 +537,9 @@ class Engine(SyncObj):
         self._deliver(sender, message)
         if message["success"]:
             next_index[peer] = max(sent, next_index[peer])
+            if next_index[peer] > self._log.first_index + 1:
+                # A late reset may have started a transfer that the follower no longer needs.
+                self._SyncObj__serializer.cancelTransmisstion(peer)
         elif message["reset"]:
             # A follower's log may be longer than the leader's. What it has proved stays proved.
             proved = self._SyncObj__raftMatchIndex[peer] + 1

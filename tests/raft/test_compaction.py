@@ -341,3 +341,38 @@ def test_the_entries_after_a_sent_snapshot_are_limited_by_size() -> None:
     pieces(room)
     room.snapshot(90)
     assert room.journal.first_index == 89 - LIMITS.trailing_bytes // len(b"\x0089")
+
+
+def test_a_snapshot_arrives_although_newer_ones_are_due() -> None:
+    """Two newer snapshots would prune it, and a slow transfer would start again and again."""
+    leader, follower = Room(), Room()
+    leader.fill(200)
+    leader.snapshot(10)
+    for applied in range(20, 200, 10):
+        if follower.compaction.setTransmissionData(leader.compaction.getTransmissionData(To())):
+            break
+        leader.compaction.start_if_due(applied, lambda _: Configuration())
+        if leader.jobs.waiting:
+            leader.jobs.finish()
+    assert follower.compaction.last_index == 10
+
+
+def test_snapshots_resume_when_a_transfer_is_abandoned() -> None:
+    room = Room()
+    room.fill(30)
+    room.snapshot(10)
+    room.compaction.getTransmissionData(To())
+    room.scheduler.run_until(room.scheduler.now + CATCH_UP_S)
+    room.snapshot(20)
+    assert room.compaction.last_index == 20
+
+
+def test_a_transfer_does_not_let_the_log_outgrow_its_size() -> None:
+    room = Room()
+    room.fill(30)
+    room.snapshot(10)
+    room.compaction.getTransmissionData(To())
+    for index in range(31, 96):
+        room.journal.add(bytes(LIMITS.log_bytes_max // 64), index, 1)
+    room.compaction.start_if_due(95, lambda _: Configuration())
+    assert room.jobs.waiting
