@@ -20,6 +20,7 @@ Rules, with the faults that they correct (numbers of the audit in ADR 0001):
   round trip per entry.
 * Entries are applied once and one by one, and an exception in `apply` stops the node (S10, S11).
 * The stubs that stand for the end of an installed snapshot are never sent as entries.
+* A snapshot that waits for the network does not block the leader.
 * Only kinds of entries that contain no pickle are accepted (S12).
 """
 
@@ -260,17 +261,39 @@ class Engine(SyncObj):
         self._install()
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        """Send each peer the entries that it lacks, or the snapshot if the first one is a stub.
+        """Send each peer the entries that it lacks, or the snapshot if the log no longer has them.
 
-        PySyncObj sends all entries but the first of the log. A follower would apply the second stub
-        as a no-op, and lose the writes of the real entry.
+        PySyncObj does not see the peers that need a snapshot. While their window is full, it would
+        send them empty messages in a loop until the next heartbeat. It would also send the second
+        stub as an entry: a follower would apply a no-op, and lose the writes of the real entry.
         """
-        if self._log.begins_with_stubs:
-            first, next_index = self._log.first_index, self._SyncObj__raftNextIndex
-            for peer, index in next_index.items():
-                if index == first + 1:
-                    next_index[peer] = first
-        super()._SyncObj__sendAppendEntries()
+        voters, non_voters = self._SyncObj__otherNodes, self._SyncObj__readonlyNodes
+        sendable = self._log.first_index + (2 if self._log.begins_with_stubs else 1)
+        behind = {peer for peer, index in self._SyncObj__raftNextIndex.items() if index < sendable}
+        self._SyncObj__otherNodes = voters - behind
+        self._SyncObj__readonlyNodes = non_voters - behind
+        try:
+            super()._SyncObj__sendAppendEntries()
+        finally:
+            self._SyncObj__otherNodes, self._SyncObj__readonlyNodes = voters, non_voters
+        for peer in behind & self._SyncObj__connectedNodes:
+            self._send_snapshot(peer)
+
+    def _send_snapshot(self, peer: Node) -> None:
+        """Send parts of the snapshot until the window is full or the next heartbeat is due.
+
+        A message without a part is the heartbeat of a peer whose window is full.
+        """
+        head = {"type": "append_entries", "term": self.term, "commit_index": self._commit}
+        while True:
+            part = self._SyncObj__serializer.getTransmissionData(peer)
+            if not self._SyncObj__transport.send(peer, {**head, "serialized": part}) or not part:
+                return
+            if part[2]:  # the last one
+                self._SyncObj__raftNextIndex[peer] = self._log.first_index + 2
+                return
+            if self._clock() > self.heartbeat_due:
+                return
 
     def _SyncObj__sendNextNodeIdx(  # noqa: N802
         self,

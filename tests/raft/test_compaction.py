@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Callable
 
@@ -10,6 +11,7 @@ import pytest
 from raftreg.raft.compaction import CATCH_UP_S, Compaction, CompactionLimits
 from raftreg.raft.errors import CorruptLog, CorruptSnapshot, ProtocolViolation
 from raftreg.raft.membership import Configuration, encode_configuration
+from raftreg.raft.network.wire import decode_message
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore
 from tests.raft.lab import EnvelopeLab
@@ -376,3 +378,55 @@ def test_a_transfer_does_not_let_the_log_outgrow_its_size() -> None:
         room.journal.add(bytes(LIMITS.log_bytes_max // 64), index, 1)
     room.compaction.start_if_due(95, lambda _: Configuration())
     assert room.jobs.waiting
+
+
+def with_a_follower_behind() -> EnvelopeLab:
+    """Return a cluster in which C lacks A's snapshot. Its reset is on the way to A."""
+    lab = EnvelopeLab("ABC", compact_after=5)
+    lab.elect("A", "BC")
+    for number in range(12):
+        lab.write("A", f"k{number}")
+        lab.flow("AB", rounds=2)
+    lab.drop("A", "C")
+    lab.tick("A")
+    lab.deliver("A", "C")
+    return lab
+
+
+def test_a_full_window_costs_one_heartbeat(monkeypatch: pytest.MonkeyPatch) -> None:
+    """PySyncObj would ask and send in a loop until the next heartbeat is due."""
+    lab = with_a_follower_behind()
+    lab.deliver("C", "A")
+    lab.drop("A", "C")
+    buffered = [2**30]  # a second question raises an error
+    monkeypatch.setattr(lab.nodes["A"]._compaction, "_buffered_bytes", lambda _: buffered.pop())
+    lab.nodes["A"]._engine.send_appends()
+    assert [decode_message(body)["serialized"] for body in lab.queues["A", "C"]] == [None]
+    monkeypatch.undo()
+    lab.flow("ABC")
+    assert lab.values("C") == lab.values("A")
+
+
+def test_a_transfer_ends_when_the_follower_no_longer_needs_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A late reset starts a second transfer. Left unfinished, it would delay the next snapshot."""
+    lab = with_a_follower_behind()
+    reset = lab.queues["C", "A"][-1]
+    lab.deliver("C", "A")
+    lab.tick("A")
+    lab.deliver("A", "C")
+    assert lab.nodes["C"].metrics.snapshots_installed_total == 1
+
+    compaction = lab.nodes["A"]._compaction
+    buffered = itertools.chain([0], itertools.repeat(2**30))  # room for one part
+    monkeypatch.setattr(compaction, "_buffered_bytes", lambda _: next(buffered))
+    lab.queues["C", "A"].insert(0, reset)
+    lab.deliver("C", "A", 1)
+    lab.tick("A")
+    before = compaction.last_index
+    for number in range(6):
+        lab.write("A", f"later{number}")
+        lab.flow("ABC", rounds=2)
+    assert lab.values("C") == lab.values("A")
+    assert compaction.last_index > before
