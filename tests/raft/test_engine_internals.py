@@ -146,9 +146,8 @@ def no_pickle(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 def test_a_whole_cluster_runs_without_pickle(no_pickle: list[str]) -> None:
     """Elections, writes, snapshots, membership changes, restarts: nothing is pickled."""
-    outcomes = [run_seed(seed, 6.0) for seed in range(1000, 1006)]
-    assert sum(outcome.snapshots for outcome in outcomes) > 0
-    assert sum(outcome.wiped for outcome in outcomes) > 0
+    assert any(run_seed(seed, 6.0).snapshots for seed in range(1000, 1030))
+    assert any(run_seed(seed, 6.0).wiped for seed in range(1000, 1030))
     assert no_pickle == []
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Any
 
 from raftreg.raft.network.wire import decode_message, encode_message
@@ -30,6 +30,7 @@ class SimNetwork:
         self._epoch: defaultdict[tuple[str, str], int] = defaultdict(int)
         self._last: defaultdict[tuple[str, str], float] = defaultdict(float)
         self._slow: dict[tuple[str, str], tuple[float, float]] = {}
+        self.in_flight_bytes: Counter[tuple[str, str]] = Counter()
         self.delay_s = (0.0005, 0.005)
         self.sent = 0
 
@@ -46,8 +47,11 @@ class SimNetwork:
         at = max(self._last[link], world.scheduler.now + delay_s)
         self._last[link] = at
         epoch, process = self._epoch[link], world.servers[target].incarnation
+        self.in_flight_bytes[link] += len(body)
 
         def deliver(late: bool = False) -> None:
+            if not late:
+                self.in_flight_bytes[link] -= len(body)
             if target not in world.servers or world.servers[target].incarnation != process:
                 return
             if late or (self._epoch[link] == epoch and link in self._up):
@@ -134,6 +138,5 @@ class Port:
         return self._network.send(self._name, peer, message)
 
     def buffered_bytes(self, peer: str) -> int:
-        """Return 0: simulated sockets have no queue."""
-        del peer
-        return 0
+        """Return the size of the messages in flight to a peer."""
+        return self._network.in_flight_bytes[self._name, peer]

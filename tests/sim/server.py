@@ -23,7 +23,12 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 LIMITS = CompactionLimits(
-    entries_max=40, log_bytes_max=1 << 20, trailing_entries=6, part_bytes=512, retry_s=1.0
+    entries_max=40,
+    log_bytes_max=1 << 20,
+    trailing_entries=6,
+    part_bytes=512,
+    window_bytes=4096,
+    retry_s=1.0,
 )
 
 
