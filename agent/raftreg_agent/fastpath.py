@@ -1,4 +1,4 @@
-"""Fast routes of an agent: status updates of TTL checks, and frequent reads of the catalog.
+"""Fast routes of an agent: registrations, updates of TTL checks, and frequent catalog reads.
 
 They work on the bytes of a request, without aiohttp. A request that they can't handle returns None
 or False and takes the ordinary route.
@@ -7,25 +7,32 @@ or False and takes the ordinary route.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
+from functools import partial
 from typing import Any, Final
 
 import structlog
 
-from raftreg.core.access.rights import Rights
+from raftreg.core.access.records import Mode
+from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.errors import RaftregError
+from raftreg.http.access import UNCHECKED, Authorization
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.catalog import catalog_endpoints
 from raftreg.http.fastpath.gate import Spawn
 from raftreg.http.fastpath.reads import ReadContext, send_written
 from raftreg.http.fastpath.responses import INTERNAL_ERROR, PreparedResponse, prepared_error
-from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute, FastRouter
+from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute, FastRouter, MakeRoute
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import query_from
 from raftreg.model import Status
+from raftreg.schema import json
+from raftreg.schema.fields import Fields
+from raftreg.schema.registration_warnings import service_warnings
+from raftreg.schema.service_definition import ServiceDefinition, service_definition, with_own_checks
 from raftreg_agent.access import AgentAuthorizer
 from raftreg_agent.api.checks import CHECK_VERBS, check_update
-from raftreg_agent.api.permissions import may_change_check
+from raftreg_agent.api.permissions import may_change_check, require_registration
 from raftreg_agent.discovery import ViewSource, allows
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.shared_reads import ServerReader, SharedReads
@@ -34,6 +41,8 @@ from raftreg_agent.view import SILENCE_S, CatalogView
 _PREFIX: Final = "/v1/agent/check/"
 _STATUS_ROUTE: Final = "/v1/agent/check/{verb}/{id}"  #: label in metrics, as for the ordinary route
 _UPDATE_ROUTE: Final = "/v1/agent/check/update/{id}"
+_REGISTER_ROUTE: Final = "/v1/agent/service/register"
+_REGISTER_QUERIES: Final = ("", "replace-existing-checks", "replace-existing-checks=true")
 _ID = re.compile(r"[A-Za-z0-9._~:@/-]+")
 #: Only escapes of ASCII. The ordinary route reports errors in others.
 _QUERY = re.compile(r"(?:[A-Za-z0-9=&._~:/+-]|%[2-7][0-9A-Fa-f])*")
@@ -75,7 +84,7 @@ def agent_router(
         lambda options: allows(options, 0.0),
         shared.route,
     )
-    return FastRouter((*check_endpoints(local)(context, spawn), *reads), access.lacks_tables)
+    return FastRouter((*local_endpoints(local, context, spawn), *reads), access.lacks_tables)
 
 
 def _is_current(view: CatalogView) -> bool:
@@ -84,40 +93,37 @@ def _is_current(view: CatalogView) -> bool:
     return view.ready.is_set() and age_s is not None and age_s < SILENCE_S
 
 
-def check_endpoints(local: LocalAgent) -> Callable[[ReadContext, Spawn], tuple[FastEndpoint, ...]]:
-    """Build the fast routes for checks of this host, for an agent's router or a server's.
+def local_endpoints(local: LocalAgent, context: ReadContext, spawn: Spawn) -> list[FastEndpoint]:
+    """Build the fast routes for this host's services and checks, for an agent or a server.
 
     Requests with unusual ids or parameters are left to the ordinary routes: a maker returns None.
-
-    Returns:
-        Function that creates the endpoints, once the router's clock, metrics and tasks exist.
     """
 
-    def endpoints(context: ReadContext, spawn: Spawn) -> tuple[FastEndpoint, ...]:
-        def status_route(verb: str) -> Callable[[str, str], FastRoute | None]:
-            def make(check_id: str, query_string: str) -> FastRoute | None:
-                if not _ID.fullmatch(check_id) or not _QUERY.fullmatch(query_string):
-                    return None
-                query = query_from(query_string)
-                if not {"note"}.issuperset(query):
-                    return None
-                result = (CHECK_VERBS[verb], query.get("note", ""))
-                return CheckStatusRoute(local, context, spawn, check_id, result)
+    def status_route(verb: str, check_id: str, query_string: str) -> FastRoute | None:
+        if not _ID.fullmatch(check_id) or not _QUERY.fullmatch(query_string):
+            return None
+        query = query_from(query_string)
+        if not {"note"}.issuperset(query):
+            return None
+        result = (CHECK_VERBS[verb], query.get("note", ""))
+        return CheckStatusRoute(local, context, spawn, check_id, result)
 
-            return make
+    def update_route(check_id: str, query_string: str) -> FastRoute | None:
+        if query_string or not _ID.fullmatch(check_id):
+            return None
+        return CheckStatusRoute(local, context, spawn, check_id, None)
 
-        def update_route(check_id: str, query_string: str) -> FastRoute | None:
-            if query_string or not _ID.fullmatch(check_id):
-                return None
-            return CheckStatusRoute(local, context, spawn, check_id, None)
+    def register_route(rest: str, query_string: str) -> FastRoute | None:
+        if rest or query_string not in _REGISTER_QUERIES:
+            return None
+        return RegisterRoute(local, context, spawn, replace_checks=bool(query_string))
 
-        makers = {**{verb: status_route(verb) for verb in CHECK_VERBS}, "update": update_route}
-        return tuple(
-            FastEndpoint(b"PUT", f"{_PREFIX}{verb}/".encode("ascii"), make)
-            for verb, make in makers.items()
-        )
-
-    return endpoints
+    makers: dict[str, MakeRoute] = {
+        **{f"{_PREFIX}{verb}/": partial(status_route, verb) for verb in CHECK_VERBS},
+        f"{_PREFIX}update/": update_route,
+        _REGISTER_ROUTE: register_route,
+    }
+    return [FastEndpoint(b"PUT", path.encode("ascii"), make) for path, make in makers.items()]
 
 
 class CheckStatusRoute:
@@ -179,7 +185,7 @@ class CheckStatusRoute:
         if change is None:
             send_written(self._context, self._label, caller, _EMPTY)
         else:
-            self._spawn(self._settle(caller, change))
+            self._spawn(_settle(self._context, self._label, caller, change))
         return True
 
     def _admit(self, rights: Rights) -> bool:
@@ -192,17 +198,75 @@ class CheckStatusRoute:
         self._writers.add(rights)
         return True
 
-    async def _settle(self, caller: Caller, change: Coroutine[Any, Any, None]) -> None:
-        """Respond once the change is in the catalog."""
-        response = _EMPTY
+
+class RegisterRoute:
+    """Route of `PUT /v1/agent/service/register`.
+
+    The ordinary route gets each request that is invalid, is denied, or deserves a warning.
+
+    Args:
+        local, context, spawn: See `CheckStatusRoute`.
+        replace_checks: Remove checks of the instance that the body does not name.
+    """
+
+    def __init__(
+        self, local: LocalAgent, context: ReadContext, spawn: Spawn, *, replace_checks: bool
+    ) -> None:
+        self._local = local
+        self._context = context
+        self._spawn = spawn
+        self._replace_checks = replace_checks
+
+    def serve(self, caller: Caller) -> bool:
+        """See `FastRoute.serve`."""
+        definition = self._allowed_definition(caller)
+        if definition is None:
+            return False
         try:
-            await change
+            change = self._local.start_registration(
+                definition, replace_checks=self._replace_checks, token=caller.token.token.secret
+            )
         except RaftregError as error:
-            response = prepared_error(error)
-        except Exception:  # noqa: BLE001 - a fault must not end the agent; it is logged in full
-            _log.exception("request_failed", method="PUT", check=self._check_id)
-            response = INTERNAL_ERROR
-        send_written(self._context, self._label, caller, response)
+            send_written(self._context, _REGISTER_ROUTE, caller, prepared_error(error))
+        else:
+            self._spawn(_settle(self._context, _REGISTER_ROUTE, caller, change))
+        return True
+
+    def _allowed_definition(self, caller: Caller) -> ServiceDefinition | None:
+        """Read the body, and check the permissions without counting a denial."""
+        local, access = self._local, self._context.authorizer.find_for_change(caller.token)
+        if access is None or len(caller.body) > local.settings.http.body_bytes_max:
+            return None
+        try:
+            body = json.loads(caller.body)
+            is_checked = access is not UNCHECKED
+            if is_checked and not access.has(
+                Resource.SERVICE, Fields(body).text("Name", "Service"), Level.WRITE
+            ):
+                return None
+            definition = service_definition(body, node=local.node.name)
+            definition = with_own_checks(definition, local.state.services)
+            if is_checked:
+                silent = Authorization(access.principal, Mode.ENFORCE, access.source, None)
+                require_registration(silent, local, definition)
+            return None if service_warnings(body) else definition
+        except RaftregError:
+            return None
+
+
+async def _settle(
+    context: ReadContext, label: str, caller: Caller, change: Coroutine[Any, Any, None]
+) -> None:
+    """Respond once a change is in the catalog. `label` is the route, for metrics and the log."""
+    response = _EMPTY
+    try:
+        await change
+    except RaftregError as error:
+        response = prepared_error(error)
+    except Exception:  # noqa: BLE001 - a fault must not end the agent; it is logged in full
+        _log.exception("request_failed", method="PUT", path=label)
+        response = INTERNAL_ERROR
+    send_written(context, label, caller, response)
 
 
 _EMPTY = PreparedResponse(b"", 200, b"", b"")

@@ -331,6 +331,7 @@ class LocalAgent:
             loop.cancel()
         await asyncio.gather(*self._loops, return_exceptions=True)
         self._loops.clear()
+        self.registrar.release_waiters()
         await self._store.close()
 
     async def prepare_restart(self) -> None:
@@ -439,6 +440,16 @@ class LocalAgent:
             InvalidRequest: A check can't run on this host.
             Rejected: The registry refuses it, or it could not be written to disk.
         """
+        await self.start_registration(definition, replace_checks=replace_checks, token=token)
+
+    def start_registration(
+        self, definition: ServiceDefinition, *, replace_checks: bool, token: str
+    ) -> Coroutine[Any, Any, None]:
+        """Register an instance on this host at once; see `register_service`.
+
+        Returns:
+            A coroutine that starts the sync, and ends when the disk and the catalog have it.
+        """
         service_id = definition.service.id
         sidecar = self.registrations.sidecar_with_port(definition)
         for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
@@ -449,7 +460,7 @@ class LocalAgent:
                 self.registrations.put_service(each, Source.API, replace_checks=replace_checks)
                 self._persistence.put_service(each.service.id)
                 self._persistence.put_token(service_key(each.service.id), token)
-        await self._settle(service_key(service_id))
+        return self._settle(service_key(service_id))
 
     async def deregister_service(
         self, service_id: str, shows: Callable[[str], bool] = lambda _: True
@@ -569,7 +580,7 @@ class LocalAgent:
         # longer.
         self.registrar.kick()
         written = await self._persistence.flush()
-        await self.registrar.synced(revision, wait_s)
+        await self.registrar.synced(revision, 0.0 if self._stopped else wait_s)
         if written is not None:
             raise Rejected(f"registered, but not written to {self.settings.data_dir}: {written}")
         refused = self.ledger.refused.get(what)

@@ -6,6 +6,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 import aiohttp
+import pytest
 
 from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings, AgentSettings
@@ -13,6 +14,7 @@ from raftreg.config.acl import AclTokens
 from raftreg.http.access import PUBLIC
 from raftreg.http.operation import needs_of
 from raftreg_agent.app import AgentApp
+from raftreg_agent.fastpath import RegisterRoute
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
@@ -198,3 +200,34 @@ async def test_a_heartbeat_is_judged_by_the_present_service_of_its_check() -> No
             assert await beats(other, web, web, other, web) == [403, 200, 200, 403, 200]
             await register("other")
             assert await beats(web, other) == [403, 200]
+
+
+async def test_the_fast_path_registers_only_what_is_allowed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It leaves a denial to the ordinary route, also that of replacing another's instance."""
+    served: list[bool] = []
+    serve = RegisterRoute.serve
+    monkeypatch.setattr(
+        RegisterRoute, "serve", lambda *given: served.append(serve(*given)) or served[-1]
+    )
+    acl = AccessSettings(tokens=AclTokens(agent=MANAGEMENT))
+    async with registry() as found:
+        await turn_on(found)
+        web = await token(found, WRITE_WEB, "web")
+        other = await token(found, rule("service", "other", "write"), "other")
+        async with (
+            running(agent_of(found, acl=acl)) as app,
+            aiohttp.ClientSession(f"http://{app.http_address}") as session,
+        ):
+
+            async def register(name: str, secret: str) -> tuple[int, bool]:
+                options = {"json": {"ID": "one", "Name": name}, **by(secret)}
+                async with session.put("/v1/agent/service/register", **options) as answer:
+                    return answer.status, served.pop()
+
+            await app.view.ready.wait()
+            assert await register("web", other) == (403, False)
+            assert await register("web", web) == (200, True)
+            assert await register("other", other) == (403, False)
+            assert await register("other", MANAGEMENT) == (200, True)

@@ -8,6 +8,7 @@ the refused row is found. That row is left out, and the others are sent.
 from __future__ import annotations
 
 import asyncio
+import math
 import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from random import Random
@@ -134,7 +135,7 @@ class Registrar:
         """Start a sync and wait until the registry has all changes up to a revision.
 
         Changes that it refuses count as well; see `SyncLedger.refused`. Return False after
-        `timeout_s`.
+        `timeout_s`, and after `release_waiters`.
         """
         self.kick()
         if self._ledger.synced >= revision:
@@ -148,7 +149,11 @@ class Registrar:
             return False
         finally:
             del self._waiters[waiter]
-        return True
+        return self._ledger.synced >= revision
+
+    def release_waiters(self) -> None:
+        """End all waits in `synced`, because no further sync will follow."""
+        self._wake_waiters(math.inf)
 
     async def run(self) -> None:
         """Sync until cancelled."""
@@ -181,14 +186,14 @@ class Registrar:
         batch = self._ledger.next_batch(self._host, rows_max=self._rows_max)
         self._rows_last = batch.rows if batch is not None else 0
         if batch is None:
-            self._wake_waiters()
+            self._wake_waiters(self._ledger.synced)
             return
         self.in_flight = True
         try:
             await self._send(batch)
         finally:
             self.in_flight = False
-        self._wake_waiters()
+        self._wake_waiters(self._ledger.synced)
 
     async def _send(self, batch: Batch) -> None:
         """Send a batch and record its outcome in the ledger.
@@ -306,7 +311,7 @@ class Registrar:
             async with asyncio.timeout(delay_s):
                 await self._retry.wait()
 
-    def _wake_waiters(self) -> None:
+    def _wake_waiters(self, synced: float) -> None:
         for waiter, revision in self._waiters.items():
-            if revision <= self._ledger.synced and not waiter.done():
+            if revision <= synced and not waiter.done():
                 waiter.set_result(None)

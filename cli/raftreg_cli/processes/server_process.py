@@ -29,7 +29,7 @@ from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access import DnsIdentity
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.ending import RESTART_SIGNAL, Ending, ending_of
-from raftreg_agent.fastpath import check_endpoints
+from raftreg_agent.fastpath import local_endpoints
 from raftreg_agent.host_problems import host_problems
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
@@ -188,7 +188,7 @@ async def _start(
             stats=lambda: raft_stats(replica),
             proxy_configs=ProxyConfigService(agent, mesh_registry(replica, machine)),
         ),
-        extra_endpoints=(check_endpoints(agent),),
+        extra_endpoints=(partial(local_endpoints, agent),),
         own_token=own_token,
         default_token=lambda: agent.tokens.default,
         recovery=agent.tokens.own_principal,
