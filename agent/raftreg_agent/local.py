@@ -580,7 +580,7 @@ class LocalAgent:
         # longer.
         self.registrar.kick()
         written = await self._persistence.flush()
-        await self.registrar.synced(revision, 0.0 if self._stopped else wait_s)
+        await self.registrar.synced(revision, wait_s)
         if written is not None:
             raise Rejected(f"registered, but not written to {self.settings.data_dir}: {written}")
         refused = self.ledger.refused.get(what)

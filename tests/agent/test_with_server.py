@@ -176,12 +176,16 @@ async def test_a_stop_answers_the_registrations_that_wait_for_a_server(
 ) -> None:
     """Their wait would otherwise delay the stop, and end with a closed connection."""
     monkeypatch.setattr("raftreg_agent.local.SYNC_WAIT_S", 3600.0)
-    async with registry() as found, aiohttp.ClientSession() as session:
-        async with running(agent_of(found)) as app:
-            await app.view.ready.wait()
-            await eventually(lambda: app.local.lease.held)
-            monkeypatch.setattr(app.local.registrar, "step", asyncio.Event().wait)
-            url = f"http://{app.http_address}/v1/agent/service/register"
-            put = asyncio.ensure_future(session.put(url, json={"Name": "web"}))
-            await eventually(lambda: "web" in app.local.state.services)
-        assert (await put).status == 200
+    async with (
+        registry() as found,
+        aiohttp.ClientSession() as session,
+        asyncio.TaskGroup() as tasks,
+        running(agent_of(found)) as app,
+    ):
+        await app.view.ready.wait()
+        await eventually(lambda: app.local.lease.held)
+        monkeypatch.setattr(app.local.registrar, "step", asyncio.Event().wait)
+        url = f"http://{app.http_address}/v1/agent/service/register"
+        put = tasks.create_task(session.put(url, json={"Name": "web"}))
+        await eventually(lambda: "web" in app.local.state.services)
+    assert put.result().status == 200

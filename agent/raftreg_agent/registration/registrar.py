@@ -8,8 +8,8 @@ the refused row is found. That row is left out, and the others are sent.
 from __future__ import annotations
 
 import asyncio
-import math
 import contextlib
+import math
 from collections.abc import Callable, Iterable, Mapping
 from random import Random
 
@@ -88,6 +88,7 @@ class Registrar:
         self.may_send.set()
         self.on_checks: Callable[[Iterable[Check]], None] = lambda _: None
         self._waiters: dict[asyncio.Future[None], int] = {}
+        self._is_released = False
         self._failures = 0
         self.outage = Outage(
             log,
@@ -140,6 +141,8 @@ class Registrar:
         self.kick()
         if self._ledger.synced >= revision:
             return True
+        if self._is_released:
+            return False
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiters[waiter] = revision
         try:
@@ -153,6 +156,7 @@ class Registrar:
 
     def release_waiters(self) -> None:
         """End all waits in `synced`, because no further sync will follow."""
+        self._is_released = True
         self._wake_waiters(math.inf)
 
     async def run(self) -> None:
