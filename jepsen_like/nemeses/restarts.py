@@ -2,6 +2,7 @@
 
 Each restarted host holds a lock by a session on its check `serfHealth`. A death of the host ends
 that session, however short it is. The proof is the exit code 0, and a new process that answers.
+A host that lost its lock after an absence of more than `RESTART_LEASE_S` proves nothing.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from jepsen_like.environment.api import Environment, Host
 from jepsen_like.nemeses import operators
 from jepsen_like.nemeses.base import VIOLATION, Evidence, Fault
 
+RESTART_LEASE_S: Final = 30.0  #: the default of `restart_lease_s`, which the harness leaves alone
 _LOCKS: Final = "/v1/kv/planned-restart/"
 
 
@@ -32,6 +34,7 @@ class PlannedRestart(Fault):
         #: The session that holds the lock of each restarted host, by name.
         self._sessions: dict[str, str] = {}
         self._codes: dict[str, int] = {}
+        self._signalled_s = 0.0
 
     async def inject(self, environment: Environment, rng: Random) -> dict[str, Any]:
         """Give both hosts a lock, end their processes, and wait until a lease would have ended."""
@@ -41,6 +44,7 @@ class PlannedRestart(Fault):
         for host in hosts:
             if not await operators.until(partial(self._lock, environment, host)):
                 return {"skipped": f"{host.name} got no lock"}
+        self._signalled_s = asyncio.get_running_loop().time()
         for host in hosts:
             host.send(signal.SIGUSR2)
         for host in hosts:
@@ -56,20 +60,19 @@ class PlannedRestart(Fault):
         for name in codes:
             await environment.host(name).start()
         held: dict[str, bool] = {}
+        away_s: dict[str, float] = {}
 
         async def read(name: str) -> bool:
             path = f"{_LOCKS}{sessions[name]}?consistent"
             if isinstance(rows := await environment.ask(environment.host(name), path), list):
                 held[name] = rows[0].get("Session") == sessions[name]
+                away_s[name] = round(asyncio.get_running_loop().time() - self._signalled_s, 2)
             return name in held
 
-        is_read = [await operators.until(partial(read, name)) for name in codes]
+        await asyncio.gather(*(operators.until(partial(read, name)) for name in codes))
         for name, session in sessions.items():
             await environment.ask(environment.host(name), f"/v1/session/destroy/{session}", "PUT")
-        facts: dict[str, Any] = {"exit_codes": codes, "holds_lock": held}
-        if lost := [name for name, holds in held.items() if not holds]:
-            facts[VIOLATION] = f"a planned restart ended the lock of {' and '.join(lost)}"
-        return Evidence(acted=bool(codes) and all(is_read) and not any(codes.values()), facts=facts)
+        return evidence_of(codes, held, away_s)
 
     async def _lock(self, environment: Environment, host: Host) -> bool:
         """Try to acquire a new lock with a session on a host; return whether it did."""
@@ -81,6 +84,22 @@ class PlannedRestart(Fault):
             self._sessions[host.name] = created["ID"]
         session = self._sessions[host.name]
         return await environment.ask(host, f"{_LOCKS}{session}?acquire={session}", "PUT") is True
+
+
+def evidence_of(codes: dict[str, int], held: dict[str, bool], away_s: dict[str, float]) -> Evidence:
+    """Judge the restart of some hosts. Each argument is keyed by their names.
+
+    Args:
+        codes: Exit code of the former process.
+        held: Whether the lock is still held; missing if the new process never answered.
+        away_s: Time from the signal to that answer.
+    """
+    facts: dict[str, Any] = {"exit_codes": codes, "holds_lock": held, "away_s": away_s}
+    judged = {name for name, holds in held.items() if holds or away_s[name] < RESTART_LEASE_S}
+    if lost := sorted(name for name in judged if not held[name]):
+        facts[VIOLATION] = f"a planned restart ended the lock of {' and '.join(lost)}"
+    acted = bool(codes) and judged == codes.keys() and not any(codes.values())
+    return Evidence(acted=acted, facts=facts)
 
 
 FAULTS: tuple[type[Fault], ...] = (PlannedRestart,)
