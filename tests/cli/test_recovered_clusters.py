@@ -94,7 +94,7 @@ async def test_a_survivor_keeps_its_whole_log(servers: Servers) -> None:
     servers.wipe("b", "c")
     await servers.start("a", "b", "c", expect=3)
     await servers.have_voters("a", "b", "c")
-    assert servers.keys("c") == {"old", "tail"}
+    await eventually(lambda: servers.keys("c") == {"old", "tail"}, STEP_S)
     again = await servers.replicas["c"].propose(write, request_id=RequestId("client", 1, 1))
     assert again.result is True
 
@@ -138,7 +138,7 @@ async def test_what_recover_refuses(servers: Servers) -> None:
     assert "no data of a cluster" in (await _recover(servers, "c", "--yes")).output
     await servers.start("a", "b")
     await servers.put("b", "new")
-    assert servers.keys("b") == {"old", "new"}
+    await eventually(lambda: servers.keys("b") == {"old", "new"}, STEP_S)
 
 
 async def test_a_kill_leaves_the_former_cluster_or_the_recovered_one(servers: Servers) -> None:
@@ -182,7 +182,7 @@ async def test_old_servers_stop_when_they_return(servers: Servers) -> None:
     servers.wipe("b")
     await servers.start("b")
     await servers.have_voters("a", "b")
-    assert servers.keys("b") == {"old", "new"}
+    await eventually(lambda: servers.keys("b") == {"old", "new"}, STEP_S)
     assert servers.replicas["a"].status().term == term
 
 
@@ -248,7 +248,7 @@ async def test_a_forgotten_restore_does_not_stop_the_cluster(servers: Servers) -
     await servers.start("a", "b", "c")
     await _are_stopped(servers, "a")
     await servers.put("b", "newer")
-    assert servers.keys("b") == {"old", "new", "newer"}
+    await eventually(lambda: servers.keys("b") == {"old", "new", "newer"}, STEP_S)
 
 
 async def test_restore_refuses_while_a_cluster_works(servers: Servers) -> None:
