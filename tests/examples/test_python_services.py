@@ -24,7 +24,7 @@ SOURCES = EXAMPLES / "python-services"
 MANAGEMENT = str(uuid.UUID(int=26, version=4))
 WORKERS = 3
 START_S = 90
-GUNICORN = ("gunicorn", "--no-control-socket", "-w", str(WORKERS))
+GUNICORN = ("gunicorn", "--no-control-socket", "-w", str(WORKERS), "--timeout", str(START_S))
 
 
 @pytest.fixture(scope="module")
@@ -131,6 +131,10 @@ class Traffic:
 
 async def test_no_get_fails_while_workers_and_instances_are_killed(host):
     """Callers enter at ping 10 and pong 20, which call all instances of the other service."""
+    # At SIGHUP gunicorn ends its workers at once, so calls wait until new ones have started.
+    for name in ("ping", "pong"):
+        resolver = {"Kind": "service-resolver", "Name": name, "RequestTimeout": f"{START_S}s"}
+        await host.client.request("PUT", "/v1/config", json=resolver)
     asgi = (*GUNICORN, "-k", "asgi")
     await host.serve("ping", 10, *asgi)
     await host.serve("pong", 20, *GUNICORN, "--preload")
