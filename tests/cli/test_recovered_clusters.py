@@ -138,7 +138,7 @@ async def test_what_recover_refuses(servers: Servers) -> None:
     assert "no data of a cluster" in (await _recover(servers, "c", "--yes")).output
     await servers.start("a", "b")
     await servers.put("b", "new")
-    await eventually(lambda: servers.keys("b") == {"old", "new"}, STEP_S)
+    assert servers.keys("b") == {"old", "new"}
 
 
 async def test_a_kill_leaves_the_former_cluster_or_the_recovered_one(servers: Servers) -> None:
@@ -248,7 +248,7 @@ async def test_a_forgotten_restore_does_not_stop_the_cluster(servers: Servers) -
     await servers.start("a", "b", "c")
     await _are_stopped(servers, "a")
     await servers.put("b", "newer")
-    await eventually(lambda: servers.keys("b") == {"old", "new", "newer"}, STEP_S)
+    assert servers.keys("b") == {"old", "new", "newer"}
 
 
 async def test_restore_refuses_while_a_cluster_works(servers: Servers) -> None:
