@@ -450,6 +450,7 @@ class LocalAgent:
         Returns:
             A coroutine that starts the sync, and ends when the disk and the catalog have it.
         """
+        self._require_running()
         service_id = definition.service.id
         sidecar = self.registrations.sidecar_with_port(definition)
         for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
@@ -475,6 +476,7 @@ class LocalAgent:
             InvalidRequest: It is the instance that represents this server.
             NotFound: There is no such instance; the text names similar ids.
         """
+        self._require_running()
         self.registrations.refuse_builtin(service_id)
         if not self.registrations.remove_service(service_id):
             rows = self.state.service_rows().values()
@@ -484,6 +486,7 @@ class LocalAgent:
 
     async def register_check(self, check: CheckDefinition, *, token: str = "") -> None:
         """Register a check for an API client; see `register_service`."""
+        self._require_running()
         self.registrations.admit(check)
         self.registrations.put_check(check, Source.API)
         self._persistence.put_check(check.check_id)
@@ -502,6 +505,7 @@ class LocalAgent:
         Raises:
             NotFound: There is no such check; the text names similar ids.
         """
+        self._require_running()
         if not self.registrations.remove_check(check_id):
             checks = self.state.checks.items()
             known = {id_: check.definition.name for id_, check in checks if shows(id_)}
@@ -534,11 +538,15 @@ class LocalAgent:
 
         Raises:
             Rejected: There is no such check, or it is no TTL check.
+            NotProposed: The status differs, and the agent is stopping.
         """
         edge = self.state.set_ttl_status(check_id, status, output, self._clock.monotonic())
         machine = self.state.checks[check_id].machine
         self.scheduler.expect(check_id, machine.ttl_deadline_s)
-        return self._settle() if edge else None
+        if not edge:
+            return None
+        self._require_running()
+        return self._settle()
 
     async def set_maintenance(self, service_id: str, enable: bool, reason: str) -> None:
         """Start or end maintenance of an instance, or of this host if `service_id` is empty.
@@ -546,6 +554,7 @@ class LocalAgent:
         Raises:
             NotFound: There is no such instance.
         """
+        self._require_running()
         if service_id and service_id not in self.state.services:
             raise NotFound(f'Unknown service ID "{service_id}"')
         check = maintenance_check(service_id, reason)
@@ -561,6 +570,11 @@ class LocalAgent:
             return
         await self._settle()
 
+    def _require_running(self) -> None:
+        """Refuse a change during a stop. Call this first: the stop stores what has changed."""
+        if self._stopped:
+            raise NotProposed("this agent is stopping")
+
     async def _settle(self, what: str = "") -> None:
         """Wait until a change is on disk and in the catalog.
 
@@ -568,11 +582,8 @@ class LocalAgent:
             what: Key of the row in `SyncLedger.refused`; "" ignores refusals.
 
         Raises:
-            NotProposed: The agent is stopping, so the change will not reach the catalog.
             Rejected: The registry refuses the row, or it could not be written to disk.
         """
-        if self._stopped:
-            raise NotProposed("this agent is stopping")
         revision = self.ledger.revision
         cut_off = self.lease.failing and not self.lease.held
         wait_s = CUT_OFF_WAIT_S if cut_off else SYNC_WAIT_S

@@ -10,7 +10,9 @@ import aiohttp
 import consul
 import pytest
 
+from raftreg.errors import NotProposed
 from raftreg.model import Status
+from raftreg.schema.service_definition import service_definition
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
 
@@ -189,3 +191,19 @@ async def test_a_stop_answers_the_registrations_that_wait_for_a_server(
         put = tasks.create_task(session.put(url, json={"Name": "web"}))
         await eventually(lambda: "web" in app.local.state.services)
     assert put.result().status == 200
+
+
+async def test_a_registration_during_a_stop_is_kept_only_if_it_succeeds(tmp_path: Path) -> None:
+    """One begins just before the stop, the other just after it."""
+    before, after = (service_definition({"Name": name}, node="n1") for name in ("before", "after"))
+    async with registry() as found:
+        settings = agent_of(found, data_dir=str(tmp_path))
+        async with running(settings) as app:
+            begun = app.local.start_registration(before, replace_checks=False, token="")
+            stopping = asyncio.ensure_future(app.local.stop())
+            await asyncio.sleep(0)
+            with pytest.raises(NotProposed):
+                await app.local.register_service(after)
+            await asyncio.gather(begun, stopping)
+        async with running(settings) as app:
+            assert set(app.local.state.services) == {"before"}
