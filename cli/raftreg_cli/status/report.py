@@ -30,7 +30,8 @@ INSTANCES_NAMED_MAX: Final = 2
 EMPTY_SERVER: Final = "was started again without its data, and can't vote."
 EMPTY_SERVER_REMEDY: Final = "Start it on its old data directory."
 RECOVERY_REMEDY: Final = (
-    "If a majority is lost for good, stop a surviving server and run `sudo raftreg operator "
+    "A missing server may only be unreachable, so check the network first. "
+    "Only if a majority is lost for good, stop a surviving server and run `sudo raftreg operator "
     "recover` there. Without a survivor, use `sudo raftreg init --restore FILE` or `raftreg server "
     "--restore FILE`. See docs/operations/recovery.md."
 )
