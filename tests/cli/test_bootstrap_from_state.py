@@ -44,6 +44,7 @@ async def test_the_data_of_a_cluster_is_refused(tmp_path: Path) -> None:
         await servers.start("a", expect=1)
         await servers.start("b")
         await servers.have_voters("a", "b")
+        await servers.put("a", "first")  # b knows the voters before its log is on disk
         assert has_cluster(servers.settings["b"].data_dir)
         await servers.kill("a", "b")
         before = files_of(tmp_path)

@@ -158,7 +158,7 @@ async def test_a_name_that_leads_nowhere_and_then_to_a_wrong_server_is_not_given
         zone.records["b.test"] = [hosts[wrong]]
         await zone.asked_again("b.test")
         zone.records["b.test"] = [hosts["b"]]
-        await eventually(lambda: a.is_connected(b))
+        await eventually(lambda: ("connected", "b") in a.events)
         assert a.events == [("connected", "c"), ("connected", "b")]
 
 
@@ -194,7 +194,7 @@ async def test_an_address_that_led_to_this_server_is_dialled_again() -> None:
 
     async with await asyncio.start_server(relay, "127.0.0.1") as balancer, running(a, b):
         a.transport.set_seeds([Address(*balancer.sockets[0].getsockname())])
-        await eventually(lambda: a.is_connected(b))
+        await eventually(lambda: a.events)
         assert a.events == [("connected", "b")]
 
 

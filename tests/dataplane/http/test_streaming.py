@@ -6,6 +6,9 @@ import asyncio
 import socket
 from typing import Any
 
+import pytest
+
+from raftreg.dataplane.connections import connect
 from raftreg.dataplane.http.limits import Limits
 from tests.dataplane.http.rig import Peer, echo, field, rig, status_of
 from tests.support.waiting import eventually
@@ -342,16 +345,16 @@ async def test_early_answer() -> None:
 
 
 async def test_caller_that_leaves() -> None:
-    """If its client disconnects, a call ends everywhere, in any state."""
-    gone = 0
+    """If its client disconnects, a call ends at the instance, too."""
+    seen: asyncio.Queue[str] = asyncio.Queue()
 
     async def talk(peer: Peer) -> None:
-        nonlocal gone
         head = await peer.head()
+        seen.put_nowait("request")
         if head.startswith(b"GET /half"):
             peer.send(b"HTTP/1.1 200 OK\r\nContent-Length: 50\r\n\r\nhalf")
         await peer.rest()
-        gone += 1
+        seen.put_nowait("end")
 
     async with rig(talk) as proxy:
         for request in (
@@ -359,15 +362,36 @@ async def test_caller_that_leaves() -> None:
             b"GET /half HTTP/1.1\r\nHost: a\r\n\r\n",
             CHUNKED + b"5\r\nhello\r\n",
         ):
-            before = gone
             caller = await proxy.caller()
             caller.send(request)
-            await eventually(lambda: proxy.engine.outbound.calls == 1)
+            assert await seen.get() == "request"
             if b"half" in request:
                 await caller.head()
             caller.close()
-            await eventually(lambda: gone == before + 1)  # noqa: B023 - it is called in this turn
+            assert await seen.get() == "end"
             await eventually(proxy.at_rest)
+
+
+async def test_caller_that_leaves_while_the_proxy_connects(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its request is never sent, and the next call gets the connection."""
+    may_connect = asyncio.Event()
+
+    async def connect_later(*args: Any) -> None:
+        await may_connect.wait()
+        await connect(*args)
+
+    monkeypatch.setattr("raftreg.dataplane.http.pools.connect", connect_later)
+    async with rig(echo) as proxy:
+        caller = await proxy.caller()
+        caller.send(b"GET /first HTTP/1.1\r\nHost: a\r\n\r\n")
+        await eventually(lambda: proxy.engine.outbound.calls == 1)
+        caller.close()
+        await eventually(proxy.at_rest)
+        may_connect.set()
+        await eventually(lambda: any(use.idle for use in proxy.proxy.pools.uses()))
+        _, echoed = await proxy.ask(b"GET /second HTTP/1.1\r\nHost: a\r\n\r\n")
+        assert echoed.startswith(b"GET /second ")
+        assert [use.opened for use in proxy.proxy.pools.uses()] == [1]
 
 
 async def test_both_sides_leave() -> None:
