@@ -198,12 +198,11 @@ async def test_a_registration_during_a_stop_is_kept_only_if_it_succeeds(tmp_path
     before, after = (service_definition({"Name": name}, node="n1") for name in ("before", "after"))
     async with registry() as found:
         settings = agent_of(found, data_dir=str(tmp_path))
-        async with running(settings) as app:
-            begun = app.local.start_registration(before, replace_checks=False, token="")
-            stopping = asyncio.ensure_future(app.local.stop())
+        async with running(settings) as app, asyncio.TaskGroup() as tasks:
+            tasks.create_task(app.local.stop())
+            tasks.create_task(app.local.start_registration(before, replace_checks=False, token=""))
             await asyncio.sleep(0)
             with pytest.raises(NotProposed):
                 await app.local.register_service(after)
-            await asyncio.gather(begun, stopping)
         async with running(settings) as app:
             assert set(app.local.state.services) == {"before"}
