@@ -1,4 +1,4 @@
-"""Fast path of a server: reads and writes of a key, frequent catalog reads, and renewals."""
+"""Fast path of a server: its router, and reads of a key."""
 
 from __future__ import annotations
 
@@ -7,43 +7,39 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-import structlog
-
 from raftreg.core import reads as core_reads
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.changes import ACL, ALL, Topic
-from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.shared_keys import ENTRY, KIND
-from raftreg.errors import NotProposed, RaftregError
-from raftreg.http.access import UNCHECKED, AclNotFound, Authorization
+from raftreg.errors import NotProposed
+from raftreg.http.access import Authorization
 from raftreg.http.admission import Admission
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.catalog import catalog_endpoints, fast_options
 from raftreg.http.fastpath.gate import ReadGate, Spawn
-from raftreg.http.fastpath.reads import ReadContext, ReadRoute, send_written
-from raftreg.http.fastpath.responses import INTERNAL_ERROR, PreparedResponse, prepared_error
-from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute, FastRouter
+from raftreg.http.fastpath.reads import ReadContext, ReadRoute
+from raftreg.http.fastpath.responses import PreparedResponse
+from raftreg.http.fastpath.router import FastEndpoint, FastRoute, FastRouter
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.discovery import ReadHead, source_lines
-from raftreg.http.reply import FALSE, GZIP_BYTES_MIN, GZIP_HEAD, JSON, TEXT, TRUE, gzip_bytes
+from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, JSON, TEXT, gzip_bytes
 from raftreg.model import KVEntry
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Context
+from raftreg.server.api.catalog import REGISTER_PATH
 from raftreg.server.api.kv import NOSNIFF, PREFIX, ROUTE, expires_in_header
 from raftreg.server.api.renew import PATH as RENEW_PATH
 from raftreg.server.api.renew import RenewRoute
 from raftreg.server.expiry.early_renewals import EarlyRenewals
 from raftreg.server.expiry.renewals import BATCH_EVERY_S
 from raftreg.server.fastpath_pings import ping_endpoints
+from raftreg.server.fastpath_writes import RegisterInstance, WriteKey
 from raftreg.server.json.kv import kv_json
 from raftreg.server.reserved_keys import is_reserved
-from raftreg.server.writes import write_head
 
 #: Responses with larger values are not cached.
 KEPT_VALUE_BYTES_MAX: Final = 512
-#: Time that a write takes in the next turn of the loop.
-WRITE_S: Final = 0.00003
 SHARED_KEYS: Final = core_reads.topics_config(KIND)[0]
 _READ_OPTIONS: Final = frozenset({"stale", "consistent", "raw", "index", "wait", "dc"})
 _WRITE_OPTIONS: Final = frozenset({"dc"})
@@ -53,12 +49,9 @@ _KEY = re.compile(r"[A-Za-z0-9._~!$&'()*+,;=:@/-]{1,1024}")
 # Attributes of an enum are slow in Python 3.11.
 _KEYS: Final = Resource.KEY
 _READ: Final = Level.READ
-_WRITE: Final = Level.WRITE
 
 #: Returns more endpoints for the fast path.
 MoreEndpoints = Callable[[ReadContext, Spawn], Iterable[FastEndpoint]]
-
-_log = structlog.get_logger(__name__)
 
 
 def server_router(
@@ -87,6 +80,26 @@ def server_router(
 
     authorizer = FastAuthorizer(context.authorizer)
     shared = ReadContext(reads.hub, meter, reads.now, reads.jitter, authorizer, gate)
+    early = EarlyRenewals(context.leader, spawn)
+    renew = RenewRoute(shared, context, ReadGate(confirm, spawn, BATCH_EVERY_S), early)
+    router = FastRouter(
+        (
+            *_data_endpoints(shared, context, spawn, admission),
+            FastEndpoint(b"PUT", RENEW_PATH.encode("ascii"), renew.make),
+            *ping_endpoints(shared, context),
+            *catalog_endpoints(shared, reads, lambda _: True),
+            *(endpoint for more in extra for endpoint in more(shared, spawn)),
+        ),
+        context.authorizer.awaits_tables,
+    )
+    context.machine.on_change(partial(_forget, router, authorizer))
+    return router
+
+
+def _data_endpoints(
+    shared: ReadContext, context: Context, spawn: Spawn, admission: Admission
+) -> tuple[FastEndpoint, ...]:
+    """Return the endpoints that read and write a key, and that register an instance."""
     datacenter = context.settings.datacenter
 
     def is_fast(key: str) -> bool:
@@ -105,21 +118,16 @@ def server_router(
             return None
         return WriteKey(shared, context, key, spawn, admission)
 
-    early = EarlyRenewals(context.leader, spawn)
-    renew = RenewRoute(shared, context, ReadGate(confirm, spawn, BATCH_EVERY_S), early)
-    router = FastRouter(
-        (
-            FastEndpoint(b"GET", PREFIX.encode("ascii"), read),
-            FastEndpoint(b"PUT", PREFIX.encode("ascii"), write),
-            FastEndpoint(b"PUT", RENEW_PATH.encode("ascii"), renew.make),
-            *ping_endpoints(shared, context),
-            *catalog_endpoints(shared, reads, lambda _: True),
-            *(endpoint for more in extra for endpoint in more(shared, spawn)),
-        ),
-        context.authorizer.awaits_tables,
+    def register(rest: str, text: str) -> FastRoute | None:
+        if rest or fast_options(text, _WRITE_OPTIONS, datacenter) is None:
+            return None
+        return RegisterInstance(shared, context, spawn, admission)
+
+    return (
+        FastEndpoint(b"GET", PREFIX.encode("ascii"), read),
+        FastEndpoint(b"PUT", PREFIX.encode("ascii"), write),
+        FastEndpoint(b"PUT", REGISTER_PATH.encode("ascii"), register),
     )
-    context.machine.on_change(partial(_forget, router, authorizer))
-    return router
 
 
 def _forget(
@@ -214,80 +222,3 @@ class ReadKey(ReadRoute):
 def _is_cacheable(entry: KVEntry) -> bool:
     """Report whether the response is small, and the same until the entry changes."""
     return not entry.ttl_ms and len(entry.value) <= KEPT_VALUE_BYTES_MAX
-
-
-class WriteKey:
-    """PUT /v1/kv/KEY without conditions.
-
-    Args:
-        shared: Parts that all requests of the fast path share.
-        context: The parts of the server.
-        key: The key.
-        spawn: Starts a task of the server.
-        admission: Limits the time for requests.
-    """
-
-    __slots__ = ("_admission", "_context", "_key", "_shared", "_spawn")
-
-    def __init__(
-        self, shared: ReadContext, context: Context, key: str, spawn: Spawn, admission: Admission
-    ) -> None:
-        self._admission = admission
-        self._shared = shared
-        self._context = context
-        self._key = key
-        self._spawn = spawn
-
-    def serve(self, caller: Caller) -> bool:
-        """Answer now or later. Return False to leave the request to aiohttp."""
-        authorizer = self._shared.authorizer
-        access = authorizer.find(caller.token)
-        if access is None or not access.has(_KEYS, self._key, _WRITE):
-            return False
-        if caller.fields.has_request_id:
-            return False  # `Writes.run` finds repeated requests
-        checked_at = 0 if access is UNCHECKED else authorizer.version
-        self._admission.until_s -= WRITE_S
-        # The write may take effect even if the client disconnects.
-        self._spawn(self._write(caller, caller.body, checked_at))
-        return True
-
-    async def _check_again(self, caller: Caller) -> None:
-        """Check the permission with up-to-date tables; see `Authorizer.catch_up`.
-
-        Raises:
-            AclNotFound, PermissionDenied: The token was deleted, or has lost the permission.
-        """
-        await self._context.authorizer.catch_up()
-        access = self._shared.authorizer.find(caller.token)
-        if access is None:
-            raise AclNotFound
-        access.require(_KEYS, self._key, _WRITE)
-
-    async def _write(self, caller: Caller, value: bytes, checked_at: int) -> None:
-        """Propose the write, send the response and count the request.
-
-        Args:
-            caller: The request.
-            value: The new value.
-            checked_at: `FastAuthorizer.version` when the permission was checked; 0 while access
-                control is off.
-        """
-        op = KVOp(verb=KVVerb.SET, key=self._key, value=value)
-        try:
-            if checked_at and (
-                checked_at != self._shared.authorizer.version or self._context.authorizer.lags()
-            ):
-                await self._check_again(caller)
-            outcome = await self._context.writes.propose(op)
-        except RaftregError as error:
-            response = prepared_error(error)
-        except Exception:  # noqa: BLE001 - a bug must not end the connection's task
-            _log.exception("request_failed", method="PUT", path=PREFIX + self._key)
-            response = INTERNAL_ERROR
-        else:
-            body = TRUE if outcome.result is True else FALSE
-            response = PreparedResponse(body, 200, JSON, write_head(outcome))
-        if not self._admission.steps.has_time():
-            await self._admission.steps.wait()  # a log entry ends a thousand writes at once
-        send_written(self._shared, ROUTE, caller, response)

@@ -33,6 +33,7 @@ from raftreg.server.permissions import require_by_state, unwritten_head
 from raftreg.server.spelling import as_stored, respelled
 from raftreg.server.writes import write_head
 
+REGISTER_PATH = "/v1/catalog/register"
 _STATUSES = {"pass": Status.PASSING, "warn": Status.WARNING, "fail": Status.CRITICAL}
 
 
@@ -52,7 +53,7 @@ class Catalog(Endpoints):
     def routes(self) -> list[web.RouteDef]:
         """Return the routes."""
         return [
-            web.put("/v1/catalog/register", self.register),
+            web.put(REGISTER_PATH, self.register),
             web.put("/v1/catalog/deregister", self.deregister),
             web.put("/v1/health/external/{verb}/{node}/{check:(?s:.+)}", self.heartbeat),
         ]
@@ -71,7 +72,7 @@ class Catalog(Endpoints):
         fields = self._own_fields(request, body)
         if access is not UNCHECKED:
             _refuse_early(access, fields)
-        command = catalog_registration(body, datacenter=self._datacenter)
+        command = catalog_registration(fields, datacenter=self._datacenter)
         await self._require(
             request,
             lambda rows: rows.require_registration(command),

@@ -75,14 +75,14 @@ def catalog_registration(obj: object, *, datacenter: str) -> Register:
     """Read the body of PUT /v1/catalog/register.
 
     Args:
-        obj: The decoded JSON object.
+        obj: The decoded JSON object, or its `Fields`.
         datacenter: Own datacenter. The caller has checked that of the body.
 
     Raises:
         InvalidRequest: The body is invalid.
         TooLarge: It has too many checks.
     """
-    fields = Fields(obj)
+    fields = obj if isinstance(obj, Fields) else Fields(obj)
     skip_node_update = fields.boolean("SkipNodeUpdate")
     node = node_row(fields, datacenter=datacenter)
     if not node.address and not skip_node_update:
