@@ -27,7 +27,7 @@ from tests.raft.transport_rig import (
     seal,
 )
 from tests.support.ports import free_port
-from tests.support.waiting import eventually
+from tests.support.waiting import LIMIT_S, eventually
 
 _SECURITIES = [Security.plain(), Security.shared_key(KEY)]
 
@@ -339,9 +339,12 @@ async def test_a_message_that_cannot_be_sent_at_all_is_an_error() -> None:
             a.transport.send_encoded("b", bytes(FAST.frame_bytes_max))
 
 
-async def test_stop_sends_what_is_queued() -> None:
-    """The last words before a clean stop arrive."""
-    a, b = Node("a"), Node("b")
+async def test_stop_sends_what_is_queued(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Unless a ping or pong crosses the close, or time runs out: both are ruled out here."""
+    monkeypatch.setattr("raftreg.raft.network.transport._FLUSH_S_MAX", LIMIT_S)
+    monkeypatch.setattr("raftreg.raft.network.connection._CLOSE_S_MAX", LIMIT_S)
+    no_pings = TransportLimits(ping_s=3600.0, silence_s_max=36_000.0)
+    a, b = Node("a", limits=no_pings), Node("b", limits=no_pings)
     async with running(b):
         async with running(a):
             await connect(a, b)

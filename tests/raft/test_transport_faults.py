@@ -98,7 +98,7 @@ async def test_a_wrong_key_is_refused_by_both_sides() -> None:
             await eventually(lambda: b.transport.counters["auth_failures"] > 2)
         assert a.events == b.events == []
         assert a.hellos == b.hellos == []
-    reasons = {entry["reason"] for entry in logged if entry["code"] == "authentication_failed"}
+    reasons = {entry["reason"] for entry in logged if entry.get("code") == "authentication_failed"}
     assert reasons == {OTHER_KEY}
 
 
@@ -119,8 +119,8 @@ async def test_a_connection_lost_in_the_handshake_is_no_wrong_key() -> None:
     with structlog.testing.capture_logs() as logged:
         async with await asyncio.start_server(hang_up, "127.0.0.1") as server, running(a):
             a.transport.set_peers({"b": Address(*server.sockets[0].getsockname())})
-            await eventually(lambda: logged)
-    assert {entry["code"] for entry in logged} == {"disconnected"}
+            await eventually(lambda: any("code" in entry for entry in logged))
+    assert {entry["code"] for entry in logged if "code" in entry} == {"disconnected"}
 
 
 async def test_a_server_without_a_key_is_refused_by_those_with_one() -> None:

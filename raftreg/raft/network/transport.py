@@ -189,7 +189,10 @@ class PeerTransport:
         self._update_diallers()
 
     async def stop(self) -> None:
-        """Send queued messages for at most half a second, then close everything."""
+        """Send queued messages for at most half a second, then close everything.
+
+        They may still be lost: data that arrives during the close resets the connection.
+        """
         self._running = False
         self._stopped = True
         if self._liveness_timer is not None:
