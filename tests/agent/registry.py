@@ -22,6 +22,7 @@ from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.metrics import AgentCollector
 from raftreg_cli.processes.adapters import mesh_registry
 from tests.support.ports import free_port
+from tests.support.waiting import eventually
 
 #: Lets the agent inside the server do everything, also with access control.
 OWN_TOKEN = "own"
@@ -48,7 +49,7 @@ class Registry:
 
 @asynccontextmanager
 async def registry(**fields: Any) -> AsyncIterator[Registry]:
-    """Run one server in memory, with these further settings."""
+    """Run one server in memory, with these further settings. Its own host is registered."""
     clock, rng = SystemClock(), Random(5)
     fields = {"lease_ttl_s": _LEASE_S, "renew_s": 0.2, **fields}
     settings = ServerSettings(node="s1", http_port=free_port(), **fields)
@@ -85,8 +86,10 @@ async def registry(**fields: Any) -> AsyncIterator[Registry]:
         await server.start(tasks)
         server.overload.stop()  # a busy machine must not change the responses
         await local.start(tasks)
+        found = Registry(machine, local, settings.local_http, server)
         try:
-            yield Registry(machine, local, settings.local_http, server)
+            await eventually(lambda: found.status("s1") is Status.PASSING and local.lease.held)
+            yield found
         finally:
             await local.stop()
             await server.stop()
