@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shutil
 import signal
-import tempfile
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import TypeVar
 
@@ -21,6 +19,8 @@ from bench.children import generate
 from bench.failure import BenchFailure, check_running
 from bench.generator.jobs import AnyJob, DnsJob, Job, Tally, WatchJob, WatchTally
 from bench.systems import Raftreg, System
+from bench.targets import files
+from jepsen_like.environment import loopback
 from raftreg_cli.demo import plan as plans
 from raftreg_cli.demo.cluster import Process
 from raftreg_cli.demo.plan import Host, Plan
@@ -28,7 +28,7 @@ from raftreg_cli.demo.plan import Host, Plan
 READY_S_MAX = 30.0
 STOP_S_MAX = 8.0
 _PAUSE_S = 0.005
-#: Ports as in the demo, on other addresses: 127.9.x.y.
+#: Ports as in the demo, on other addresses.
 _HTTP_PORT, _DNS_PORT, _RAFT_PORT = 8500, 8600, 8300
 
 
@@ -284,9 +284,7 @@ async def cluster(
         system: The system to start; None: raftreg.
     """
     system = system or Raftreg()
-    directory = Path(tempfile.mkdtemp(prefix="raftreg-bench-", dir=parent))
-    try:
-        layout = free_layout(directory, agents)
+    with files(parent) as directory, claimed_layout(directory, agents) as layout:
         system.write_files(layout)
         async with aiohttp.ClientSession() as session:
             made = Cluster(system, layout, session)
@@ -297,27 +295,27 @@ async def cluster(
                 yield made
             finally:
                 await made.stop()
-    finally:
-        shutil.rmtree(directory, ignore_errors=True)
 
 
-def free_layout(directory: Path, agents: int) -> Plan:
-    """Return the first layout of three servers and some agents whose addresses are free."""
-    problem = ""
-    for block in range(1, 255):
+@contextlib.contextmanager
+def claimed_layout(directory: Path, agents: int) -> Iterator[Plan]:
+    """Yield a layout of three servers and some agents, on addresses that no other run gets.
+
+    Raises:
+        BenchFailure: A port is in use, by a program that listens on all addresses.
+    """
+    with loopback.claimed() as net:
         layout = Plan(
             tuple(
-                Host(f"server-{i + 1}", f"127.9.{block}.{i + 1}", _HTTP_PORT, _DNS_PORT, _RAFT_PORT)
+                Host(f"server-{i + 1}", f"{net}.{i + 1}", _HTTP_PORT, _DNS_PORT, _RAFT_PORT)
                 for i in range(3)
             ),
             tuple(
-                Host(f"agent-{i + 1}", f"127.9.{block}.{i + 11}", _HTTP_PORT, _DNS_PORT)
+                Host(f"agent-{i + 1}", f"{net}.{i + 11}", _HTTP_PORT, _DNS_PORT)
                 for i in range(agents)
             ),
             directory,
         )
-        busy = plans.busy(layout)
-        if busy is None:
-            return layout
-        problem = problem or busy
-    raise BenchFailure(f"no free addresses: {problem}")
+        if problem := plans.busy(layout):
+            raise BenchFailure(f"no free addresses: {problem}")
+        yield layout

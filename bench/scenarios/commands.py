@@ -11,18 +11,18 @@ import contextlib
 import os
 import resource
 import statistics
-import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import psutil
 
 from bench.children import START_S_MAX
-from bench.cluster import free_layout
+from bench.cluster import claimed_layout
 from bench.failure import BenchFailure
 from bench.measurement import RunSettings
 from bench.report import Goal, Row
 from bench.systems import Raftreg
+from bench.targets import files
 from raftreg.clock import new_id
 
 COMMANDS = ("lookup consul", "kv put key value", "kv get key", "services list", "status")
@@ -52,9 +52,8 @@ token_file = "token"
 
 async def run(settings: RunSettings) -> list[Row]:
     """Measure each command by plain HTTP, and with TLS, a token and a `client.toml`."""
-    with tempfile.TemporaryDirectory(dir=settings.directory) as name:
-        folder = Path(name)
-        address = free_layout(folder, 0).servers[0].address
+    with files(settings.directory) as folder, claimed_layout(folder, 0) as layout:
+        address = layout.servers[0].address
         hosts = [_Host(each, folder, address) for each in (Raftreg(), settings.earlier) if each]
         await hosts[0].prepare()
         for host in hosts:
