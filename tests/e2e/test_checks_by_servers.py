@@ -121,8 +121,12 @@ async def test_a_ttl_check_lives_by_heartbeats_over_the_death_of_the_leader(
     """Heartbeats through any server keep it passing; silence ends it, under a new leader too."""
     await _register(api, watching.servers[0], "beaten", TTL="4s")
     path = "/v1/health/external/pass/beaten/up"
+    now = asyncio.get_running_loop().time
+    beaten_at = now()
 
     async def beat() -> bool:
+        nonlocal beaten_at
+        beaten_at = now()  # the TTL starts before the response arrives
         for server in watching.servers:
             if server.running:
                 answer = await api.request("PUT", server, path)
@@ -134,10 +138,8 @@ async def test_a_ttl_check_lives_by_heartbeats_over_the_death_of_the_leader(
     leader = await api.leader(watching)
     leader.kill()
     survivors = watching.others(leader)
-    now = asyncio.get_running_loop().time
     new = await api.leader(watching, survivors)
     await until("a heartbeat is taken", beat)
-    beaten_at = now()
     assert await _nodes(api, new, "passing") == {"beaten"}
 
     async def silent() -> bool:

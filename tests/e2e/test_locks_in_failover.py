@@ -29,30 +29,30 @@ async def test_a_lock_survives_the_death_of_the_leader_and_ends_on_time(
 ) -> None:
     """The leader is killed: the holder keeps the lock, nobody else gets it, renewals go on.
 
-    Then the renewals stop: two TTLs after the last one the session ends, and the contender has the
-    lock.
+    Then the renewals stop, and the next leader is killed: no sooner than two TTLs after the last
+    renewal the session ends, and the contender has the lock.
     """
     agent, other = cluster.agents
     now = asyncio.get_running_loop().time
     session, contender = await _session(api, agent), await _session(api, other, TTL="10m")
     key = "wish06/lock"
     assert await api.kv_put(agent, key, b"mine", f"?acquire={session}")
-    for _ in range(2):
-        leader = await api.leader(cluster)
-        leader.kill()
-        survivors = cluster.others(leader)
-        await api.leader(cluster, survivors)
-        assert await _holder(api, agent, key) == session
-        assert not await api.kv_put(other, key, b"theirs", f"?acquire={contender}")
-        renewed_at = now()
-        renewed = await api.put(agent, f"/v1/session/renew/{session}")
-        assert renewed.json()[0]["ID"] == session
-        cluster.start()
+    leader = await api.leader(cluster)
+    leader.kill()
+    await api.leader(cluster, cluster.others(leader))
+    assert await _holder(api, agent, key) == session
+    assert not await api.kv_put(other, key, b"theirs", f"?acquire={contender}")
+    renewed_at = now()
+    renewed = await api.put(agent, f"/v1/session/renew/{session}")
+    assert renewed.json()[0]["ID"] == session
+    leader = await api.settled(cluster)
+    leader.kill()
+    await api.leader(cluster, cluster.others(leader))
 
     async def taken() -> bool:
         return await api.kv_put(other, key, b"theirs", f"?acquire={contender}")
 
-    await until("the contender has the lock", taken, limit_s=4 * TTL_S, poll_s=0.2)
+    await until("the contender has the lock", taken, limit_s=6 * TTL_S, poll_s=0.2)
     assert now() - renewed_at >= 2 * TTL_S, "a session ended before its time"
     assert await _holder(api, agent, key) == contender
     assert (await api.get(agent, f"/v1/session/info/{session}")).json() == []
