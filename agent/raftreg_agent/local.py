@@ -540,13 +540,13 @@ class LocalAgent:
             Rejected: There is no such check, or it is no TTL check.
             NotProposed: The status differs, and the agent is stopping.
         """
+        check = self.state.checks.get(check_id)
+        if check is not None and check.machine.status is not status:
+            self._require_running()
         edge = self.state.set_ttl_status(check_id, status, output, self._clock.monotonic())
         machine = self.state.checks[check_id].machine
         self.scheduler.expect(check_id, machine.ttl_deadline_s)
-        if not edge:
-            return None
-        self._require_running()
-        return self._settle()
+        return self._settle() if edge else None
 
     async def set_maintenance(self, service_id: str, enable: bool, reason: str) -> None:
         """Start or end maintenance of an instance, or of this host if `service_id` is empty.

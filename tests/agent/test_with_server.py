@@ -206,3 +206,15 @@ async def test_a_registration_during_a_stop_is_kept_only_if_it_succeeds(tmp_path
                 await app.local.register_service(after)
         async with running(settings) as app:
             assert set(app.local.state.services) == {"before"}
+
+
+async def test_a_status_that_a_stopping_agent_refuses_is_not_set() -> None:
+    """A heartbeat with the same status still counts."""
+    web = {"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}
+    async with registry() as found, running(agent_of(found)) as app:
+        await app.local.register_service(service_definition(web, node="n1"))
+        await app.local.stop()
+        await app.local.set_check_status("service:web", Status.PASSING, "")
+        with pytest.raises(NotProposed):
+            await app.local.set_check_status("service:web", Status.CRITICAL, "")
+        assert app.local.state.checks["service:web"].machine.status is Status.PASSING
