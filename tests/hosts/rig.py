@@ -108,12 +108,12 @@ class Host:
     async def until(self, command: str, text: str = "") -> str:
         """Repeat a command until it succeeds with a text in its output; return the output."""
 
-        async def succeeds() -> str:
+        async def succeeds() -> tuple[str]:
             output = await self.run(command)
             assert text in output, output
-            return output
+            return (output,)  # true also if it is empty
 
-        return await until(f"{self.name}$ {command}", succeeds, limit_s=90, poll_s=0.5)
+        return (await until(f"{self.name}$ {command}", succeeds, limit_s=90, poll_s=0.5))[0]
 
 
 class Rig:

@@ -62,9 +62,9 @@ class Shell:
     async def until(self, command: str, text: str = "", limit_s: float = 180) -> str:
         """Repeat a command until it succeeds with a text in its stdout; return that."""
 
-        async def succeeds() -> str:
+        async def succeeds() -> tuple[str]:
             output = await self.run(command)
             assert text in output, output
-            return output
+            return (output,)  # true also if it is empty
 
-        return await until(f"$ {command}", succeeds, limit_s=limit_s, poll_s=0.5)
+        return (await until(f"$ {command}", succeeds, limit_s=limit_s, poll_s=0.5))[0]

@@ -25,7 +25,7 @@ async def until(
     limit_s: float = LIMIT_S,
     poll_s: float = _POLL_S,
 ) -> T:
-    """Evaluate a condition repeatedly until its result is neither None nor False, and return that.
+    """Evaluate a condition repeatedly until its result is true, and return that.
 
     Args:
         what: Description for the error.
@@ -45,7 +45,7 @@ async def until(
                 except (AssertionError, OSError) as error:
                     last = error
                 else:
-                    if result is not None and result is not False:
+                    if result:
                         return result
                 await asyncio.sleep(poll_s)
     except TimeoutError:
