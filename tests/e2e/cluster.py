@@ -16,6 +16,9 @@ from raftreg_cli.supervise import die_with_parent
 from tests.e2e.addresses import AddressBlock
 
 RAFT_PORT, HTTP_PORT, DNS_PORT = 8300, 8500, 8600
+#: Settings of a server with which a busy machine causes no election and ends no lease of its host.
+#: A broken connection still starts a pre-vote.
+PATIENT = "election_timeout_s = [4, 6]\nlease_ttl_s = 30\n"
 _STOP_S_MAX = 20.0
 _TAIL_BYTES = 6000
 

@@ -18,18 +18,15 @@ from raftreg.tls.authority import Pair
 from raftreg.tls.own_certificates import new_authority
 from raftreg_cli.main import cli
 from tests.e2e.api import Api
-from tests.e2e.cluster import Cluster, Member
+from tests.e2e.cluster import PATIENT, Cluster, Member
 from tests.e2e.load import loading
 from tests.e2e.released import WITHOUT_LIMITS, unpack_released
 from tests.support.waiting import eventually, until
 
-#: A busy machine causes no election and ends no lease. A broken connection still starts a pre-vote.
-_PATIENT = "election_timeout_s = [4, 6]\nlease_ttl_s = 30\n"
-
 
 def _configure(server: Member, setting: str, path: Path) -> None:
     settings = server.directory / "server.toml"
-    settings.write_text(f'{_PATIENT}{setting} = "{path}"\n')
+    settings.write_text(f'{PATIENT}{setting} = "{path}"\n')
     server.flags = ["--config", str(settings)]
 
 

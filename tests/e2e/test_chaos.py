@@ -21,7 +21,7 @@ from raftreg.mesh.stats.traffic import CodeClass, Key, Sums
 from raftreg.mesh.types import Outcome
 from tests.e2e import cluster as clusters
 from tests.e2e import short_chaos
-from tests.e2e.cluster import HTTP_PORT, Member
+from tests.e2e.cluster import HTTP_PORT, PATIENT, Member
 from tests.e2e.sidecars import SERVICE_PORT, sidecars
 from tests.support.waiting import until
 
@@ -225,9 +225,10 @@ async def stage(new_cluster, api, tmp_path, monkeypatch):
     command = [sys.executable, "-I", short_chaos.__file__]
     monkeypatch.setattr(clusters, "raftreg", lambda *arguments: [*command, *arguments])
     cluster = new_cluster(servers=3, agents=1)
-    file = tmp_path / "chaos.toml"
-    file.write_text(SETTINGS)
     for member in cluster.members:
+        file = tmp_path / f"{member.name}.toml"
+        # An election that the test has not planned would end all experiments.
+        file.write_text((PATIENT if member.kind == "server" else "") + SETTINGS)
         member.flags += ["--config", str(file)]
     cluster.start()
     await api.settled(cluster)
@@ -254,7 +255,7 @@ async def test_every_fault_ends_when_a_process_is_killed(stage):
     stage.cluster.kill([await stage.api.leader(stage.cluster)])
     await stage.ended()
     assert await stage.closed() == {"leader changed"}
-    stage.cluster.start()
+    await stage.api.settled(stage.cluster)
 
     await stage.begin()
     stage.cluster.kill([stage.agent])

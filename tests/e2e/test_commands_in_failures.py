@@ -9,6 +9,8 @@ from tests.e2e.api import Api
 from tests.e2e.cluster import HTTP_PORT, Cluster, Member, clean_environment, raftreg
 from tests.support.waiting import until
 
+_AUTOPILOT = "/v1/operator/autopilot/configuration"
+
 
 async def _run(member: Member, command: str) -> Ran:
     """Run a command against a member."""
@@ -27,6 +29,9 @@ async def test_a_dead_server_is_shown_at_every_member(cluster: Cluster, api: Api
     """Autopilot answers with status 429 and data, which an agent must hand on at once."""
     leader = await api.settled(cluster)
     dead, alive = cluster.others(leader)
+    await api.put(
+        leader, _AUTOPILOT, {"LastContactThreshold": "1m"}
+    )  # no stall counts as a failure
     cluster.kill([dead])
 
     async def noticed() -> bool:
@@ -49,6 +54,7 @@ async def test_a_dead_server_is_shown_at_every_member(cluster: Cluster, api: Api
     assert (removed.code, "do not use its data directory again" in removed.out) == (0, True)
     cluster.wipe(dead)
     await api.settled(cluster)  # without its data it joins as a new server
+    await api.put(alive, _AUTOPILOT, {})
 
 
 async def test_without_a_majority_commands_say_that_nothing_happened(

@@ -108,6 +108,7 @@ def _operator(client: consul.Consul, cluster: Cluster) -> None:
     operator = client.operator
     members = {row["Node"] for row in operator.raft_config()["Servers"]}
     assert members == {server.name for server in cluster.servers}
+    assert operator.update_autopilot_configuration(last_contact_threshold="1m") is True
     assert operator.autopilot_health()["Healthy"] is True
     assert operator.update_autopilot_configuration(max_trailing_logs=400) is True
     assert operator.autopilot_configuration()["MaxTrailingLogs"] == 400

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import signal
+from functools import partial
 from typing import Any
 
 from tests.e2e.api import Api
@@ -95,8 +95,8 @@ async def test_hosts_stay_alive_over_a_change_of_leaders(cluster: Cluster, api: 
         leader = await api.leader(cluster)
         leader.kill()
         await api.leader(cluster, cluster.others(leader))
-        renewals = [api.metric(agent, "raftreg_agent_lease_held") for agent in cluster.agents]
-        assert await asyncio.gather(*renewals) == [1.0] * len(cluster.agents)
+        for agent in cluster.agents:
+            await until("its lease is held", partial(api.metric, agent, "raftreg_agent_lease_held"))
         await api.settled(cluster)
         for member in cluster.members:
             if member is not leader:

@@ -65,10 +65,21 @@ class Rollout:
             yield
             reporter.cancel()
 
+    async def depose_older(self):
+        """Restart the servers of an earlier release until another one leads."""
+        servers = self.cluster.servers
+        newer = [server for server in servers if server.running and not server.sources]
+        for older in [server for server in servers if server.sources]:
+            while await self.api.leader(self.cluster) is older:
+                self.cluster.kill([older])
+                await self.api.leader(self.cluster, newer)
+                self.cluster.start([older])
+
     async def reaches(self, server, **wanted):
         """Wait until the rollout has these fields."""
 
         async def found():
+            await self.depose_older()  # a busy machine may cause an election at any time
             answer = await self.api.get(server, f"{self.path}?stale")
             return answer.status == 200 and answer.json().items() >= wanted.items()
 
@@ -94,11 +105,8 @@ async def test_a_cluster_with_an_older_server_comes_to_the_same_state(new_cluste
     older, *newer = cluster.servers
     older.sources = unpack_released(tmp_path)
     cluster.start()
-    while await api.leader(cluster) is older:
-        cluster.kill([older])
-        await api.leader(cluster, newer)
-        cluster.start([older])
     rollout = Rollout(api, cluster, "e2e-mixed")
+    await rollout.depose_older()
     await rollout.start(newer[0], Steps=[10, 50, 100])
     async with rollout.calls():
         await rollout.reaches(newer[0], Share=50, State="judging")

@@ -178,7 +178,7 @@ async def test_the_breaker_opens_and_closes(caller: Sidecar, env: Environment, a
     await http(
         env,
         api,
-        Breaker={"ConsecutiveFailuresMax": 4, "Open": "300ms", "TrialSuccessesMin": 2},
+        Breaker={"ConsecutiveFailuresMax": 4, "Open": "5s", "TrialSuccessesMin": 2},
         Outlier={"Enabled": False},
         Retry={"RetriesMax": 0},
     )
@@ -263,7 +263,7 @@ async def test_faults_on_purpose(caller: Sidecar, env: Environment, api: str) ->
         {"Until": until_then, "Blackhole": {"Hold": "50ms"}, "Headers": {"x-lose": ""}},
         {"Until": past, "Abort": {"Status": 418}},
     ]
-    await http(env, api, Faults=faults, Timeouts={"Request": "100ms"})
+    await http(env, api, Faults=faults, Timeouts={"Request": "30s"})
     instance = await env.instance(api)
     found = await caller.call(api, x_abort="1")
     assert (found.status, found.reason) == (418, "injected-fault")

@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from pathlib import Path
 
 import aiohttp
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member
-from tests.examples.programs import EXAMPLES, Programs
+from tests.examples.programs import Programs, install
 from tests.support.waiting import until
 
 _REQUESTS = 20
+
+
+async def _has_chairs(http: aiohttp.ClientSession, address: str) -> bool:
+    async with http.get(f"http://{address}:9000/chair") as response:
+        return response.ok
 
 
 async def test_calls_survive_instances(
@@ -30,8 +36,9 @@ async def test_calls_survive_instances(
         address = f"{net}.{number}"
         serve = [sys.executable, "-m", "http.server", "--bind", address, "9000"]
         stocks.append(programs.start(f"stock-{number}", serve, cwd=tmp_path))
+        await until("it listens", partial(_has_chairs, http, address))
         await api.register(agent, "stock", ID=f"stock-{number}", Address=address, Port=9000)
-    shop = EXAMPLES / "mesh-client" / "shop.py"
+    shop = install("mesh-client/shop.py", tmp_path, {"timeout_s=1.0": "timeout_s=4.0"})
     agent_address = {"RAFTREG_HTTP_ADDR": f"{agent.address}:8500"}
     programs.start("shop", [sys.executable, shop, f"{net}.1", "8080"], env=agent_address)
 

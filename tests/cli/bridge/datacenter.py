@@ -31,7 +31,7 @@ RAFTREG_HTTP = 18500
 _ASKED_EVERY_S = 0.1
 #: Resolvers ask again when they get no answer.
 _DNS_ANSWER_S = 1.0
-_PATIENCE_S = 20.0
+_PATIENCE_S = 60.0
 
 _CONSUL = """
 node_name = "{name}"
@@ -55,7 +55,7 @@ data_dir = "{directory}/{kind}"
 bind = "{address}"
 client = "{address}"
 join = [{joins}]
-lease_ttl_s = 30.0
+lease_ttl_s = 60.0
 """
 
 

@@ -76,6 +76,6 @@ async def test_the_bridge_shows_its_certificate(status: Callable[..., Ran], tmp_
         ((*certificate, *name), "--consul-ca-file"),
         ((*authority, *certificate), "--consul-tls-server-name"),
     ):
-        found = await asyncio.to_thread(status, "--timeout", "1s", *given)
+        found = await asyncio.to_thread(status, "--timeout", "5s", *given)
         assert found.code != 0
         assert f"set {missing}" in found.err

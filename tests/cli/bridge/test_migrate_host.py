@@ -115,6 +115,7 @@ class Host:
                 *("--join", self._joins[1], "--data-dir", str(self.replaced.parent)),
                 *("--replace-consul", str(self._data)),
             ),
+            env={"RAFTREG_LEASE_TTL_S": "10"},  # outlasts the stalls of a busy machine
         )
         expected = f"{_HOST}: 1 instance, as healthy as in Consul. Stop Consul's agent now.\n"
         assert await self.command("wait") == expected, agent.tail()

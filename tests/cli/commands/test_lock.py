@@ -12,6 +12,7 @@ import pytest
 from raftreg.client.api import RegistryClient
 from raftreg.client.lock import LOCK_FLAGS
 from tests.cli.conftest import Dev, command_line
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -96,19 +97,25 @@ async def test_wait_0_tries_once(dev: Dev) -> None:
 
 async def test_sigterm_while_waiting_leaves_no_session(dev: Dev) -> None:
     """SIGTERM during the wait ends the session at once, not after its TTL."""
-    holder = await _start(dev, "cli/lock/wait")
-    await _held(holder)
-    waiter = await _start(dev, "cli/lock/wait", "--name", "gives-up")
+    holders = [await _start(dev, "cli/lock/wait", "-n", "2") for _ in range(2)]
+    await asyncio.gather(*map(_held, holders))
+    waiter = await _start(dev, "cli/lock/wait", "-n", "2", "--name", "gives-up")
     async with RegistryClient([dev.http]) as client:
-        async with asyncio.timeout(_WAIT_S_MAX):
-            async for change in client.watch("/v1/session/list", lambda r: r.json()):
-                if "gives-up" in {one["Name"] for one in change.value}:
-                    break
+
+        async def sessions() -> dict[str, str]:
+            return {one.name: one.id for one in await client.session.list()}
+
+        async def contends() -> bool:  # its key shows that it knows the id of its session
+            session = (await sessions()).get("gives-up")
+            return bool(session and await client.kv.get(f"cli/lock/wait/{session}"))
+
+        await until("it waits for a permit", contends)
         waiter.send_signal(signal.SIGTERM)
         assert await waiter.wait() == 128 + signal.SIGTERM
-        assert "gives-up" not in {one.name for one in await client.session.list()}
-    holder.send_signal(signal.SIGTERM)
-    await holder.wait()
+        assert "gives-up" not in await sessions()
+    for holder in holders:
+        holder.send_signal(signal.SIGTERM)
+        await holder.wait()
 
 
 async def test_a_semaphore_lets_so_many_in(dev: Dev) -> None:

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from raftreg.core.access.rights import Level, Resource
 from raftreg.http.access import PUBLIC, Need
 from raftreg.http.operation import needs_of
-from tests.server.rights.world import HOSTS, NODES, SERVICES, Request, Rules, World, uuid_of
+from tests.server.rights.world import HOSTS, LEASES, NODES, SERVICES, Request, Rules, World, uuid_of
 
 RESERVED = ("serfHealth", "_node_maintenance", "_service_maintenance:db")
 #: A narrow token has no rule for these.
@@ -212,7 +212,7 @@ BODIES: dict[str, Callable[[Draw], Any]] = {
     "PUT /v1/internal/connect/sign": Draw.certificate_request,
     "PUT /v1/internal/node-sync": Draw.node_sync,
     "PUT /v1/internal/renew": lambda d: d.one(
-        {"nodes": [{"name": d.node()}]}, {"sessions": [d.session()]}
+        {"nodes": [{"name": d.node(), "ttl_s": LEASES["lease_ttl_s"]}]}, {"sessions": [d.session()]}
     ),
     "PUT /v1/internal/denials": lambda _: [],
     "PUT /v1/internal/mesh/report": lambda _: _REPORT,
