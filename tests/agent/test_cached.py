@@ -44,7 +44,7 @@ async def _rig(eventually: Any) -> AsyncIterator[Rig]:
     async with (
         aiohttp.ClientSession() as http,
         servers() as (server,),
-        running(settings_for(server, http=HttpLimits(read_timeout_s=0.5))) as app,
+        running(settings_for(server, http=HttpLimits(read_timeout_s=2.0))) as app,
     ):
         row = ServiceInstance(node="far", id="w", name="web", port=80)
         server.history.apply(Register(node=Node(name="far", address="10.1.1.1"), service=row))

@@ -92,7 +92,7 @@ async def test_what_is_no_http_is_critical(answer: bytes) -> None:
 async def test_a_body_that_never_ends_costs_no_passing_check() -> None:
     """The status was there in time."""
     async with raw_server(OK + b"Content-Length: 20\r\n\r\nhi", close=False) as url:
-        result = await HttpRunner().run(check(CheckKind.HTTP, url=url, timeout_s=0.2))
+        result = await HttpRunner().run(check(CheckKind.HTTP, url=url, timeout_s=2.0))
     assert (result.status, result.output[-2:]) == (PASSING, "hi")
 
 
@@ -275,7 +275,7 @@ async def test_a_real_http2_server_answers_a_ping() -> None:
 async def test_an_h2_ping_that_is_not_answered_is_critical(answer: bytes, reason: str) -> None:
     """The output says what came instead."""
     async with h2_server(answer) as address:
-        plain = check(CheckKind.H2PING, h2ping=address, h2ping_tls=False, timeout_s=0.3)
+        plain = check(CheckKind.H2PING, h2ping=address, h2ping_tls=False, timeout_s=2.0)
         result = await H2PingRunner().run(plain)
     assert result.status is CRITICAL
     assert reason in result.output

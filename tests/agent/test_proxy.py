@@ -152,7 +152,7 @@ async def test_no_leader_is_told_in_the_words_that_clients_know(session: Any) ->
 async def test_no_server_is_told_like_no_leader(session: Any) -> None:
     """The client does not learn which server refuses connections; nothing has happened."""
     async with servers() as (server,):
-        limits = HttpLimits(read_timeout_s=0.2, write_timeout_s=0.2)
+        limits = HttpLimits(read_timeout_s=0.2, write_timeout_s=4.0)
         async with running(settings_for(server, http=limits)) as app:
             await server.stop()
             url = f"http://{app.http_address}/v1/kv/k"

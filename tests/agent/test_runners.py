@@ -270,13 +270,8 @@ async def test_a_script_that_takes_too_long_is_ended_with_its_children(
 ) -> None:
     """The whole process group goes, also a child that holds the output open."""
     pids = tmp_path / "pids"
-    program = (
-        "import os, subprocess, sys, time; "
-        "child = subprocess.Popen([sys.executable, '-c', 'import time; time.sleep(600)']); "
-        f"open({str(pids)!r}, 'w').write(f'{{os.getpid()}} {{child.pid}}'); "
-        "print('begun', flush=True); time.sleep(600)"
-    )
-    result = await ScriptRunner().run(script(program, timeout_s=2.0))
+    args = ("sh", "-c", f"sleep 600 & echo $$ $! > {pids}; echo begun; wait")
+    result = await ScriptRunner().run(check(CheckKind.SCRIPT, args=args, timeout_s=2.0))
     assert result.status is CRITICAL
     assert result.output.startswith("Timed out (2s) running check.")
     leader, child = (int(pid) for pid in pids.read_text().split())

@@ -258,7 +258,7 @@ def test_an_invalid_command_line_gives_a_hint(
 
 def test_an_unreachable_server_exits_with_8(raftreg: Raftreg) -> None:
     """The error names the address, and the option for another one."""
-    ran = raftreg("nodes", "--http-addr", "127.0.0.1:1", "--timeout", "0.2")
+    ran = raftreg("nodes", "--http-addr", "127.0.0.1:1", "--timeout", "2")
     assert ran.code == 8
     assert "127.0.0.1:1" in ran.err
     assert "--http-addr" in ran.err

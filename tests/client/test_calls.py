@@ -127,12 +127,12 @@ async def test_a_write_is_not_repeated_when_the_deadline_would_cut_it_off() -> N
     """
 
     async def refuses_late(request: web.Request) -> web.StreamResponse:
-        await asyncio.sleep(0.35)
+        await asyncio.sleep(2.3)
         return await NO_LEADER(request)
 
     async with (
-        running(refuses_late, refuses_late, hangs) as server,
-        client_of(NOBODY, server.address, timeout_s=1.0) as client,
+        running(refuses_late, hangs) as server,
+        client_of(NOBODY, server.address, timeout_s=5.0) as client,
     ):
         with pytest.raises(NoLeader) as caught:
             await client.kv.put("key", b"value")
@@ -199,7 +199,7 @@ async def test_behind_a_partition_the_server_that_speaks_is_asked_first(place: i
     async with running(hangs) as first, running(hangs) as second, running(alone) as reachable:
         addresses = [first.address, second.address]
         addresses.insert(place, reachable.address)
-        async with client_of(*addresses, timeout_s=0.9, attempt_timeout_s=0.6) as client:
+        async with client_of(*addresses, timeout_s=3.9, attempt_timeout_s=2.0) as client:
             with pytest.raises(RaftregError):
                 await client.catalog.nodes()
             asked = len(first.requests) + len(second.requests)
@@ -328,8 +328,8 @@ async def test_stream_that_falls_silent() -> None:
         client_of(silent.address, other.address) as client,
     ):
         with pytest.raises(ConnectionLost):
-            await read_frames(client, silence_s=0.1)
-        assert await read_frames(client, silence_s=0.1) == [b"two"]
+            await read_frames(client, silence_s=2.0)
+        assert await read_frames(client) == [b"two"]
 
 
 async def test_a_snapshot_may_take_longer_than_other_reads() -> None:

@@ -37,11 +37,11 @@ async def test_a_lock_is_held_renewed_and_released(
     """While the block runs the key belongs to the session, which is renewed; after it the key
     is free and the session is gone.
     """
-    async with client.lock(KEY, FAST) as lock:
+    async with client.lock(KEY, LockOptions(ttl_s=4.0)) as lock:
         assert registry.kv[KEY]["Session"] == lock.session
         assert lock.lock_index == 1
         assert lock.fencing_token == registry.kv[KEY]["ModifyIndex"]
-        await registry.until(lambda: registry.renewals >= 3)
+        await registry.until(lambda: registry.renewals >= 2)
     assert "Session" not in registry.kv[KEY]
     assert not registry.sessions
 

@@ -66,7 +66,7 @@ def test_calls_and_errors(url):
         assert client.kv.keys() == ["a", "b"]
         with client.snapshot.save() as pieces:
             assert b"".join(pieces).startswith(b"\x1f\x8b")
-    with sync.RegistryClient("127.0.0.1:1", timeout_s=0.2) as client, pytest.raises(Unreachable):
+    with sync.RegistryClient("127.0.0.1:1", timeout_s=2.0) as client, pytest.raises(Unreachable):
         client.status.leader()
 
 

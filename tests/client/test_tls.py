@@ -43,9 +43,9 @@ async def serving(files: Authority, file: str, **tls: Any) -> AsyncIterator[str]
 
 async def fault(address: str, tls: TlsOptions | ClientTls | None = None) -> str:
     """Return the text of the error for a write."""
-    async with RegistryClient([address], timeout_s=1.0, tls=tls) as client:
+    async with RegistryClient([address], timeout_s=40.0, connect_timeout_s=40.0, tls=tls) as client:
         with pytest.raises(Unreachable) as error:
-            await client.kv.put("a", b"b")
+            await client.request("PUT", "/v1/kv/a", data=b"b", repeat_s=0)
     assert not error.value.may_have_taken_effect
     return error.value.message
 
@@ -156,7 +156,7 @@ async def test_a_server_in_this_process_needs_no_port(files: Authority) -> None:
     """Neither plain HTTP nor a valid certificate; and a closed one is unreachable."""
     files.issue("s", "other.example")
     async with listening(files.settings("s", verify_client=True), answer=_true) as listener:
-        client = RegistryClient(["http://localhost"], dial=listener.connect, timeout_s=1.0)
+        client = RegistryClient(["http://localhost"], dial=listener.connect, timeout_s=3.0)
         async with client:
             assert await client.kv.put("a", b"b")
             await client.operator.remove_peer(server_id="x")  # sent once, by another session

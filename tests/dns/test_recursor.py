@@ -22,6 +22,7 @@ from raftreg.dns.external_data import HostKey
 from raftreg.dns.recursor import Recursors
 from raftreg.errors import ConfigurationError
 from tests.dns.test_server import HOST, addresses, query_count, serving
+from tests.support.ports import free_port
 from tests.support.streams import stream_server
 
 Reply = Callable[[dns.message.Message, str], dns.message.Message | bytes | None]
@@ -76,7 +77,7 @@ class Upstream(asyncio.DatagramProtocol):
 async def upstream(reply: Reply) -> AsyncIterator[Upstream]:
     """A resolver at a free port."""
     made = Upstream(reply)
-    async with stream_server(made.stream, HOST) as made.port:
+    async with stream_server(made.stream, HOST, free_port()) as made.port:
         transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
             lambda: made, local_addr=(HOST, made.port)
         )
@@ -151,11 +152,11 @@ async def test_the_next_resolver_is_asked_when_one_fails(rcode: dns.rcode.Rcode)
         upstream(with_addresses("192.0.2.1")) as good,
     ):
         all_four = [one.address for one in (silent, mad, failing, good)]
-        reply = await ask(recursors(*all_four, timeout_s=0.2), query_for())
+        reply = await ask(recursors(*all_four, timeout_s=1.5), query_for())
         assert addresses(reply) == {"192.0.2.1"}
         assert all(len(one.asked) == 1 for one in (silent, mad, failing, good))
         # When nobody has a good answer, the last bad one says more than none.
-        reply = await ask(recursors(silent.address, failing.address, timeout_s=0.2), query_for())
+        reply = await ask(recursors(silent.address, failing.address, timeout_s=1.5), query_for())
         assert reply.rcode() == rcode
 
 

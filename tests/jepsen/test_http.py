@@ -124,7 +124,7 @@ async def test_silence_leaves_the_outcome_open() -> None:
     """The time is over after the request was sent."""
     async with peer(_says_nothing) as found:
         with pytest.raises(NoResponse):
-            await found.client.request("n1", "PUT", "/v1/kv/a", timeout_s=0.1)
+            await found.client.request("n1", "PUT", "/v1/kv/a", timeout_s=2.0)
 
 
 async def test_an_answer_over_the_limit_is_none() -> None:

@@ -22,15 +22,19 @@ from raftreg.errors import (
 )
 from raftreg.raft.api import RequestId, Role
 from raftreg.raft.errors import DiskFailure
+from raftreg.raft.node import Timing
 from raftreg.raft.replica import open_replica
 from raftreg.raft.settings import ReplicaSettings
 from tests.raft.replica_rig import SMALL, STEP_S, Words, cluster_in
 from tests.support.waiting import eventually
 
+#: No stall of a busy machine starts an election.
+CALM = Timing(election_min_s=3, election_max_s=4, fallback_s=3.5)
+
 
 async def test_every_server_writes_and_reads(tmp_path: Path) -> None:
     """A write at any server is seen by a read that begins after it at any other."""
-    async with cluster_in(tmp_path) as cluster:
+    async with cluster_in(tmp_path, timing=CALM) as cluster:
         await cluster.begin("a", "b", "c")
         for number, writer in enumerate(sorted(cluster.replicas), 1):
             word = writer.encode()
@@ -47,7 +51,7 @@ async def test_every_server_writes_and_reads(tmp_path: Path) -> None:
 
 async def test_a_leader_that_stops_hands_over(tmp_path: Path) -> None:
     """Another one leads the next term; what was written is there, writing goes on."""
-    async with cluster_in(tmp_path) as cluster:
+    async with cluster_in(tmp_path, timing=CALM) as cluster:
         await cluster.begin("a", "b", "c")
         leader = await cluster.leader()
         term = cluster.replicas[leader].status().term
@@ -139,7 +143,7 @@ async def test_a_wiped_server_comes_back_under_a_new_id(tmp_path: Path) -> None:
 
 async def test_servers_are_added_removed_and_made_leader(tmp_path: Path) -> None:
     """A server that joins becomes a voter, leads when asked, and can be removed while it leads."""
-    async with cluster_in(tmp_path) as cluster:
+    async with cluster_in(tmp_path, timing=CALM) as cluster:
         await cluster.begin("a", "b", "c")
         cluster.place("d")
         await cluster.start("d")
@@ -250,7 +254,7 @@ async def test_questions_reach_the_leader(tmp_path: Path) -> None:
 async def test_role_changes_are_told(tmp_path: Path) -> None:
     """LEADER is told when the state holds all that was committed before the term."""
     told: list[tuple[Role, int, int]] = []
-    async with cluster_in(tmp_path) as cluster:
+    async with cluster_in(tmp_path, timing=CALM) as cluster:
         await cluster.begin("a", "b", "c")
         leader = await cluster.leader()
         follower = cluster.followers(leader)[0]

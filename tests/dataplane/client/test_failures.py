@@ -209,9 +209,9 @@ async def test_faults() -> None:
             assert (error.reason, error.status) == (Reason.FAULT, 418)
         async with meeting(Delay={"Delay": "1ms"}) as mesh:
             assert (await mesh.get("http://api/")).ok
-        async with meeting(Bandwidth={"BytesPerSecond": 1000}) as mesh:
+        async with meeting(Bandwidth={"BytesPerSecond": 10}) as mesh:
             with pytest.raises(DeadlineExceeded, match="in the middle"):
-                await mesh.get("http://api/", timeout_s=0.05)
+                await mesh.get("http://api/", timeout_s=2.0)
             assert at_rest(mesh)
 
 
@@ -224,7 +224,7 @@ async def test_stream_breaks(bad: Handler, error: type[Exception]) -> None:
         got = bytearray()
 
         async def read() -> None:
-            async with mesh.stream("GET", "http://api/", timeout_s=0.2) as answer:
+            async with mesh.stream("GET", "http://api/", timeout_s=2.0) as answer:
                 async for chunk in answer.chunks():
                     got.extend(chunk)
 

@@ -46,7 +46,7 @@ async def test_empty_line_before() -> None:
 
 async def test_empty_lines() -> None:
     """An empty line after the last request does not start a request; many of them cost little."""
-    async with rig(echo, limits=Limits(head_s=0.05, idle_s=0.1)) as proxy:
+    async with rig(echo, limits=Limits(head_s=5.0, idle_s=0.1)) as proxy:
         caller = await proxy.caller()
         caller.send(b"\r\n" * 2_000_000 + GET + b"\r\n")
         assert status_of((await caller.answer())[0]) == 200

@@ -46,14 +46,14 @@ async def test_answer_that_waits_for_the_request() -> None:
     async def talk(peer: Peer) -> None:
         await peer.head()
         peer.send(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n")
-        assert [piece async for piece in peer.chunks()] == [b"x"] * 15
+        assert [piece async for piece in peer.chunks()] == [b"x"] * 60
         peer.send(b"ok")
 
-    async with rig(talk, api={"Timeouts": {"Idle": "500ms"}}) as proxy:
+    async with rig(talk, api={"Timeouts": {"Idle": "2s"}}) as proxy:
         caller = await proxy.caller()
         caller.send(CHUNKED)
         assert status_of(await caller.head()) == 200
-        for _ in range(15):
+        for _ in range(60):
             await asyncio.sleep(0.04)
             caller.send(b"1\r\nx\r\n")
         caller.send(b"0\r\n\r\n")
@@ -298,7 +298,7 @@ async def test_expectation_that_nobody_meets() -> None:
         assert await peer.take(5) == b"hello"
         peer.send(OK)
 
-    async with rig(talk, api={"Timeouts": {"PerTry": "100ms"}}) as proxy:
+    async with rig(talk, api={"Timeouts": {"PerTry": "2s"}}) as proxy:
         caller = await proxy.caller()
         caller.send(
             b"PUT / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n"

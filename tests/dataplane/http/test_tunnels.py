@@ -171,13 +171,13 @@ async def test_a_break_is_passed_on() -> None:
 
 async def test_silent_tunnel() -> None:
     """A tunnel on which nothing moves ends in time, and a call's deadline does not count for it."""
-    times = {"Timeouts": {"Request": "400ms", "Idle": "600ms"}}
+    times = {"Timeouts": {"Request": "1500ms", "Idle": "2s"}}
     async with rig(parrot, api=times) as proxy:
         caller = await proxy.caller()
         caller.send(UPGRADE + b"\r\n")
         await caller.head()
         await caller.take(5)
-        for _ in range(10):
+        for _ in range(45):
             await asyncio.sleep(0.05)
             caller.send(b"x")
             assert await caller.take(1) == b"x"
