@@ -89,4 +89,8 @@ class ControlPlane:
         return self._programs.start(arguments[0], command, env=self.shell.environment)
 
     async def _until_found(self, path: str) -> None:
-        await until(path, lambda: self.request("GET", path), limit_s=180, poll_s=0.3)
+        async def found() -> bool:
+            await self.request("GET", path)
+            return True
+
+        await until(path, found, limit_s=180, poll_s=0.3)
