@@ -29,9 +29,7 @@ async def test_a_dead_server_is_shown_at_every_member(cluster: Cluster, api: Api
     """Autopilot answers with status 429 and data, which an agent must hand on at once."""
     leader = await api.settled(cluster)
     dead, alive = cluster.others(leader)
-    await api.put(
-        leader, _AUTOPILOT, {"LastContactThreshold": "1m"}
-    )  # no stall counts as a failure
+    await api.put(leader, _AUTOPILOT, {"LastContactThreshold": "1m"})  # a stall is no failure
     cluster.kill([dead])
 
     async def noticed() -> bool:
