@@ -63,6 +63,11 @@ class Host:
 
         await until(f"{name} at {numbers}", holds, limit_s=START_S)
 
+    async def count(self, name, counts, **options):
+        """Add each number of instances that a watch reports to a set, until cancelled."""
+        async for change in self.client.health.watch(name, **options):
+            counts.add(len(change.value))
+
 
 @pytest.fixture
 async def host(built, programs, net, tmp_path):
@@ -142,19 +147,16 @@ async def test_no_get_fails_while_workers_and_instances_are_killed(host):
     pong = await host.serve("pong", 21, *GUNICORN)
     await host.has("ping", 10, 11)
     await host.has("pong", 20, 21)
-    changes = []
-
-    async def watch(name):
-        async for change in host.client.health.watch(name, passing=True):
-            changes.append(len(change.value))  # noqa: PERF401 (until cancelled)
-
+    registered, passing = set(), set()
     async with (
         aiohttp.ClientSession(connector=aiohttp.TCPConnector(force_close=True)) as http,
         asyncio.TaskGroup() as group,
     ):
         flows = [Traffic(http, f"http://{host.net}.{number}:8000/1") for number in (10, 20)]
         tasks = [group.create_task(each.run()) for each in flows]
-        tasks += [group.create_task(watch(name)) for name in ("ping", "pong")]
+        for name in ("ping", "pong"):
+            tasks.append(group.create_task(host.count(name, registered)))
+            tasks.append(group.create_task(host.count(name, passing, passing=True)))
 
         async def go_on():
             for each in flows:
@@ -168,11 +170,17 @@ async def test_no_get_fails_while_workers_and_instances_are_killed(host):
             await replaced(server, old[:1])
             server.send(signal.SIGTTOU)
             await replaced(server, [], WORKERS - 1)
+        await go_on()
+        assert passing == {2}
+
+        # An instance is critical meanwhile if its new workers need 20 s to start.
+        for server, name, numbers in ((ping, "ping", (10, 11)), (pong, "pong", (20, 21))):
             old = workers(server)
             server.send(signal.SIGHUP)
             await replaced(server, old)
+            await host.has(name, *numbers)
         await go_on()
-        assert set(changes) == {2}
+        assert registered == {2}
 
         ping.kill()
         await host.has("ping", 10)
@@ -196,7 +204,8 @@ async def test_workers_of_uvicorn(host):
     old = workers(server)
     server.send(signal.SIGHUP)
     await replaced(server, old, 2)
-    (after,) = await host.client.health.service("ping", passing=True)
+    await host.has("ping", 10)
+    (after,) = await host.client.health.service("ping")
     assert after.service.create_index == before.service.create_index
     server.send(signal.SIGTERM)
     await host.has("ping")
