@@ -19,8 +19,8 @@ export PYTHONDONTWRITEBYTECODE :=
 ARGS  ?=
 SEEDS ?= 1000
 SEED  ?=
-# Tests of real processes wait much of their time: three at once keep two cores busy.
-JOBS  ?= 3
+# A test of a cluster keeps a core busy. With more tests than cores, its processes miss deadlines.
+JOBS  ?= 2
 SECONDS_EACH ?= 60
 EXAMPLES ?= 200
 PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal
