@@ -188,7 +188,9 @@ def _data_dir(settings: SettingsFile | None, process: Process | Unknown) -> Path
     """Return the data directory in the settings, or else that of a process of this host."""
     if settings is not None and settings.settings is not None:
         return Path(settings.settings.data_dir)
-    return process if isinstance(process, Unknown) else Path(process.data_dir)
+    if isinstance(process, Unknown):
+        return process
+    return Path(process.data_dir) if process.data_dir else Unknown("")
 
 
 def _disk(directory: Path | Unknown, report: Report) -> Disk | Unknown:

@@ -100,6 +100,16 @@ async def shown(shell: Shell, fact: str, remedy: str, code: int = 1) -> str:
     return status.out
 
 
+async def test_doctor_does_not_take_its_working_directory_for_data(found, monkeypatch):
+    """The agent names no data directory."""
+    searched = []
+    monkeypatch.setattr(collect.host, "data_files", lambda path: searched.append(path) or ())
+    async with host(found, MANAGEMENT) as (app, shell):
+        await until_codes(app)
+        assert "The registry has this host" in (await shell.run("doctor")).out
+    assert searched == []
+
+
 async def test_a_deleted_token_is_shown_until_the_agent_has_another(found: Registry) -> None:
     """The hosts in its frozen copy are not called alive."""
     own = await token(found, NODE_N1, "n1")
