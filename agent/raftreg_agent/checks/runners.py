@@ -54,7 +54,8 @@ def critical(text: str, check: CheckDefinition) -> CheckResult:
 
 async def hang_up(writer: asyncio.StreamWriter) -> None:
     """Close a connection. Abort it if the peer does not complete the end of TLS in time."""
-    writer.close()
+    if not writer.is_closing():  # after a second `close`, asyncio can't abort a TLS connection
+        writer.close()
     try:
         async with asyncio.timeout(CLOSE_WAIT_S):
             await writer.wait_closed()
