@@ -165,7 +165,7 @@ class Cluster:
                 one.cancel()
             await asyncio.gather(*tries, return_exceptions=True)
         if not done:
-            raise BenchFailure(f"no server took a write in {READY_S_MAX:.0f} s{self._tails()}")
+            raise BenchFailure(f"no server took a write in {READY_S_MAX:.0f} s{self.log_tails()}")
         return at - since
 
     async def _write_until(self, name: str, attempt_s: float) -> None:
@@ -173,7 +173,8 @@ class Cluster:
         while not await self.put(self.servers[name], "/v1/kv/first", b"x", attempt_s):  # noqa: ASYNC110
             await asyncio.sleep(_PAUSE_S)
 
-    def _tails(self) -> str:
+    def log_tails(self) -> str:
+        """Return the end of each process's log, below its name."""
         return "".join(
             f"\n--- {name}\n{process.log_tail()}" for name, process in self.processes.items()
         )
@@ -196,7 +197,7 @@ class Cluster:
                     if status == 200 and other.address == address and running:
                         return candidate
             await asyncio.sleep(_PAUSE_S * 10)
-        raise BenchFailure(f"no leader in {READY_S_MAX:.0f} s{self._tails()}")
+        raise BenchFailure(f"no leader in {READY_S_MAX:.0f} s{self.log_tails()}")
 
     async def until_answers(self, name: str, limit_s: float = READY_S_MAX) -> None:
         """Wait until a host answers a linearizable read, so that it has started and caught up.
@@ -211,7 +212,7 @@ class Cluster:
             if status in {200, 404}:
                 return
             await asyncio.sleep(_PAUSE_S * 4)
-        raise BenchFailure(f"{name} does not answer after {limit_s:.0f} s{self._tails()}")
+        raise BenchFailure(f"{name} does not answer after {limit_s:.0f} s{self.log_tails()}")
 
     def host(self, name: str) -> Host:
         """Return a server or an agent by name."""
@@ -239,7 +240,7 @@ class Cluster:
             await asyncio.sleep(_PAUSE_S * 10)
         raise BenchFailure(
             f"{self.system.name}: {path} at {host.name} has not {rows} rows: "
-            f"status {status}, {len(body)} B{self._tails()}"
+            f"status {status}, {len(body)} B{self.log_tails()}"
         )
 
     async def load(self, job: Job | DnsJob) -> Tally:
@@ -252,7 +253,7 @@ class Cluster:
         if tally.failures:
             raise BenchFailure(
                 f"{self.system.name}: load on {job.address}: some requests failed: "
-                f"{tally.failures} beside {tally.answers}: {job}{self._tails()}"
+                f"{tally.failures} beside {tally.answers}: {job}{self.log_tails()}"
             )
         return tally
 
@@ -268,7 +269,7 @@ class Cluster:
         try:
             return await generate(job, tally, self._load_cores)
         except BenchFailure as error:
-            raise BenchFailure(f"{self.system.name}: {error.message}{self._tails()}") from error
+            raise BenchFailure(f"{self.system.name}: {error.message}{self.log_tails()}") from error
 
 
 @contextlib.asynccontextmanager

@@ -54,18 +54,24 @@ async def measure_all(
         events: Names in `EVENTS`.
         scale: Factor for `LOAD_S` and `FAULT_S`.
         parent: See `cluster`.
-        say: Prints a line about the progress.
+        say: Prints the progress, and the servers' logs after an error or a false death.
 
     Raises:
         RaftregError: The fleet can't be set up, or does not recover from an event.
     """
     async with running_fleet(shape, parent, say) as fleet:
         for event in events:
-            await fleet.settle()
-            say(event)
-            meter = Meter(fleet, event)
-            await meter.begin()
-            await EVENTS[event](fleet, meter, scale)
+            try:
+                await fleet.settle()
+                say(event)
+                meter = Meter(fleet, event)
+                await meter.begin()
+                await EVENTS[event](fleet, meter, scale)
+            except Exception:
+                say(fleet.servers.log_tails())
+                raise
+            if meter.outcome.false_deaths:
+                say(fleet.servers.log_tails())
             yield meter.outcome
 
 

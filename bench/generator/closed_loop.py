@@ -112,6 +112,17 @@ class _Loop:
             for handle, _ in self._poll.poll(_POLL_S):
                 self._read(self._connections[handle])
 
+    def run_until_response(self) -> None:
+        """Continue until the sample has a response, at most for `DRAIN_S_MAX`.
+
+        A stall can outlast a short sample, whose rate would then be 0.
+        """
+        end_s = time.perf_counter() + DRAIN_S_MAX
+        while self._connections and not (self.latencies_s or self.failures):
+            if (now_s := time.perf_counter()) > end_s:
+                return
+            self.run_until(now_s + _POLL_S)
+
     def drain(self) -> None:
         """Wait for the open requests without sending new ones.
 
@@ -210,6 +221,7 @@ def run(job: Job) -> Tally:
         loop.latencies_s.clear()
         began_s = time.perf_counter()
         loop.run_until(began_s + seconds_max)
+        loop.run_until_response()
         seconds = time.perf_counter() - began_s
         latencies_s, failures = loop.latencies_s.copy(), dict(loop.failures)
         failed_last_s = loop.failed_last_s

@@ -1,4 +1,4 @@
-"""`python -m bench.holds.prober HOST:PORT=PID …`: measure the holds of event loops (Linux).
+"""`python -m bench.holds.prober PAUSE_S HOST:PORT=PID …`: measure holds of event loops (Linux).
 
 The trivial request is a DNS query, which a process answers within one iteration of its loop. For
 each line on its input the prober waits until every process has answered again. Then it prints the
@@ -20,6 +20,8 @@ from pathlib import Path
 
 #: Pause between two rounds of queries. A hold is too long by at most this time and a kernel tick.
 PAUSE_S = 0.002
+#: The same for `--quick`, where the queries would take much of the CPU time.
+QUICK_PAUSE_S = 0.05
 #: Time after which a query counts as lost and is sent again.
 LOST_AFTER_S = 1.0
 #: A header with the opcode STATUS (RFC 1035, 4.1.1). It gets NOTIMP, without any lookup.
@@ -75,13 +77,13 @@ class Probe:
         return int(self._schedstat.read(128).split()[0])
 
 
-def main(targets: Sequence[str]) -> None:
+def main(pause_s: float, targets: Sequence[str]) -> None:
     """Probe from the first line of the input until its end."""
     select.select([sys.stdin], [], [])
     probes = [Probe(target) for target in targets]
     awaited: dict[Probe, int] = {}
     while True:
-        if select.select([sys.stdin], [], [], PAUSE_S)[0]:
+        if select.select([sys.stdin], [], [], PAUSE_S if awaited else pause_s)[0]:
             if not sys.stdin.readline():
                 return
             # Two more responses, since the first may have been sent before the line.
@@ -94,4 +96,4 @@ def main(targets: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    main(float(sys.argv[1]), sys.argv[2:])

@@ -22,8 +22,9 @@ from yarl import URL
 
 from bench.cluster import Cluster, cluster
 from bench.failure import BenchFailure
+from bench.holds.prober import PAUSE_S, QUICK_PAUSE_S
 from bench.holds.request import Request, Token
-from bench.holds.store import Size, stages
+from bench.holds.store import QUICK, Size, stages
 from bench.systems import RaftregWithAccess
 from raftreg.http.authorizer import TOKEN_HEADER
 from raftreg_cli.demo.plan import Host, Plan
@@ -255,21 +256,23 @@ async def filled(parent: Path | None, size: Size) -> AsyncIterator[Runner]:
         await servers.start(list(servers.processes))
         for process in servers.processes.values():
             psutil.Process(process.pid).rlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX,) * 2)
-        async with _prober(servers) as prober:
+        async with _prober(servers, QUICK_PAUSE_S if size is QUICK else PAUSE_S) as prober:
             runner = Runner(servers, session, prober)
             await runner.fill(size)
             yield runner
 
 
 @contextlib.asynccontextmanager
-async def _prober(servers: Cluster) -> AsyncIterator[asyncio.subprocess.Process]:
+async def _prober(servers: Cluster, pause_s: float) -> AsyncIterator[asyncio.subprocess.Process]:
     """Probe all processes of a cluster while the block runs."""
     targets = [
         f"{servers.host(name).address}:{servers.host(name).dns_port}={process.pid}"
         for name, process in servers.processes.items()
     ]
     prober = await asyncio.create_subprocess_exec(
-        *die_with_parent.command([sys.executable, "-m", "bench.holds.prober", *targets]),
+        *die_with_parent.command(
+            [sys.executable, "-m", "bench.holds.prober", str(pause_s), *targets]
+        ),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         start_new_session=True,
