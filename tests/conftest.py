@@ -20,11 +20,20 @@ import raftreg.raft  # noqa: F401
 from raftreg_agent.ending import RESTART_SIGNAL
 from tests.support.tools import NOT_INSTALLED, UNABLE
 
-pytest_plugins = ["tests.support.tiers"]
+pytest_plugins = [
+    "tests.support.wheel",
+    "tests.support.forked_starts",
+    "tests.support.process_logs",
+    "tests.support.tiers",
+    "tests.support.virtual_time",
+]
 
 # pytest-asyncio asks which event loop is set before it sets its own. If none ever was, Python makes
 # one to answer that, and nobody closes it.
 asyncio.set_event_loop(None)
+
+# Collection and most tests create many objects and few cycles; see also `pytest_runtest_setup`.
+gc.set_threshold(100_000)
 
 # A shell that starts the tests in the background lets them ignore Ctrl-C, and what they start, too.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

@@ -23,20 +23,13 @@ PAGES = [
 STEP_LIMIT_S = 120.0
 
 
-@pytest.fixture(scope="module")
-def programs(tmp_path_factory):
-    """The programs of an environment with the wheel."""
-    directory = tmp_path_factory.mktemp("installed")
-    return wheel.install(wheel.build(directory / "dist"), directory / "environment")
-
-
 @pytest.mark.timeout(600)  # the start page starts a cluster, and waits for two elections
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(wheel.ROOT)))
-async def test_a_page_runs_from_top_to_bottom(page, programs, tmp_path):
+async def test_a_page_runs_from_top_to_bottom(page, installed, tmp_path):
     find("curl"), find("dig")
-    async with terminal(tmp_path, programs, STEP_LIMIT_S) as reader:
+    async with terminal(tmp_path, installed, STEP_LIMIT_S) as reader:
         source = await reader.ask("python3 -c 'import raftreg; print(raftreg.__file__)'")
-        assert Path(source).is_relative_to(programs.parent)
+        assert Path(source).is_relative_to(installed.parent)
         for step in steps(page.read_text()):
             await reader.follow(step)
 

@@ -14,13 +14,13 @@ from pathlib import Path
 
 from raftreg_cli.supervise import die_with_parent
 from tests.e2e.addresses import AddressBlock
+from tests.support.process_logs import tail
 
 RAFT_PORT, HTTP_PORT, DNS_PORT = 8300, 8500, 8600
 #: Settings of a server with which a busy machine causes no election and ends no lease of its host.
 #: A broken connection still starts a pre-vote.
 PATIENT = "election_timeout_s = [4, 6]\nlease_ttl_s = 30\n"
 _STOP_S_MAX = 20.0
-_TAIL_BYTES = 6000
 
 
 class Member:
@@ -135,11 +135,7 @@ class Member:
 
     def log_tail(self) -> str:
         """Return the end of the log."""
-        if not self.log.exists():
-            return "(empty)"
-        with self.log.open("rb") as file:
-            file.seek(max(0, self.log.stat().st_size - _TAIL_BYTES))
-            return file.read().decode("utf-8", "replace")
+        return tail(self.log)
 
 
 class Cluster:

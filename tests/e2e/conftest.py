@@ -2,34 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Generator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 
 import pytest
 
 from tests.e2e.addresses import AddressBlock
 from tests.e2e.api import Api, open_api
 from tests.e2e.cluster import Cluster
-
-_CLUSTERS = pytest.StashKey[list[Cluster]]()
-_FAILED = pytest.StashKey[bool]()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(
-    item: pytest.Item, call: pytest.CallInfo[None]
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the end of each process's log to the report of a failed test."""
-    del call
-    report = yield
-    if report.failed:
-        item.stash[_FAILED] = True
-        for cluster in item.stash.get(_CLUSTERS, []):
-            for member in cluster.members:
-                state = "running" if member.running else "ended"
-                report.sections.append(
-                    (f"{member.name} at {member.address} ({state})", member.log_tail())
-                )
-    return report
 
 
 @pytest.fixture(scope="session")
@@ -85,12 +64,12 @@ async def cluster(
     Data of earlier tests stays in the registry, so every test uses its own names.
     """
     cluster = shared_cluster.get()
-    request.node.stash[_CLUSTERS] = [cluster]
+    failures = request.session.testsfailed
     try:
         await api.settled(cluster)
         yield cluster
     finally:
-        if request.node.stash.get(_FAILED, False):
+        if request.session.testsfailed > failures:
             shared_cluster.drop()  # the next test gets a new cluster
 
 
@@ -99,13 +78,10 @@ NewCluster = Callable[..., Cluster]
 
 @pytest.fixture
 def new_cluster(
-    addresses: AddressBlock,
-    tmp_path_factory: pytest.TempPathFactory,
-    request: pytest.FixtureRequest,
+    addresses: AddressBlock, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[NewCluster]:
     """Creates clusters for one test: `new_cluster(servers=3, agents=0)`. They are not started."""
     made: list[Cluster] = []
-    request.node.stash[_CLUSTERS] = made
 
     def make(*, servers: int = 3, agents: int = 0) -> Cluster:
         cluster = Cluster(

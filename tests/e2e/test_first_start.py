@@ -6,9 +6,12 @@ import asyncio
 from contextlib import suppress
 
 import aiohttp
+import pytest
 
 from tests.e2e.conftest import NewCluster
 from tests.support.waiting import LIMIT_S
+
+pytestmark = pytest.mark.real_starts
 
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 SETTINGS = f'[acl]\nenabled = true\nenforce = true\ntokens.initial_management = "{MANAGEMENT}"\n'

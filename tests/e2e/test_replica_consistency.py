@@ -6,10 +6,14 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+import pytest
+
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.dump import same_everywhere
 from tests.e2e.load import loading
+
+pytestmark = pytest.mark.real_starts
 
 
 class Indexes:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Generator, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import aiohttp
@@ -12,28 +12,6 @@ from tests.e2e.addresses import AddressBlock
 from tests.e2e.api import Api, open_api
 from tests.e2e.cluster import Cluster, Member
 from tests.examples.programs import Programs
-
-_PROGRAMS = pytest.StashKey[Programs]()
-_CLUSTER = pytest.StashKey[Cluster]()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(
-    item: pytest.Item, call: pytest.CallInfo[None]
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the end of each program's log to the report of a failed test."""
-    del call
-    report = yield
-    if not report.failed:
-        return report
-    if (programs := item.stash.get(_PROGRAMS, None)) is not None:
-        for program in programs.started:
-            state = "running" if program.running else "ended"
-            report.sections.append((f"{program.name} ({state})", program.tail()))
-    if (cluster := item.stash.get(_CLUSTER, None)) is not None:
-        for member in cluster.members:
-            report.sections.append((f"{member.name} at {member.address}", member.log_tail()))
-    return report
 
 
 @pytest.fixture(scope="session")
@@ -63,9 +41,8 @@ async def api() -> AsyncIterator[Api]:
 
 
 @pytest.fixture
-async def registry(shared_registry: Cluster, api: Api, request: pytest.FixtureRequest) -> Cluster:
+async def registry(shared_registry: Cluster, api: Api) -> Cluster:
     """Running registry. Data of earlier tests stays, so every test uses its own names."""
-    request.node.stash[_CLUSTER] = shared_registry
     await api.settled(shared_registry)
     return shared_registry
 
@@ -83,10 +60,9 @@ def net(addresses: AddressBlock) -> str:
 
 
 @pytest.fixture
-def programs(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Programs]:
+def programs(tmp_path: Path) -> Iterator[Programs]:
     """Starts programs, and stops them after the test."""
     found = Programs(tmp_path)
-    request.node.stash[_PROGRAMS] = found
     yield found
     found.stop_all()
 

@@ -11,11 +11,11 @@ from pathlib import Path
 
 from raftreg_cli.supervise import die_with_parent
 from tests.e2e.cluster import clean_environment
+from tests.support.process_logs import tail
 from tests.support.tools import find
 
 EXAMPLES = Path(__file__).parents[2] / "deploy" / "examples"
 _STOP_S_MAX = 10.0
-_TAIL_BYTES = 6000
 
 
 class Program:
@@ -80,7 +80,7 @@ class Program:
 
     def tail(self) -> str:
         """Return the end of its output."""
-        return self.text()[-_TAIL_BYTES:]
+        return tail(self.log)
 
 
 class Programs:

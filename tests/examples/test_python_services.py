@@ -27,13 +27,6 @@ START_S = 90
 GUNICORN = ("gunicorn", "--no-control-socket", "-w", str(WORKERS), "--timeout", str(START_S))
 
 
-@pytest.fixture(scope="module")
-def built(tmp_path_factory):
-    """Python of an environment with the wheel."""
-    directory = tmp_path_factory.mktemp("installed")
-    return wheel.install(wheel.build(directory / "dist"), directory / "environment") / "python"
-
-
 class Host:
     """A registry, and services on addresses of their own."""
 
@@ -70,7 +63,7 @@ class Host:
 
 
 @pytest.fixture
-async def host(built, programs, net, tmp_path):
+async def host(installed, programs, net, tmp_path):
     (tmp_path / "token").write_text(MANAGEMENT)
     (tmp_path / "dev.toml").write_text(
         "[acl]\nenabled = true\nenforce = true\n"
@@ -78,7 +71,7 @@ async def host(built, programs, net, tmp_path):
     )
     address = f"{net}.1"
     options = ["--config", "dev.toml", "--bind", address, "--client", address]
-    programs.start("registry", [built.with_name("raftreg"), "dev", *options])
+    programs.start("registry", [installed / "raftreg", "dev", *options])
     async with RegistryClient(address, token=MANAGEMENT) as client:
 
         async def accepts_the_token():
@@ -86,7 +79,7 @@ async def host(built, programs, net, tmp_path):
                 return await client.acl.own_token()
 
         await until("the registry", accepts_the_token, limit_s=START_S)
-        yield Host(built, programs, net, client)
+        yield Host(installed / "python", programs, net, client)
 
 
 def workers(server):
@@ -211,7 +204,7 @@ async def test_workers_of_uvicorn(host):
     await host.has("ping")
 
 
-def test_the_fixture_gives_each_test_an_empty_registry(built, tmp_path):
+def test_the_fixture_gives_each_test_an_empty_registry(installed, tmp_path):
     page = (wheel.ROOT / "docs/guides/python-services.md").read_text()
     example = page.partition("## Tests")[2].split("```python\n")[1].partition("```")[0]
     again = example[example.index("def test_") :].replace("def test_", "def test_again_")
@@ -223,7 +216,7 @@ def test_the_fixture_gives_each_test_an_empty_registry(built, tmp_path):
         "PYTHONPATH": str(SOURCES),
     }
     done = subprocess.run(
-        [built, "-m", "pytest", "-q"],
+        [installed / "python", "-m", "pytest", "-q"],
         cwd=tmp_path,
         env=environment,
         capture_output=True,

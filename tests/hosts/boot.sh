@@ -37,8 +37,8 @@ mount -t tmpfs -o mode=755 tmpfs run
 mount -t tmpfs -o mode=755 tmpfs dev
 cp -a /dev/{null,zero,full,random,urandom,tty,fd,stdin,stdout,stderr} dev
 ln -s pts/ptmx dev/ptmx
-: >var/log/systemd
-ln -s /var/log/systemd dev/kmsg
+: >var/log/systemd.log
+ln -s /var/log/systemd.log dev/kmsg
 
 if $is_new; then
   cp -P /bin /sbin /lib /lib64 . 2>/dev/null || true
@@ -52,7 +52,7 @@ if $is_new; then
   for each in sysinit basic multi-user network-online shutdown; do
     printf '[Unit]\nDefaultDependencies=no\n' >usr/lib/systemd/system/$each.target
   done
-  printf '[Service]\nStandardOutput=append:/var/log/units\n' >usr/lib/systemd/system/service.d/log.conf
+  printf '[Service]\nStandardOutput=append:/var/log/units.log\n' >usr/lib/systemd/system/service.d/log.conf
   useradd --prefix "$PWD" --create-home --no-log-init reader
   echo 'reader ALL=(ALL) NOPASSWD: ALL' >etc/sudoers.d/reader
 fi

@@ -7,7 +7,6 @@ import pytest
 from tests.hosts.cluster import Cluster
 from tests.hosts.load import Load
 from tests.hosts.rig import rig
-from tests.support import wheel
 
 
 def pytest_itemcollected(item):
@@ -15,15 +14,9 @@ def pytest_itemcollected(item):
     item.add_marker(pytest.mark.timeout(900))
 
 
-@pytest.fixture(scope="session")
-def built(tmp_path_factory):
-    """The wheel of the checkout."""
-    return wheel.build(tmp_path_factory.mktemp("dist"))
-
-
 @pytest.fixture
 async def cluster(built, tmp_path):
-    """A network without hosts. `transcript` in `tmp_path` gets all commands with their output."""
+    """A network without hosts. `tmp_path / "transcript.log"` gets all commands and output."""
     async with rig(tmp_path) as opened:
         yield Cluster(opened, built)
 

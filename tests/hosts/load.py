@@ -164,11 +164,11 @@ class Load:
         """Run `raftreg lock`, which ends when it loses its lock. Its TTL suits a busy machine."""
         program = "sh -c 'echo held; exec sleep infinity'"
         command = f"raftreg lock --ttl 2m {host.name} -- {program}"
-        with (host.logs / "holder").open("w") as output:
+        with (host.logs / "holder.log").open("w") as output:
             self._holders[host] = await host.start(
                 f"RAFTREG_HTTP_TOKEN={self._token} exec {command}", stdout=output
             )
-        await host.until("grep held /var/log/holder")
+        await host.until("grep held /var/log/holder.log")
 
 
 def unit(host: Host) -> str:

@@ -50,7 +50,7 @@ class Host:
         rig = self._rig
         self.address = address or self.address
         self.logs.chmod(0o755)
-        with (self.logs / "boot").open("w") as log:
+        with (self.logs / "boot.log").open("w") as log:
             self._process = await _start(
                 *rig.enter, "unshare", *_NAMESPACES, "--fork", "--kill-child",
                 *("bash", _HERE / "boot.sh", self.name, self.address, self.logs, rig.group),
@@ -60,7 +60,7 @@ class Host:
         rig.booted.append(self._process)
 
         async def listens() -> bool:
-            assert self._process.returncode is None, (self.logs / "boot").read_text()
+            assert self._process.returncode is None, (self.logs / "boot.log").read_text()
             self._init = _descendant(self._process.pid, 2)
             return self._init.name() == "systemd" and self.path("/run/systemd/private").exists()
 
@@ -95,7 +95,7 @@ class Host:
         async with asyncio.timeout(_COMMAND_LIMIT_S):
             output, _ = await process.communicate()
         result = Result(await process.wait(), output.decode())
-        with (self._rig.directory / "transcript").open("a") as transcript:
+        with (self._rig.directory / "transcript.log").open("a") as transcript:
             transcript.write(f"{self.name}$ {command}\n{result.output}[{result.code}]\n")
         return result
 

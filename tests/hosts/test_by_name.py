@@ -27,5 +27,5 @@ async def test_a_unit_calls_by_name_through_the_hardened_sidecar(cluster):
 
     steps = section("deploy/examples/by-name/README.md", "systemd")
     await cluster.follow(moved(steps, {"host-1": "server-1"}))
-    assert "api greets web" in host.path("/var/log/units").read_text()
+    assert "api greets web" in host.path("/var/log/units.log").read_text()
     assert (await host.attempt("getent hosts api")).code == 2  # only the unit knows the name

@@ -51,7 +51,7 @@ def account(control_plane):
 
 
 @pytest.fixture
-async def site(control_plane, registry, namespace, account, tmp_path, request):
+async def site(control_plane, registry, namespace, account, tmp_path):
     site = Site(control_plane, registry, namespace, account, tmp_path)
     async with site.admin:
         registry.start()
@@ -59,7 +59,6 @@ async def site(control_plane, registry, namespace, account, tmp_path, request):
         yield site
     for program in site.programs.started:
         program.kill()
-        request.node.add_report_section("teardown", "registrar", program.tail())
         assert "Traceback" not in program.text()
 
 

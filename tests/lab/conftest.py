@@ -27,20 +27,12 @@ def pytest_itemcollected(item):
     item.add_marker(pytest.mark.timeout(1200))
 
 
-@pytest.fixture(scope="session")
-def programs(tmp_path_factory):
-    """The directory with `raftreg`, installed from the wheel of the checkout."""
-    return wheel.install(
-        wheel.build(tmp_path_factory.mktemp("dist")), tmp_path_factory.mktemp("env")
-    )
-
-
 @pytest.fixture
-def shell(programs, tmp_path):
+def shell(installed, tmp_path):
     """A shell on the node, 10.0.0.1, in a directory with `deploy/` of the checkout."""
     (tmp_path / "deploy").symlink_to(wheel.ROOT / "deploy")
     kept = {name: os.environ[name] for name in ("LANG", "KUBECONFIG", "DOCKER_HOST")}
-    path = f"{programs}{os.pathsep}{os.environ['PATH']}"
+    path = f"{installed}{os.pathsep}{os.environ['PATH']}"
     return Shell(tmp_path, kept | {"PATH": path, "HOME": str(tmp_path)})
 
 

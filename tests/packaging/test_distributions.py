@@ -10,8 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.wheel import build, install
-
 pytestmark = pytest.mark.system
 
 ROOT = Path(__file__).parents[2]
@@ -26,11 +24,9 @@ SDIST_TOP = {
 
 
 @pytest.fixture(scope="module")
-def distributions(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def distributions(built: Path) -> Path:
     """A directory with the sdist, and with the wheel that was built from the sdist."""
-    directory = tmp_path_factory.mktemp("dist")
-    build(directory)
-    return directory
+    return built.parent
 
 
 def only(directory: Path, pattern: str) -> Path:
@@ -65,14 +61,13 @@ def test_the_sdist_is_what_it_says(distributions: Path) -> None:
     assert {"LICENSE", "SECURITY.md"} <= top
 
 
-def test_the_installed_wheel_runs(distributions: Path, tmp_path: Path) -> None:
+def test_the_installed_wheel_runs(installed: Path, tmp_path: Path) -> None:
     """The command works from the files of the wheel alone, away from the checkout."""
-    programs = install(only(distributions, "*.whl"), tmp_path)
     packages = "raftreg, raftreg_agent, raftreg_cli"
     sources = f"import {packages}; print(*(each.__file__ for each in ({packages})))"
-    found = subprocess.check_output([programs / "python", "-c", sources], cwd=tmp_path, text=True)
-    assert all(Path(file).is_relative_to(tmp_path) for file in found.split())
-    version = subprocess.check_output([programs / "raftreg", "version"], cwd=tmp_path, text=True)
+    found = subprocess.check_output([installed / "python", "-c", sources], cwd=tmp_path, text=True)
+    assert all(Path(file).is_relative_to(installed.parent) for file in found.split())
+    version = subprocess.check_output([installed / "raftreg", "version"], cwd=tmp_path, text=True)
     assert PROJECT["version"] in version
 
 

@@ -11,6 +11,7 @@
 
 from __future__ import annotations
 
+import functools
 from pathlib import Path
 
 import pytest
@@ -60,7 +61,8 @@ def pytest_itemcollected(item: pytest.Function) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
     """Leave system tests out of a quick run, and move the tests of a shared fixture together."""
     groups: dict[object, list[pytest.Function]] = {}
-    for item in items:
+    # The longest tests come first: one process runs them in turn, and no core waits at the end.
+    for item in sorted(items, key=lambda item: _folder(item.path) != "hosts"):
         is_quick = item.get_closest_marker("smoke") or not item.get_closest_marker("system")
         if is_quick or not config.getoption("quick"):
             key = next((name for name in SHARED_FIXTURES if name in item.fixturenames), id(item))
@@ -83,6 +85,7 @@ def pytest_runtest_teardown(nextitem: pytest.Function | None) -> None:
             fixture.finish(_running.pop(fixture))
 
 
+@functools.cache
 def _folder(path: Path) -> str:
     """Return the first part of a path below tests/; "" for other paths."""
     return path.relative_to(TESTS).parts[0] if TESTS in path.parents else ""

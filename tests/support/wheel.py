@@ -1,4 +1,4 @@
-"""Builds the distributions of the checkout and installs the wheel, without a network."""
+"""The wheel of the checkout, built and installed without a network. A plugin of pytest."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import subprocess
 import sys
 import sysconfig
 from pathlib import Path
+
+import pytest
 
 ROOT = Path(__file__).parents[2]
 
@@ -19,22 +21,26 @@ def python(*arguments: str | Path, cwd: Path = ROOT) -> str:
     return done.stdout
 
 
-def build(directory: Path) -> Path:
-    """Build the sdist, and the wheel from the sdist, in a directory; return the wheel."""
+@pytest.fixture(scope="session")
+def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The wheel. Its directory also has the sdist from which it was built."""
+    directory = tmp_path_factory.mktemp("dist")
     python("-m", "build", "--no-isolation", "--outdir", directory, ROOT)
     (wheel,) = directory.glob("*.whl")
     return wheel
 
 
-def install(wheel: Path, directory: Path) -> Path:
-    """Install a wheel into a new environment; return the directory of its programs.
+@pytest.fixture(scope="session")
+def installed(built: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The directory of the programs of a new environment with the wheel.
 
     The environment takes the dependencies from that of the tests, but does not see the checkout.
     """
+    directory = tmp_path_factory.mktemp("installed")
     python("-m", "venv", "--without-pip", directory)
     programs = directory / "bin"
     options = ("--quiet", "--no-index", "--no-deps")
-    python("-m", "pip", "--python", programs / "python", "install", *options, wheel)
+    python("-m", "pip", "--python", programs / "python", "install", *options, built)
     (packages,) = directory.glob("lib/python*/site-packages")
     (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
     return programs

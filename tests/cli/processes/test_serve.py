@@ -24,7 +24,7 @@ from raftreg_cli.processes import run_server, serve
 from raftreg_cli.supervise import die_with_parent
 from tests.cli.conftest import Dev, command_line, free_address
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.real_starts]
 
 _WAIT_S_MAX = 30.0
 
