@@ -1,7 +1,7 @@
 """Loopback addresses for the hosts of a test process: a block 127.N.0.0/16 of its own.
 
 Parallel test processes (pytest-xdist workers, another checkout) must not share addresses. A block
-is reserved by a listening socket, which the kernel closes even if the process crashes.
+is reserved by a bound socket, which the kernel closes even if the process crashes.
 """
 
 from __future__ import annotations
@@ -43,7 +43,6 @@ def _reserve() -> tuple[socket.socket, int]:
         reservation = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         try:
             reservation.bind((f"127.{block}.255.254", _RESERVATION_PORT))
-            reservation.listen(1)
         except OSError:
             reservation.close()
             continue

@@ -12,6 +12,8 @@ from tests.support.waiting import until
 
 _WRITERS = 12
 _NODES_EVERY = 5
+#: Pause between two writes of a writer, except while a test waits for more writes.
+_PAUSE_S = 0.1
 
 
 class Load:
@@ -35,6 +37,7 @@ class Load:
         self.keys: dict[str, bytes] = {}
         self.nodes: set[str] = set()
         self.failed = 0
+        self._wanted = 0
 
     @property
     def acknowledged(self) -> int:
@@ -55,6 +58,8 @@ class Load:
             except (OSError, AssertionError):
                 self.failed += 1
                 await asyncio.sleep(0.01)  # a dead server refuses at once: avoid a tight loop
+            if not self._wanted:
+                await asyncio.sleep(_PAUSE_S)
 
     async def _write_key(self, target: Member, name: str) -> None:
         key, value = f"{self._name}/{name}", f"{name} at {target.name}".encode()
@@ -69,13 +74,14 @@ class Load:
             self.nodes.add(node)
 
     async def more(self, count: int) -> None:
-        """Wait for this number of further acknowledged writes."""
-        wanted = self.acknowledged + count
+        """Wait for this number of further acknowledged writes. Others are then in flight."""
+        self._wanted = self.acknowledged + count
 
         async def reached() -> bool:
-            return self.acknowledged >= wanted
+            return self.acknowledged >= self._wanted
 
         await until(f"{count} more acknowledged writes", reached, poll_s=0.01)
+        self._wanted = 0
 
     async def lost(self, member: Member, query: str = "") -> list[str]:
         """Return the acknowledged writes that are missing at a member."""

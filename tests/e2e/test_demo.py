@@ -18,6 +18,8 @@ from raftreg.clock import new_id
 from tests.e2e.cluster import clean_environment, raftreg
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.real_starts
+
 _MARK = "DEMO_TEST_MARK"
 _START_S_MAX = 60.0
 
@@ -104,10 +106,21 @@ async def test_once_checks_everything_and_cleans_up(demo: Demo) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 async def test_a_signal_ends_all(demo: Demo, number: signal.Signals) -> None:
-    """Ctrl-C and SIGTERM: the table was shown, exit code 0, no process and no file is left."""
+    """Ctrl-C and SIGTERM: exit code 0, no process and no file is left.
+
+    Before that, the table shows a killed server, and SIGUSR1 (or the key r) starts it again.
+    """
     process = await demo.start("--no-mesh")
     await demo.shown("INSTANCE")
     assert len(demo.processes()) == 14, "the demo, 6 members, 7 samples"
+    os.kill(demo.process_of("server-2"), signal.SIGKILL)
+    await demo.shown("stopped")
+    process.send_signal(signal.SIGUSR1)
+
+    async def is_back() -> bool:
+        return demo.process_of("server-2") is not None
+
+    await until("server-2 to run again", is_back)
     process.send_signal(number)
     _, err = await process.communicate()
     assert process.returncode == 0, err
@@ -138,22 +151,3 @@ async def test_no_process_outlives_a_killed_demo(demo: Demo) -> None:
         return demo.processes() == set()
 
     await until("all processes to be gone", all_gone)
-
-
-async def test_a_dead_server_is_started_again_on_request(demo: Demo) -> None:
-    """SIGUSR1 (or the key r) starts what was killed; the table shows it."""
-    process = await demo.start("--no-mesh")
-    await demo.shown("INSTANCE")
-    victim = demo.process_of("server-2")
-    assert victim is not None
-    os.kill(victim, signal.SIGKILL)
-    await demo.shown("stopped")
-    process.send_signal(signal.SIGUSR1)
-
-    async def back() -> bool:
-        return demo.process_of("server-2") is not None
-
-    await until("server-2 to run again", back)
-    process.send_signal(signal.SIGTERM)
-    await process.communicate()
-    assert demo.processes() == set()

@@ -17,7 +17,7 @@ import aiohttp
 import dns.message
 
 API = "http://127.0.0.1:8500/v1"
-PAUSE_S = 0.1
+PAUSE_S = 0.2
 LIMIT_S = 30.0
 NUMBERS = itertools.count()
 

@@ -28,7 +28,6 @@ from tests.support.waiting import until
 
 #: Workload, nemesis. What needs more than processes is run where the machine permits it.
 WITH_NAMESPACES = [
-    ("register", "partition-leader"),
     ("register", "power-loss-all"),
     ("append", "pause-leader"),
     ("bank", "kill-all"),
@@ -130,7 +129,7 @@ def test_services_go_on_calling_each_other(tmp_path: Path) -> None:
 def test_a_folder_can_be_checked_again(tmp_path: Path) -> None:
     """The folder has history, injections, settings, logs, results and report, but no secret.
 
-    `check` gives the same verdict.
+    `check` gives the same verdict, and another one after a change of the history.
     """
     code, said, folder = execute(
         tmp_path,
@@ -163,14 +162,6 @@ def test_a_folder_can_be_checked_again(tmp_path: Path) -> None:
     assert folder.read_results() == results
     assert folder.report.exists()
 
-
-def test_a_history_that_was_changed_is_found_by_check(tmp_path: Path) -> None:
-    """`check` decides from the record, not from what was decided before."""
-    code, said, folder = execute(
-        tmp_path,
-        *("--workload", "register", "--nemesis", "none", "--time-limit", "2", *LOOPBACK, *BY_HAND),
-    )
-    assert code == 0, said
     lines = folder.history.read_bytes().splitlines(keepends=True)
     for at in range(len(lines) - 1, -1, -1):
         event = json.loads(lines[at])

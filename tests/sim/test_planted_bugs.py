@@ -11,7 +11,7 @@ from tests.sim.scheduler import Violation
 
 SEEDS_MAX = 150
 #: Each bug is found by one of these seeds today, so they come first.
-FIRST = (4, 12, 36, 0, 24, 72, 124)
+FIRST = (4, 12, 36, 27, 124)
 SECONDS = 6.0
 
 

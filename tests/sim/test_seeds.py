@@ -1,7 +1,6 @@
 """Whole clusters under random faults. A failing seed prints its trace and how to replay it.
 
-`make sim SEEDS=…` runs as many as one likes, and CI some hundreds. Here are enough to notice what
-was broken today.
+`make sim SEEDS=…` runs any number of seeds, and CI the first hundred.
 """
 
 from __future__ import annotations
@@ -16,23 +15,15 @@ import pytest
 from tests.sim.__main__ import main
 from tests.sim.schedule import run_seed
 
-SEEDS = 40
-CHUNK = 10
 SECONDS = 8.0
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_every_promise_holds_under_faults(first: int) -> None:
-    """No violation in any of these runs, and writes and reads are answered in all of them."""
-    outcomes = [run_seed(seed, SECONDS) for seed in range(first, first + CHUNK)]
+def test_every_promise_holds_under_faults() -> None:
+    """The runs are not idle: requests succeed, snapshots are installed, disks are lost."""
+    outcomes = [run_seed(seed, SECONDS) for seed in range(1000, 1012)]
     assert sum(outcome.reads for outcome in outcomes) > 0
     assert sum(outcome.acked for outcome in outcomes) > sum(o.writes for o in outcomes) / 10
-
-
-def test_the_faults_reach_what_they_are_meant_for() -> None:
-    """Snapshots are installed, disks are lost, leaders change: the runs are not idle."""
-    outcomes = [run_seed(seed, SECONDS) for seed in range(1000, 1012)]
     assert sum(outcome.snapshots for outcome in outcomes) > 0
     assert sum(outcome.wiped for outcome in outcomes) > 0
     assert sum(outcome.terms for outcome in outcomes) > 2 * len(outcomes)

@@ -28,6 +28,8 @@ _FLAGS = (
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
+    # Chromium would render its own toolbar as web pages, which costs more than the tested page.
+    "--disable-features=InitialWebUI,WebUIReloadButton,WebUIOmniboxPopup,WebUIOmniboxAimPopup",
 )
 _ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
 #: Keys that are no characters: https://www.w3.org/TR/webdriver2/#keyboard-actions

@@ -13,10 +13,12 @@ import pytest
 from tests.server.rights.oracle import forbidden, tables
 from tests.server.rights.requests import BODIES, draw_for, is_closed, requests
 from tests.server.rights.world import HOSTS, READ, Request, Response, Rules, World, world
-from tests.support.properties import examples
+from tests.support.properties import USUAL_EXAMPLES, examples
 
 #: Further rounds until each write has been both done and refused.
 MORE_ROUNDS_MAX = 60
+#: `make test` has too few rounds for that, and adds none.
+IS_QUICK = examples(USUAL_EXAMPLES) < USUAL_EXAMPLES
 #: Writes that no narrow token gets a 200 for here, or no refusal, with the reason.
 NEVER_DONE = {
     "PUT /v1/mesh/chaos": "no host has agreed to experiments",
@@ -55,7 +57,7 @@ async def test_a_token_changes_only_rows_that_it_may_write():
     """A refused request is no log entry, and no response has the content of a hidden row."""
     done, refused = set(NEVER_DONE), set(NEVER_REFUSED)
     for seed in range(examples(16) + MORE_ROUNDS_MAX):
-        if seed >= max(examples(16), 12) and done & refused >= set(BODIES):
+        if seed >= examples(16) and (IS_QUICK or done & refused >= set(BODIES)):
             return
         rules = Rules.random(Random(seed))
         async with world(rules) as made:
@@ -190,7 +192,7 @@ async def test_responses_are_those_of_a_registry_without_the_hidden_rows():
     done, refused = set(), set()
     covered = {"PUT /v1/txn", "PUT /v1/config", "PUT /v1/agent/service/register"}
     for seed in range(examples(10) + MORE_ROUNDS_MAX):
-        if seed >= max(examples(10), 5) and done & refused >= covered:
+        if seed >= examples(10) and (IS_QUICK or done & refused >= covered):
             return
         rules = Rules.random(Random(seed))
         async with world(rules) as made, world(rules, with_hidden=False) as bare:

@@ -120,11 +120,11 @@ def snapshot_without_sessions(patch: Patch) -> None:
 PLANTS: tuple[Plant, ...] = (
     Plant(session_not_renewed, "lock", "the lease of", 2),
     Plant(no_term_after_an_election, "catalog", "the lease of"),
-    Plant(watchers_not_woken, "watch", "watch: ", 3),
+    Plant(watchers_not_woken, "watch", "watch: ", 13),
     Plant(feed_drops_changes, "watch", "watch: "),
     Plant(view_forgotten, "answers", "answers: ", 2),
     Plant(blind_cas, "unique", "unique: "),
     Plant(snapshot_without_sessions, "lock", "", 4),
-    Plant(reads_without_echo, "register", "register: ", 7, ("cut_off_leader", "pause_leader")),
-    Plant(requests_repeated, "once", "once: ", 17, ("kill_leader", "resets", "slow_links")),
+    Plant(reads_without_echo, "register", "register: ", 9, ("cut_off_leader", "pause_leader")),
+    Plant(requests_repeated, "once", "once: ", 7, ("kill_leader", "resets", "slow_links")),
 )
