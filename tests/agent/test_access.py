@@ -29,6 +29,8 @@ from tests.agent.mesh import running, servers, settings_for
 from tests.agent.registry import Registry, agent_of, registry
 from tests.server.access_rig import MANAGEMENT, let_anonymous, put_token, token, turn_on
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 READ_ALL = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
 NODE_N1 = f'node "n1" {{ policy = "write" }} {READ_ALL}'
 WRITE_WEB = 'service "web" { policy = "write" }'

@@ -21,6 +21,8 @@ from raftreg_agent.api.monitor import LogStreams, as_json, as_text
 from raftreg_agent.app import AgentApp
 from tests.agent.mesh import Server, running, servers, settings_for
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 log = logging.getLogger("raftreg.test")
 
 

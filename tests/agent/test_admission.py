@@ -23,6 +23,8 @@ from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
 from tests.server.access_rig import token, turn_on
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 #: A running agent may rename these files while they are copied.
 BEING_WRITTEN = shutil.ignore_patterns("*.tmp")
 

@@ -20,6 +20,8 @@ from raftreg_agent.registration.record_log import RecordLog
 from raftreg_agent.registration.state import Source
 from tests.agent.mesh import Mood, running, servers, settings_for
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 WEB = {"Name": "web", "ID": "web1", "Port": 80, "Check": {"TTL": "30s"}}
 
 

@@ -14,6 +14,8 @@ from raftreg.core.commands import Register
 from raftreg.model import Node, ServiceInstance
 from tests.agent.mesh import Server, running, servers, settings_for
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 class Rig:
     """An agent whose view has any age."""

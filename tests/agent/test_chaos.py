@@ -18,6 +18,8 @@ from raftreg_agent.chaos import ABLE_S
 from tests.agent.mesh import running
 from tests.agent.registry import Registry, agent_of, registry
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 AGREED = ChaosHostSettings(enabled=True)
 
 

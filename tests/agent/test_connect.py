@@ -28,6 +28,8 @@ from raftreg_agent.app import AgentApp
 from tests.agent.mesh import running, servers, settings_for
 from tests.agent.registry import agent_of, registry
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 LEAF, ROOTS = "/v1/agent/connect/ca/leaf/web", "/v1/agent/connect/ca/roots"
 CONFIG = "/v1/connect/ca/configuration"
 

@@ -163,8 +163,11 @@ async def test_nobody_in_reach_is_no_matter() -> None:
         assert (found.rounds, found.reports) == (1, 0)
 
 
-async def test_coordinates_appear_soon_and_sort(eventually: Any) -> None:
+@pytest.mark.usefixtures("virtual_time")
+async def test_coordinates_appear_soon_and_sort(eventually: Any, monkeypatch: Any) -> None:
     """Of the agent's host and of the server's; `?near=_agent` at the agent means its own host."""
+    # With the round trips of loopback, a host may seem nearer to another host than to itself.
+    monkeypatch.setattr("raftreg.core.distances.round_trip_s", lambda a, b: float(a is not b))
     async with (
         registry() as found,
         running(agent_of(found)) as app,

@@ -29,6 +29,8 @@ from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.external import ExternalChecks, owner_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 Listener = Callable[[tuple[Topic, ...], tuple[CatalogDelta, ...], int], None]
 PASSING = CheckResult(Status.PASSING, "well")
 FAILING = CheckResult(Status.CRITICAL, "no answer")

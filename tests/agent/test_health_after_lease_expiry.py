@@ -17,6 +17,8 @@ from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 async def test_a_service_that_ended_meanwhile_is_not_offered_for_a_moment(tmp_path: Path) -> None:
     """The registry still has its check as passing; only the lease keeps it out of discovery."""

@@ -6,6 +6,7 @@ from itertools import cycle, islice
 from typing import Any
 
 import aiohttp
+import pytest
 from structlog.testing import capture_logs
 
 from raftreg.core.catalog import Catalog
@@ -16,6 +17,8 @@ from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
 from tests.raft.transport_rig import Node as RaftPeer
 from tests.raft.transport_rig import running as listening
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 
 async def test_an_agent_without_a_server_waits_to_be_told_one(eventually: Any) -> None:

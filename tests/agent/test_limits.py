@@ -15,6 +15,8 @@ from raftreg.model import Status
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 REGISTER = "/v1/agent/service/register"
 LARGE = "x" * 100_000
 TTL = {"TTL": "1h"}

@@ -24,6 +24,8 @@ from raftreg_agent.mesh.compile import Compiler
 from tests.agent.mesh import Server, running, servers, settings_for
 from tests.agent.registry import registry
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 def put(server: Server, name: str, *, node: str = "far", status: Status = Status.PASSING) -> None:
     """Register an instance on another host, with a check."""

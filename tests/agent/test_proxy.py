@@ -19,6 +19,8 @@ from raftreg_agent.notify import sd_notify
 from raftreg_agent.proxy import WATCHES_MAX, ServerProxy
 from tests.agent.mesh import Mood, running, servers, settings_for
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 async def test_requests_and_answers_pass_as_they_are(session: Any) -> None:
     """Escapes in keys, queries, bodies, statuses and headers of the registry."""

@@ -17,6 +17,8 @@ from tests.agent.registry import agent_of, registry
 from tests.client.rigs import client_of, fails, says
 from tests.client.rigs import running as scripted
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 FOUND = {
     "Service": "web",
     "Nodes": [

@@ -23,6 +23,8 @@ from tests.mesh.report_stand import BAD, Proxy, breaker
 from tests.mesh.rollout.leg_rows import new, old
 from tests.server.access_rig import MANAGEMENT, token, turn_on
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 V2 = {"New": "v2", "Filter": 'Service.Meta.version == "v2"', "Limits": {"WarmUp": "0s"}}
 ALL_KINDS = {"Edges", "Legs", "Instances", "Breakers", "Failures"}
 

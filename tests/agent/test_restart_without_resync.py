@@ -32,6 +32,8 @@ from tests.agent.registry import Registry, agent_of, registry
 from tests.server.access_rig import token, turn_on
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 _WEB = {"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}
 _CHECK = "service:web"
 

@@ -27,6 +27,8 @@ from tests.agent.registry import agent_of, registry
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):

@@ -16,6 +16,8 @@ from raftreg.schema import view_frames
 from tests.agent.mesh import Server, running, servers, settings_for
 from tests.dns.test_server import serving
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 def put(server: Server, service_id: str, *, name: str = "web") -> None:
     """Register an instance on another host."""

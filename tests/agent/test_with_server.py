@@ -16,6 +16,8 @@ from raftreg.schema.service_definition import service_definition
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 async def test_a_host_that_dies_turns_critical_and_comes_back(eventually: Any) -> None:
     """The lease runs out in its time; a renewal brings the host back without a new sync."""

@@ -14,6 +14,8 @@ from raftreg.errors import ConfigurationError, Unreachable
 from raftreg.listening import AppRunner
 from tests.client.rigs import Server, running, says
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 async def test_a_unix_socket(tmp_path: Path) -> None:
     """`unix:///path` is an address like any other, for reads, writes and what is sent once."""

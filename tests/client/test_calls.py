@@ -44,6 +44,8 @@ from tests.client.rigs import (
     says,
 )
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 #: So long that the deadline passes between two attempts, not within one.
 LONG = Backoff(first_s=60.0, max_s=60.0)
 NO_LEADER = fails(500, "No cluster leader")

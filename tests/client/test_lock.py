@@ -13,6 +13,8 @@ from raftreg.errors import Conflict, DeadlineExceeded, InvalidRequest
 from raftreg.model import Status
 from tests.client.rigs import Registry, client_of, hangs, listening
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 KEY = "service/leader"
 #: Shorter than any server allows, so that renewals happen within a test.
 FAST = LockOptions(ttl_s=0.2, value=b"me")

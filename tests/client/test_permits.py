@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 from raftreg.client.semaphore import Permits
 from raftreg.errors import Conflict
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 SESSIONS = st.sampled_from([f"session-{i}" for i in range(6)])
 
 

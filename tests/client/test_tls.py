@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import datetime
 import ssl
 from collections.abc import AsyncIterator
@@ -70,8 +71,8 @@ async def test_the_environment_counts(files: Authority, monkeypatch: pytest.Monk
             assert agent.address.startswith("https://")
             assert (await agent.ask("GET", "/v1/x")).json() is True
         monkeypatch.setenv("RAFTREG_HTTP_SSL", "0")
-        with BlockingClient(address) as blocking, pytest.raises(RaftregError):
-            blocking.kv.put("a", b"b")
+        with BlockingClient(address, timeout_s=1) as blocking, pytest.raises(RaftregError):
+            await asyncio.to_thread(blocking.kv.put, "a", b"b")
     monkeypatch.setenv("RAFTREG_HTTP_SSL_VERIFY", "maybe")
     with pytest.raises(ConfigurationError, match="RAFTREG_HTTP_SSL_VERIFY is 'maybe'"):
         RegistryClient([address])

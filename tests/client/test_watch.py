@@ -14,6 +14,8 @@ from raftreg.client.watch import Cursor
 from raftreg.errors import Forbidden, Unreachable
 from tests.client.rigs import NOBODY, client_of, drops, fails, running, says
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 SERVICES = "/v1/catalog/services"
 
 

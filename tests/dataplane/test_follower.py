@@ -23,6 +23,8 @@ from raftreg.mesh.proxy_config import ConfigRequest, Endpoint, ProxyConfig, Want
 from tests.dataplane.agent_stand import AgentStand, agent_stand, document
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 API = {"api": [Endpoint(key="n/api", address="127.0.0.1", port=1)]}
 
 

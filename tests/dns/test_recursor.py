@@ -25,6 +25,8 @@ from tests.dns.test_server import HOST, addresses, query_count, serving
 from tests.support.ports import free_port
 from tests.support.streams import stream_server
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 Reply = Callable[[dns.message.Message, str], dns.message.Message | bytes | None]
 
 

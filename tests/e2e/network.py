@@ -27,7 +27,6 @@ class Network:
     """Relays of a cluster.
 
     Attributes:
-        held_bytes: Bytes that arrived at a relay during a partition.
         relayed_bytes: Bytes that were forwarded.
     """
 
@@ -35,7 +34,6 @@ class Network:
         self._servers = {server.name: server for server in cluster.servers}
         self._cut: set[str] = set()
         self._changed = asyncio.Condition()
-        self.held_bytes = 0
         self.relayed_bytes = 0
 
     async def cut(self, server: Member) -> None:
@@ -70,20 +68,16 @@ class Network:
         """Relay one direction of a connection; hold its bytes during a partition."""
         waiting: asyncio.Queue[bytes] = asyncio.Queue(_CHUNKS_MAX)
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._receive(reader, waiting, ends))
+            group.create_task(self._receive(reader, waiting))
             group.create_task(self._forward(waiting, writer, ends))
 
-    async def _receive(
-        self, reader: asyncio.StreamReader, waiting: asyncio.Queue[bytes], ends: set[str]
-    ) -> None:
+    async def _receive(self, reader: asyncio.StreamReader, waiting: asyncio.Queue[bytes]) -> None:
         data = b"-"
         while data:
             try:
                 data = await reader.read(_CHUNK_BYTES)
             except OSError:
                 data = b""
-            if self._cut & ends:
-                self.held_bytes += len(data)
             await waiting.put(data)
 
     async def _forward(

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
-from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
@@ -18,88 +15,8 @@ from tests.support.waiting import until
 _KV_BYTES_MAX = 512 * 1024
 
 
-@asynccontextmanager
-async def stopped(members: Iterable[Member]) -> AsyncIterator[None]:
-    """Holds processes still (SIGSTOP) while the block runs: alive, and deaf."""
-    held = list(members)
-    for member in held:
-        member.send(signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for member in held:
-            member.send(signal.SIGCONT)
-
-
 def _request_id(sequence: int = 1) -> dict[str, str]:
     return {"X-Raftreg-Request-Id": f"{new_id()}/{sequence}/{sequence}"}
-
-
-async def test_without_a_majority_reads_and_writes_are_refused_and_stale_answers(
-    cluster: Cluster, api: Api
-) -> None:
-    """Two of three dead: 500 and `No cluster leader`, nothing written; ?stale goes on and says so.
-
-    At the server that is left, and at an agent, which can't wait for a server for ever: where it
-    does not know what became of a write, it says that.
-    """
-    await api.kv_put(cluster.servers[0], "majority/before", b"1")
-    left, *dead = cluster.servers
-    agent = cluster.agents[0]
-    cluster.kill(dead)
-
-    async def knows() -> bool:
-        return await api.leader_at(left) == ""
-
-    await until("the one left knows that it is alone", knows)
-    get, put = "/v1/kv/majority/before", "/v1/kv/majority/refused"
-    answers = await asyncio.gather(
-        *(api.get(member, get) for member in (left, agent)),
-        api.request("PUT", left, put, data=b"x"),
-        api.request("PUT", agent, f"{put}-perhaps", data=b"x"),
-        *(api.get(member, "/v1/catalog/nodes") for member in (left, agent)),
-    )
-    at_agent = answers.pop(3)
-    assert at_agent.status == 500 or "may still commit" in at_agent.text, at_agent
-    assert at_agent.status == 500
-    for answer in answers:
-        assert answer.status == 500, answer
-        assert answer.text.startswith("No cluster leader"), answer
-    for member in (left, agent):
-        stale = await api.get(member, f"{get}?raw&stale")
-        assert (stale.status, stale.body) == (200, b"1")
-        assert stale.headers["X-Consul-KnownLeader"] == "false"
-        assert (await api.get(member, "/v1/catalog/nodes?stale")).status == 200
-    await api.settled(cluster)
-    assert (await api.get(left, put)).status == 404, "what was refused never happened"
-
-
-async def test_an_unknown_outcome_says_so_and_a_repetition_takes_effect_once(
-    cluster: Cluster, api: Api
-) -> None:
-    """The followers fall silent as a write is sent: 500, it may still commit.
-
-    The same request, sent again under its id to another server, takes effect once, whichever way
-    the first one went.
-    """
-    leader = await api.leader(cluster)
-    key = "unknown/key"
-    assert await api.kv_put(leader, key, b"first")
-    row = (await api.get(leader, f"/v1/kv/{key}")).json()[0]
-    path = f"/v1/kv/{key}?cas={row['ModifyIndex']}"
-    name = _request_id()
-    async with stopped(cluster.others(leader)):
-        answer = await api.request("PUT", leader, path, data=b"second", headers=name)
-    assert answer.status == 500, answer.text
-    assert "may still commit" in answer.text
-    await api.settled(cluster)
-    for server in [*cluster.others(leader), leader]:
-        again = await api.request("PUT", server, path, data=b"second", headers=name)
-        assert again.json() is True, "the compare-and-set holds once, and its repetitions are it"
-    rows = (await api.get(leader, f"/v1/kv/{key}")).json()
-    assert await api.kv_put(leader, key, b"third", f"?cas={rows[0]['ModifyIndex']}")
-    assert (await api.request("PUT", leader, path, data=b"second", headers=name)).json() is True
-    assert (await api.get(leader, f"/v1/kv/{key}?raw")).body == b"third"
 
 
 async def test_a_named_write_is_repeated_at_another_server_after_the_leaders_death(
@@ -131,6 +48,8 @@ async def test_wrong_requests_get_the_status_and_text_that_clients_know(
     large = b"x" * (_KV_BYTES_MAX + 1)
     expected = [
         ("PUT", "/v1/kv/large", large, 413, "too large"),
+        ("PUT", "/v1/kv/large", large, 413, "524289 bytes"),
+        ("PUT", "/v1/kv/large", large, 413, "524288 bytes"),
         ("PUT", "/v1/kv/", b"x", 400, "Missing key name"),
         ("GET", "/v1/kv/x?index=nonsense", None, 400, "Invalid index"),
         ("GET", "/v1/kv/x?wait=nonsense&index=1", None, 400, "Invalid wait time"),

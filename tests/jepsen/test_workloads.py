@@ -24,6 +24,8 @@ from tests.jepsen import lying
 from tests.jepsen.lying import Call, LyingClient
 from tests.jepsen.workload_rig import verdict_of
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 _SETTLING = (
     jepsen_like.checkers.answers,
     jepsen_like.checkers.catalog,

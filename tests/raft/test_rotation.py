@@ -19,6 +19,8 @@ from raftreg.raft.network.security import Security
 from tests.raft.transport_rig import PATIENT, Node, RawConnection, connect, running
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 OLD, NEW = b"the old key of the cluster", b"the new key of the cluster"
 #: No connection ends because it was not replaced in time.
 _LENIENT = msgspec.structs.replace(PATIENT, withdrawn_s_max=3600.0)

@@ -29,6 +29,8 @@ from tests.raft.transport_rig import (
 from tests.support.ports import free_port
 from tests.support.waiting import LIMIT_S, eventually
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 _SECURITIES = [Security.plain(), Security.shared_key(KEY)]
 
 

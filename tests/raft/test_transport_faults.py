@@ -28,6 +28,8 @@ from tests.raft.transport_rig import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 _MESSAGE = encode_message({"type": "x"})
 
 # {"type": "x"} as the pickle module, which is banned here, writes it.

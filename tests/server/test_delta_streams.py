@@ -19,6 +19,8 @@ from tests.server.access_rig import MANAGEMENT, by, put_policy, token, turn_on
 from tests.server.conftest import Running, running
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 EVENTS = {"Accept": "text/event-stream"}
 
 

@@ -20,6 +20,8 @@ from tests.http.fastpath_server import comparable, serving
 from tests.server.access_rig import MANAGEMENT, put_token, token, turn_on
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 RENEW = "PUT /v1/internal/renew"
 ID_OF_B = "0b0b0b0b-0000-4000-8000-00000000000b"
 

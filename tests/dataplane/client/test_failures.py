@@ -26,6 +26,8 @@ from tests.dataplane.client.rigs import (
     says,
 )
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 SPENT: Any = {**EAGER, "Budget": {"Ratio": 0.0, "PerSecondMin": 0.0}}
 
 

@@ -13,5 +13,7 @@ def pytest_asyncio_loop_factories(
     config: pytest.Config, item: pytest.Item
 ) -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:
     """Return the event loops."""
-    del config, item
+    del config
+    if any("virtual_time" in mark.args for mark in item.iter_markers("usefixtures")):
+        return {"asyncio": asyncio.new_event_loop}  # uvloop has its clock in C
     return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}

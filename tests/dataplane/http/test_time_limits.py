@@ -15,6 +15,8 @@ from tests.dataplane.http.pair import SHORT, between, resolver, route
 from tests.dataplane.http.rig import Instance, Peer, Rig, echo, field, rig, status_of
 from tests.dataplane.http.test_inbound import inbound
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 GET = b"GET /x HTTP/1.1\r\nHost: api\r\n\r\n"
 POST = b"POST /x HTTP/1.1\r\nHost: api\r\nContent-Length: 2\r\n\r\nab"
 

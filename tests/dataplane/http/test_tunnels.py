@@ -6,6 +6,8 @@ import asyncio
 import socket
 import struct
 
+import pytest
+
 from raftreg.mesh.proxy_config import Endpoint
 from tests.dataplane.http.rig import PATIENCE_S, Peer, echo, field, rig, status_of
 from tests.support.waiting import eventually
@@ -169,6 +171,7 @@ async def test_a_break_is_passed_on() -> None:
         await eventually(proxy.at_rest)
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_silent_tunnel() -> None:
     """A tunnel on which nothing moves ends in time, and a call's deadline does not count for it."""
     times = {"Timeouts": {"Request": "1500ms", "Idle": "2s"}}

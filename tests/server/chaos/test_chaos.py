@@ -25,6 +25,8 @@ from raftreg.server.chaos.leader import write_experiment
 from tests.server.access_rig import token, turn_on
 from tests.server.conftest import running
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 PATH = "/v1/mesh/chaos"
 HOSTS = ("n1", "n2", "n3", "n4")
 AGREED = {"Faults": ["maintenance"]}

@@ -7,6 +7,8 @@ import pytest
 from raftreg.mesh.stats.instance_calls import InstanceRow
 from tests.server.chaos.test_chaos import HOSTS, PATH, stage
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 __all__ = ["stage"]
 
 

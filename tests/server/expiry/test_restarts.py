@@ -9,6 +9,8 @@ from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Status
 from raftreg.raft.api import Role
 from tests.server.conftest import Running
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 RESTART = {"digest": RESTART_DIGEST, "ttl_s": 30, "revives": False}
 
 

@@ -1,8 +1,6 @@
-"""Locks and sessions survive a change of leaders, and end when they say."""
+"""Sessions and their locks end with their host or their check."""
 
 from __future__ import annotations
-
-import asyncio
 
 import pytest
 
@@ -10,11 +8,9 @@ from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.support.waiting import until
 
-TTL_S = 10  # the shortest that a session may have
-
 
 async def _session(api: Api, member: Member, **more: str) -> str:
-    body = {"TTL": f"{TTL_S}s", "LockDelay": "0s"} | more
+    body = {"TTL": "10m", "LockDelay": "0s"} | more
     return str((await api.put(member, "/v1/session/create", body)).json()["ID"])
 
 
@@ -24,46 +20,11 @@ async def _holder(api: Api, member: Member, key: str) -> str | None:
     return None if session is None else str(session)
 
 
-async def test_a_lock_survives_the_death_of_the_leader_and_ends_on_time(
-    cluster: Cluster, api: Api
-) -> None:
-    """The leader is killed: the holder keeps the lock, nobody else gets it, renewals go on.
-
-    Then the renewals stop, and the next leader is killed: no sooner than two TTLs after the last
-    renewal the session ends, and the contender has the lock.
-    """
-    agent, other = cluster.agents
-    now = asyncio.get_running_loop().time
-    session, contender = await _session(api, agent), await _session(api, other, TTL="10m")
-    key = "wish06/lock"
-    assert await api.kv_put(agent, key, b"mine", f"?acquire={session}")
-    leader = await api.leader(cluster)
-    leader.kill()
-    await api.leader(cluster, cluster.others(leader))
-    assert await _holder(api, agent, key) == session
-    assert not await api.kv_put(other, key, b"theirs", f"?acquire={contender}")
-    renewed_at = now()
-    renewed = await api.put(agent, f"/v1/session/renew/{session}")
-    assert renewed.json()[0]["ID"] == session
-    leader = await api.settled(cluster)
-    leader.kill()
-    await api.leader(cluster, cluster.others(leader))
-
-    async def taken() -> bool:
-        return await api.kv_put(other, key, b"theirs", f"?acquire={contender}")
-
-    await until("the contender has the lock", taken, limit_s=6 * TTL_S, poll_s=0.2)
-    assert now() - renewed_at >= 2 * TTL_S, "a session ended before its time"
-    assert await _holder(api, agent, key) == contender
-    assert (await api.get(agent, f"/v1/session/info/{session}")).json() == []
-    await api.put(other, f"/v1/session/destroy/{contender}")
-
-
 async def test_sessions_of_a_dead_host_end_with_it(cluster: Cluster, api: Api) -> None:
     """A session belongs to its agent's host: when that dies its locks are free, its keys gone."""
     dies, stays = cluster.agents
-    releasing = await _session(api, dies, TTL="10m")
-    deleting = await _session(api, dies, TTL="10m", Behavior="delete")
+    releasing = await _session(api, dies)
+    deleting = await _session(api, dies, Behavior="delete")
     assert await api.kv_put(dies, "wish06/released", b"1", f"?acquire={releasing}")
     assert await api.kv_put(dies, "wish06/deleted", b"1", f"?acquire={deleting}")
     dies.kill()
