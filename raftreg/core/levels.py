@@ -15,7 +15,8 @@ To change the effect of a command:
   every server uses the field's default.
 * Write a new table into snapshots only if it has rows (`raftreg.core.snapshot`).
 
-`NEWEST` rises with the first such change after a release, and only once per release.
+`NEWEST` rises with the first such change after a release, and only once per release. Level 1 is
+that of release 0.2, and level 2 that of 0.3; a released level gets no further rule.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
-"""Whole runs, as `make bench` starts them."""
+"""Whole runs of `make bench`."""
 
 from __future__ import annotations
 
-import asyncio
-import os
 import re
 import subprocess
 import sys
@@ -12,11 +10,13 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 
+from bench.__main__ import main
 from bench.earlier import Earlier
 from bench.report import Report
 from tests.bench.conftest import program
-from tests.e2e.released import RELEASED, unpack_released
+from tests.released.versions import LATEST
 
 ROOT = Path(__file__).parents[2]
 
@@ -30,23 +30,15 @@ def data(tmp_path: Path) -> Iterator[Path]:
     assert list(made.iterdir()) == []
 
 
-async def _bench(*arguments: str, **environment: str) -> tuple[int, str, str]:
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "bench", *arguments,
-        cwd=ROOT, env=os.environ | environment,
-        stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
-    )  # fmt: skip
-    out, err = await process.communicate()
-    assert process.returncode is not None
-    return process.returncode, out.decode(), err.decode()
+def _bench(*arguments: str, **environment: str) -> tuple[int, str, str]:
+    done = CliRunner().invoke(main, arguments, env=environment, catch_exceptions=False)
+    return done.exit_code, done.stdout, done.stderr
 
 
-async def test_both_systems_are_measured_in_one_run(
-    tmp_path: Path, data: Path, standin: Path
-) -> None:
+def test_both_systems_are_measured_in_one_run(tmp_path: Path, data: Path, standin: Path) -> None:
     """With a Consul, a row has the samples of both, and the table names it."""
     file = tmp_path / "figures.json"
-    code, out, err = await _bench(
+    code, out, err = _bench(
         "--quick", "--only", "heartbeats", "--markdown",
         "--consul", str(standin), "--json", str(file), "--dir", str(data),
     )  # fmt: skip
@@ -59,35 +51,36 @@ async def test_both_systems_are_measured_in_one_run(
     assert row.consul_samples[0] > 0
     assert row.ratio == row.samples[0] / row.consul_samples[0]
     assert out.count("TTL heartbeats") == 1
-    code, again, _ = await _bench("--from", str(file), "--markdown")
-    assert (code, again) == (0, out)
+    again = [sys.executable, "-m", "bench", "--from", file, "--markdown"]
+    assert subprocess.check_output(again, cwd=ROOT, text=True) == out
 
 
-async def test_an_earlier_commit_is_measured_in_turn(tmp_path: Path, data: Path) -> None:
-    unpack_released(tmp_path / "released")  # skips the test without the git history
+def test_an_earlier_commit_is_measured_in_turn(tmp_path: Path, data: Path) -> None:
+    LATEST.sources()  # skips the test without the git history
     file = tmp_path / "figures.json"
-    code, out, err = await _bench(
+    code, out, err = _bench(
         "--quick", "--only", "heartbeats", "--markdown",
-        "--against", RELEASED, "--json", str(file), "--dir", str(data),
+        "--against", LATEST.commit, "--json", str(file), "--dir", str(data),
     )  # fmt: skip
     assert code == 0, err
     (row,) = msgspec.json.decode(file.read_bytes(), type=Report).rows
     assert row.consul_samples == []
-    assert f"earlier: commit {RELEASED}" in out
+    assert f"earlier: commit {LATEST.commit}" in out
     assert f"| more | {row.samples[0] / row.earlier_samples[0] - 1:+.1%} |" in out
 
 
-def test_an_earlier_commit_runs_its_own_sources(tmp_path: Path) -> None:
+def test_an_earlier_commit_runs_its_own_sources() -> None:
     """Neither the working directory nor the installed packages come first."""
-    python = Earlier(RELEASED, unpack_released(tmp_path)).python
+    tree = LATEST.sources()
+    python = Earlier(LATEST.commit, tree).python
     code = "import raftreg, raftreg_agent, raftreg_cli as c; print(*raftreg.__path__, *c.__path__)"
     paths = subprocess.check_output([*python, "-c", code], cwd=ROOT, text=True).split()
-    assert paths == [str(tmp_path / "raftreg"), str(tmp_path / "cli" / "raftreg_cli")]
+    assert paths == [str(tree / "raftreg"), str(tree / "cli" / "raftreg_cli")]
 
 
-async def test_a_missing_consul_is_replaced_by_published_results(tmp_path: Path) -> None:
+def test_a_missing_consul_is_replaced_by_published_results(tmp_path: Path) -> None:
     """The run continues, and its output names their source."""
-    code, out, err = await _bench(
+    code, out, err = _bench(
         "--quick", "--only", "disk", "--consul", str(tmp_path / "none"), "--dir", str(tmp_path)
     )
     assert code == 0, err
@@ -95,7 +88,7 @@ async def test_a_missing_consul_is_replaced_by_published_results(tmp_path: Path)
     assert "append and fdatasync" in out
 
 
-async def test_a_consul_that_ends_at_once_is_an_error(tmp_path: Path, data: Path) -> None:
+def test_a_consul_that_ends_at_once_is_an_error(tmp_path: Path, data: Path) -> None:
     """The error contains the last line of its log."""
     text = """
 import sys
@@ -105,7 +98,7 @@ else:
     sys.exit("==> system allows a max of 20000 file descriptors")
 """
     ends = program(tmp_path / "ends", text)
-    code, _, err = await _bench(
+    code, _, err = _bench(
         "--quick", "--only", "heartbeats", "--consul", str(ends), "--dir", str(data)
     )
     assert code == 0, "raftreg is measured all the same"
@@ -113,9 +106,9 @@ else:
     assert re.search(rf"server-\d ended with exit code 1: {reason}", err)
 
 
-async def test_generator_is_measured_alone() -> None:
+def test_generator_is_measured_alone() -> None:
     """The ceiling over all rates is a row of its own."""
-    code, out, err = await _bench("--quick", "--only", "generator", "--markdown")
+    code, out, err = _bench("--quick", "--only", "generator", "--markdown")
     assert code == 0, err
     assert "| the generator alone, HTTP |" in out
     assert "| the generator alone, DNS |" in out
@@ -124,16 +117,16 @@ async def test_generator_is_measured_alone() -> None:
 @pytest.mark.parametrize(
     "arguments", [("--only", "nothing"), ("--from", "/nowhere"), ("--against", "no-such-commit")]
 )
-async def test_wrong_arguments_are_refused(arguments: tuple[str, ...]) -> None:
+def test_wrong_arguments_are_refused(arguments: tuple[str, ...]) -> None:
     """A slip measures nothing."""
-    code, _, err = await _bench(*arguments)
+    code, _, err = _bench(*arguments)
     assert code == 2
     assert "Error" in err
 
 
-async def test_sidecar_is_measured_beside_installed_proxies(tmp_path: Path, data: Path) -> None:
+def test_sidecar_is_measured_beside_installed_proxies(tmp_path: Path, data: Path) -> None:
     """Proxies that are not installed are left out with a message."""
-    code, out, err = await _bench(
+    code, out, err = _bench(
         "--quick", "--only", "mesh-proxy", "--markdown", "--dir", str(data), PATH=str(tmp_path)
     )
     assert code == 0, err
@@ -142,20 +135,18 @@ async def test_sidecar_is_measured_beside_installed_proxies(tmp_path: Path, data
         assert f"| {what}, raftreg |" in out
 
 
-async def test_changes_reach_callers(data: Path) -> None:
+def test_changes_reach_callers(data: Path) -> None:
     """A split, an instance that comes and one that dies are felt through a sidecar, in figures."""
-    code, out, err = await _bench(
-        "--quick", "--only", "mesh-change", "--markdown", "--dir", str(data)
-    )
+    code, out, err = _bench("--quick", "--only", "mesh-change", "--markdown", "--dir", str(data))
     assert code == 0, err
     assert "| split written to the first response of the other version |" in out
     assert "calls that failed |" in out
 
 
-async def test_every_input_of_holds_gets_its_status(tmp_path: Path, data: Path) -> None:
+def test_every_input_of_holds_gets_its_status(tmp_path: Path, data: Path) -> None:
     """A mistake in an input would give a cheap refusal, and hide what its route costs."""
     file = tmp_path / "figures.json"
-    code, out, err = await _bench(
+    code, out, err = _bench(
         "--quick", "--only", "holds", "--markdown", "--json", str(file), "--dir", str(data)
     )
     assert code == 0, err

@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
-from tests.e2e.released import unpack_released
+from tests.released.versions import V0_1
 from tests.support.waiting import until
 
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
@@ -40,7 +40,7 @@ async def test_agents_decide_as_before_without_servers(
     cluster = new_cluster(servers=1, agents=2)
     give_tokens(cluster)
     (server,), (new, old) = cluster.servers, cluster.agents
-    flags, old.flags, old.sources = old.flags, [], unpack_released(tmp_path)
+    flags, old.flags, old.sources = old.flags, [], V0_1.sources()
     cluster.start()
 
     async def register(agent: Member) -> bool:

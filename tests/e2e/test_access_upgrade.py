@@ -12,12 +12,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.e2e.api import Api, Response
 from tests.e2e.cluster import Cluster, Member, clean_environment
 from tests.e2e.conftest import NewCluster
-from tests.e2e.released import unpack_released
+from tests.released.versions import V0_1
 from tests.support.waiting import until
 
 PROGRAM = Path(__file__).parent / "upgrade_client.py"
@@ -31,12 +29,6 @@ initial_management = "{OPERATOR}"
 agent = "{OPERATOR}"
 """
 SETTINGS = "raft_snapshot_threshold = 50\nraft_trailing_logs = 10\n[acl]\nenabled = true\n"
-
-
-@pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Sources of the released version, which has no access control."""
-    return unpack_released(tmp_path_factory.mktemp("released"))
 
 
 async def _ask(
@@ -54,14 +46,14 @@ async def _tokens(api: Api, cluster: Cluster, secret: str) -> list[Any]:
 
 
 async def test_the_last_upgraded_server_turns_access_control_on(
-    api: Api, new_cluster: NewCluster, released: Path, tmp_path: Path
+    api: Api, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     """An older server could not read the commands. Then a new token counts at once everywhere."""
     cluster = new_cluster(servers=3)
     settings = tmp_path / "acl.toml"
     settings.write_text(SETTINGS)
     for server in cluster.servers:
-        server.sources = released
+        server.sources = V0_1.sources()
     cluster.start()
     await api.leader(cluster)
     for server in cluster.servers:
@@ -182,14 +174,14 @@ async def _enforce(api: Api, cluster: Cluster) -> None:
 
 
 async def test_programs_notice_nothing_from_the_released_version_to_default_deny(
-    api: Api, new_cluster: NewCluster, released: Path, tmp_path: Path
+    api: Api, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     """No request fails during the upgrade, the change to tokens, and the end of audit mode."""
     cluster = new_cluster(servers=3, agents=1)
     settings = tmp_path / "acl.toml"
     settings.write_text(WITH_TOKENS)
     for member in cluster.members:
-        member.sources = released
+        member.sources = V0_1.sources()
     cluster.start()
     await api.settled(cluster)
     assert await api.kv_put(cluster.servers[0], "old", b"data")
@@ -198,7 +190,9 @@ async def test_programs_notice_nothing_from_the_released_version_to_default_deny
 
         def programs(name: str, token: str = "") -> list[Program]:
             outputs = (tmp_path / f"{name}{number}" for number in (1, 2))
-            return [stack.enter_context(running(cluster, released, o, token)) for o in outputs]
+            return [
+                stack.enter_context(running(cluster, V0_1.sources(), o, token)) for o in outputs
+            ]
 
         old = programs("old")
         await _upgrade(api, cluster, settings, old)

@@ -14,7 +14,7 @@ import pytest
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member
 from tests.e2e.conftest import NewCluster
-from tests.e2e.released import WITHOUT_LIMITS, unpack_released
+from tests.released.versions import V0_2
 from tests.support.tools import find, unable
 from tests.support.waiting import until
 
@@ -82,7 +82,7 @@ async def test_statuses_of_the_last_release_count_from_its_last_write(
     """The agent was away for half an hour."""
     cluster = new_cluster(servers=1, agents=1)
     (agent,) = cluster.agents
-    agent.sources = unpack_released(tmp_path / "released", WITHOUT_LIMITS)
+    agent.sources = V0_2.sources()
     await api.settled(cluster)
     for ttl in ("10m", "1h"):
         await api.put(agent, "/v1/agent/check/register", {"Name": ttl, "TTL": ttl})

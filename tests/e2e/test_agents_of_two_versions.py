@@ -1,17 +1,19 @@
-"""Agents of this version and of 0.2 work side by side while the servers are upgraded."""
+"""Agents of this version and of a released one work side by side while servers are upgraded."""
 
 from __future__ import annotations
 
-from tests.e2e.released import WITHOUT_LIMITS, unpack_released
+import pytest
+
+from tests.released.versions import LATEST, V0_2
 from tests.support.waiting import until
 
 
-async def test_agents_of_both_versions_work_with_servers_of_both(api, new_cluster, tmp_path):
+@pytest.mark.parametrize("release", [V0_2, LATEST], ids=str)
+async def test_agents_of_both_versions_work_with_servers_of_both(api, new_cluster, release):
     cluster = new_cluster(servers=3, agents=2)
     old, new = cluster.agents
-    released = unpack_released(tmp_path / "released", WITHOUT_LIMITS)
     for member in (*cluster.servers, old):
-        member.sources = released
+        member.sources = release.sources()
     cluster.start()
     await api.settled(cluster)
 
@@ -26,7 +28,7 @@ async def test_agents_of_both_versions_work_with_servers_of_both(api, new_cluste
             await until(f"{service} at {agent.name}", sees_both)
 
     await agents_see_each_other("before")
-    assert await api.metric(new, "raftreg_agent_links") == 0
+    assert await api.metric(new, "raftreg_agent_links") == 0 or release is not V0_2
 
     for server in cluster.servers:
         await server.stop()

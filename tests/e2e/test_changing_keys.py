@@ -20,7 +20,7 @@ from raftreg_cli.main import cli
 from tests.e2e.api import Api
 from tests.e2e.cluster import PATIENT, Cluster, Member
 from tests.e2e.load import loading
-from tests.e2e.released import WITHOUT_LIMITS, unpack_released
+from tests.released.versions import V0_2
 from tests.support.waiting import eventually, until
 
 
@@ -90,7 +90,7 @@ async def test_the_key_changes_beside_a_server_of_version_0_2(api, new_cluster, 
     """That server takes the first new key by a restart. It misses the second, and stays out."""
     cluster = new_cluster(servers=3)
     *new, old = cluster.servers
-    old.sources = unpack_released(tmp_path / "released", WITHOUT_LIMITS)
+    old.sources = V0_2.sources()
     keys = [b"a first key\r\nof two \xff lines", b"the second key of the cluster", b"3" * 32]
     for server in cluster.servers:
         server.directory.mkdir()
@@ -125,7 +125,7 @@ async def test_a_key_with_a_byte_order_mark_fits_version_0_2(api, new_cluster, t
     """As in a rolling upgrade of hosts that all have such a file: no connection is refused."""
     cluster = new_cluster(servers=3)
     old = cluster.servers[1]
-    old.sources = unpack_released(tmp_path / "released", WITHOUT_LIMITS)
+    old.sources = V0_2.sources()
     (tmp_path / "key").write_text("the key of the cluster\r\n", "utf-16")
     for server in cluster.servers:
         server.directory.mkdir()

@@ -5,26 +5,17 @@ from __future__ import annotations
 import contextlib
 import json
 import resource
-from pathlib import Path
-
-import pytest
 
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
-from tests.e2e.released import WITHOUT_LIMITS, unpack_released
+from tests.released.versions import V0_2
 from tests.support.waiting import eventually, until
 
 REGISTER = "/v1/catalog/register"
 HOST = {"Node": "far", "Address": "10.0.0.1"}
 TAG = "x" * 900_000
 MEMORY_BYTES_MAX = 1_500_000_000
-
-
-@pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Sources of version 0.2."""
-    return unpack_released(tmp_path_factory.mktemp("released"), WITHOUT_LIMITS)
 
 
 def start_capped(cluster: Cluster, *members: Member) -> None:
@@ -35,13 +26,11 @@ def start_capped(cluster: Cluster, *members: Member) -> None:
         resource.prlimit(member.pid, resource.RLIMIT_CORE, (0, 0))
 
 
-async def test_a_log_that_ended_its_server_is_served(
-    api: Api, new_cluster: NewCluster, released: Path
-) -> None:
+async def test_a_log_that_ended_its_server_is_served(api: Api, new_cluster: NewCluster) -> None:
     """Version 0.2 copies one tag to 3,000 checks, and runs out of memory in `apply`."""
     cluster = new_cluster(servers=1, agents=2)
     (server,), (older, _) = cluster.servers, cluster.agents
-    server.sources = older.sources = released
+    server.sources = older.sources = V0_2.sources()
     start_capped(cluster, server)
     await api.leader(cluster)
     await api.put(server, REGISTER, {**HOST, "Service": {"Service": "web", "Tags": [TAG]}})
@@ -72,11 +61,11 @@ async def test_a_log_that_ended_its_server_is_served(
 
 
 async def test_an_older_agent_with_a_large_registration_syncs_all_others(
-    api: Api, new_cluster: NewCluster, released: Path
+    api: Api, new_cluster: NewCluster
 ) -> None:
     cluster = new_cluster(servers=1, agents=1)
     (server,), (agent,) = cluster.servers, cluster.agents
-    agent.sources = released
+    agent.sources = V0_2.sources()
     agent.definitions.mkdir(parents=True)
     check = {"ttl": "1h", "status": "passing"}
     services = [{"name": "web", "tags": [TAG], "check": check}, {"name": "db", "check": check}]

@@ -1,4 +1,4 @@
-"""Under `feature_level_max` a whole cluster is upgraded from version 0.2, and goes back to it."""
+"""Under `feature_level_max` a whole cluster is upgraded from a release, and goes back to it."""
 
 from __future__ import annotations
 
@@ -7,12 +7,14 @@ import signal
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftreg.clock import new_id
 from raftreg.core import levels
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
-from tests.e2e.released import WITHOUT_LIMITS, unpack_released
 from tests.e2e.test_released_data import contained
+from tests.released.versions import LATEST, V0_2
 from tests.support.waiting import eventually, until
 
 _TOKEN = "0b6c3a52-7f0e-4d6a-9c55-3e1f8a2d4b70"
@@ -101,16 +103,17 @@ async def _output(command: str, member: Member) -> str:
     return " ".join((await process.communicate())[0].decode().split())
 
 
-async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster, tmp_path):
+@pytest.mark.parametrize("release", [V0_2, LATEST], ids=str)
+async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster, release, tmp_path):
     cluster = new_cluster(servers=3, agents=1)
-    released = unpack_released(tmp_path / "released", WITHOUT_LIMITS)
+    released = release.sources()
     (agent,), first = cluster.agents, cluster.servers[0]
     (tmp_path / "server.toml").write_text(_SETTINGS)
     for server in cluster.servers:
         server.flags = ["--config", str(tmp_path / "server.toml")]
     for member in cluster.members:
         member.sources = released
-    cluster.servers[1].variables = {"RAFTREG_FEATURE_LEVEL_MAX": "1"}
+    cluster.servers[1].variables = {"RAFTREG_FEATURE_LEVEL_MAX": str(release.level)}
     await api.settled(cluster)
 
     await _switch(api, cluster, None)
@@ -127,9 +130,10 @@ async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster,
     await _write_all_kinds(api, agent, "in-the-log")
     before = await _contents(api, first)
     backup = (await api.request("GET", first, "/v1/snapshot", headers=_AS_ADMIN)).body
-    for said in await asyncio.gather(_output("status", agent), _output("doctor", first)):
-        assert "held at 1 by server-2" in said
-        assert "invitations" in said
+    if release.level < levels.NEWEST:
+        for said in await asyncio.gather(_output("status", agent), _output("doctor", first)):
+            assert f"held at {release.level} by server-2" in said
+            assert levels.NEWEST_FEATURES in said
 
     logged = len(agent.log.read_text())
     await _switch(api, cluster, released)
@@ -166,7 +170,7 @@ async def test_a_reload_lifts_the_hold_and_ends_the_way_back(api, new_cluster, t
     await until("the newest level", lambda: has_level(levels.NEWEST))
 
     await server.stop()
-    server.sources = unpack_released(tmp_path / "released", WITHOUT_LIMITS)
+    server.sources = V0_2.sources()
     cluster.start()
     await eventually(lambda: not server.running)
     assert "start the newer version again; nothing was changed" in server.log_tail()

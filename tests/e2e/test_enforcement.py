@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster
 from tests.e2e.conftest import NewCluster
-from tests.e2e.released import unpack_released
+from tests.released.versions import V0_1
 from tests.support.waiting import until
 
 SECRET = "6f1b6a0e-0a1e-4d5a-8c1a-111111111111"
@@ -32,7 +32,7 @@ async def test_requests_with_a_token_go_on_while_the_others_are_refused(
     old, _ = cluster.agents
     for member in cluster.members:
         member.flags = ["--config", str(settings)]
-    old.sources, old.flags = unpack_released(tmp_path / "released"), []
+    old.sources, old.flags = V0_1.sources(), []
     cluster.start()
     await api.settled(cluster)
     await until("the old agent is known", lambda: _knows_old_agents(api, cluster))

@@ -13,9 +13,9 @@ import pytest
 from tests.e2e.api import Api, Response
 from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.conftest import NewCluster
-from tests.e2e.released import WITHOUT_LIMITS, unpack_released
 from tests.e2e.test_access_at_agents import BY_ADMIN, ENFORCE, give_tokens
 from tests.e2e.test_joining import own, run, set_up, voters, well
+from tests.released.versions import V0_2
 from tests.support.waiting import eventually, until
 
 
@@ -154,7 +154,7 @@ async def test_servers_of_the_released_version_learn_that_they_are_out(
     new_cluster: NewCluster, api: Api, tmp_path: Path
 ) -> None:
     """They can't stop, but take the recovered server for a peer that has removed them."""
-    cluster, sources = new_cluster(servers=3), unpack_released(tmp_path, WITHOUT_LIMITS)
+    cluster, sources = new_cluster(servers=3), V0_2.sources()
     for server in cluster.servers:
         server.sources = sources
     cluster.start()

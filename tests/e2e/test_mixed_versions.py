@@ -1,4 +1,4 @@
-"""A cluster is upgraded from the released version, one server at a time, under load."""
+"""A cluster is upgraded from a released version, one server at a time, under load."""
 
 from __future__ import annotations
 
@@ -18,14 +18,8 @@ from raftreg.core.snapshot import restore, snapshot
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
-from tests.e2e.released import unpack_released
+from tests.released.versions import LATEST, V0_1, Release
 from tests.support.waiting import until
-
-
-@pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Sources of the released version."""
-    return unpack_released(tmp_path_factory.mktemp("released"))
 
 
 async def _state(api: Api, server: Member) -> bytes:
@@ -76,8 +70,9 @@ async def _levels(api: Api, cluster: Cluster) -> set[str]:
     return {stats.get("feature_level", "none") for stats in raft}
 
 
+@pytest.mark.parametrize("release", [V0_1, LATEST], ids=str)
 async def test_an_upgrade_keeps_all_states_equal(
-    api: Api, new_cluster: NewCluster, released: Path, tmp_path: Path
+    api: Api, new_cluster: NewCluster, release: Release, tmp_path: Path
 ) -> None:
     """Old rules count until the last server is new; then the level rises, and the old is kept out.
 
@@ -88,7 +83,7 @@ async def test_an_upgrade_keeps_all_states_equal(
     settings = tmp_path / "often.toml"
     settings.write_text("raft_snapshot_threshold = 300\nraft_trailing_logs = 50\n")
     for server in cluster.servers:
-        server.sources = released
+        server.sources = release.sources()
         server.flags = ["--config", str(settings)]
     cluster.start()
     await api.leader(cluster)
@@ -109,9 +104,11 @@ async def test_an_upgrade_keeps_all_states_equal(
         await api.leader(cluster)
     await same_state(api, cluster)
 
+    if release.level == levels.NEWEST:
+        return
     back = cluster.servers[0]
     await back.stop()
-    back.sources = released
+    back.sources = release.sources()
     cluster.start()
 
     async def ended() -> bool:
@@ -127,16 +124,16 @@ async def test_an_upgrade_keeps_all_states_equal(
 
 @pytest.mark.parametrize("older", ["first", "second"])
 async def test_a_second_agent_of_another_version_is_refused(
-    api: Api, new_cluster: NewCluster, released: Path, older: str
+    api: Api, new_cluster: NewCluster, older: str
 ) -> None:
-    """Whichever of two agents with one name is of the released version, the first one stays.
+    """Whichever of two agents with one name is of version 0.1, the first one stays.
 
     That version does not end; it says why nothing of it is registered.
     """
     cluster = new_cluster(servers=1, agents=2)
     first, second = cluster.agents
     second.name = first.name
-    (first if older == "first" else second).sources = released
+    (first if older == "first" else second).sources = V0_1.sources()
     cluster.start([*cluster.servers, first])
     await api.leader(cluster)
     instance = await until("the first agent listens", lambda: api.register(first, "web"))

@@ -24,7 +24,7 @@ from raftreg_cli.main import cli
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg
 from tests.e2e.conftest import NewCluster
-from tests.e2e.released import WITHOUT_LIMITS, unpack_released
+from tests.released.versions import V0_2
 from tests.support.waiting import eventually, until
 
 TOKEN = "6f1b6a0e-0a1e-4d5a-8c1a-444444444444"
@@ -191,13 +191,13 @@ async def test_restarts_cost_no_lock_and_no_instance(
     assert first.name not in await api.alive(cluster.servers[0], "consistent")
 
 
-async def test_an_upgrade_from_the_last_release_and_back_costs_no_lock_and_no_instance(
+async def test_an_upgrade_from_version_0_2_and_back_costs_no_lock_and_no_instance(
     api: Api, new_cluster: NewCluster, tmp_path: Path
 ) -> None:
     """The steps of docs/operations/upgrades.md. test_downgrade.py takes all servers back."""
     cluster = new_cluster(servers=3, agents=1)
     configure(cluster, tmp_path)
-    released = unpack_released(tmp_path / "released", WITHOUT_LIMITS)
+    released = V0_2.sources()
     for member in cluster.members:
         member.sources = released
     await api.settled(cluster)

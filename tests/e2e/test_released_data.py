@@ -3,13 +3,20 @@
 Each `tests/released/format-N.tar.gz` holds the data directories of three servers (s1 to s3) and an
 agent (a1), a snapshot (`backup.snap`), and `dump.json`: what the released version answered about
 them. With access control there is a file `token`, a management token made for this data alone.
+
+Each `joined-X.Y.tar.gz` holds the same hosts as `init --dir` and `join --dir` have set them up, and
+an `invitation`. In their settings, `@DIR@` stands for the directory of the unpacked archive.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import shutil
+import sys
 import tarfile
+from collections.abc import Awaitable, Callable
+from functools import partial
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
@@ -19,14 +26,17 @@ import pytest
 from click.testing import CliRunner
 
 from raftreg_cli.main import cli
+from tests.docs.page import Step
+from tests.docs.terminal import terminal
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.conftest import NewCluster
-from tests.support.tools import extract
+from tests.support.tools import extract, find
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
 ARCHIVES = sorted(ROOT.glob("tests/released/format-*.tar.gz"))
+JOINED = sorted(ROOT.glob("tests/released/joined-*.tar.gz"))
 KINDS = ("proxy-defaults", "service-defaults", "service-intentions", "service-resolver")
 KINDS = (*KINDS, "service-router", "service-splitter")
 
@@ -70,41 +80,46 @@ def cluster_for(new_cluster: NewCluster, released: Path, servers: int, agents: i
 
 async def contents(api: Api, server: Member, released: Path) -> dict[str, Any]:
     """Ask a server for all that `dump.json` tells of, in its form."""
-    old = recorded(released)
 
-    async def same(path: str) -> Any:
+    async def get(path: str) -> Any:
         return (await api.request("GET", server, path, headers=token_of(released))).json()
 
+    return await dump(get, recorded(released))
+
+
+async def dump(get: Callable[[str], Awaitable[Any]], old: dict[str, Any]) -> dict[str, Any]:
+    """Read the tables of a recorded dump again; `get` returns the JSON at a path."""
+
     async def rows(path: str, *fields: str) -> list[Any]:
-        answer = await same(f"{path}?stale")
+        answer = await get(f"{path}?stale")
         return sorted(([row[field] for field in fields] for row in answer), key=repr)
 
-    found = {f"config/{kind}": await same(f"/v1/config/{kind}?stale") for kind in KINDS}
+    found = {f"config/{kind}": await get(f"/v1/config/{kind}?stale") for kind in KINDS}
     if "mode" in old:  # since format 2, the dump has the parts of a split by their weights
         shop = found["config/service-splitter"][-1]
         shop["Splits"].sort(key=itemgetter("Weight"))
-    found["kv"] = sorted(await same("/v1/kv/?recurse&stale"), key=itemgetter("Key"))
-    found["versions"] = len(await same("/v1/mesh/config/service-defaults/api/versions?stale"))
-    found["intentions"] = await same("/v1/connect/intentions")
-    found["queries"] = await same("/v1/query")
+    found["kv"] = sorted(await get("/v1/kv/?recurse&stale"), key=itemgetter("Key"))
+    found["versions"] = len(await get("/v1/mesh/config/service-defaults/api/versions?stale"))
+    found["intentions"] = await get("/v1/connect/intentions")
+    found["queries"] = await get("/v1/query")
     found["events"] = await rows("/v1/event/list", "Name", "Payload")
-    roots = (await same("/v1/connect/ca/roots"))["Roots"]
+    roots = (await get("/v1/connect/ca/roots"))["Roots"]
     found["roots"] = [[root["ID"], root["RootCert"]] for root in roots]
     found["nodes"] = {
         name: [
             await rows(f"/v1/health/node/{name}", "CheckID", "Status", "ServiceID"),
-            await same(f"/v1/catalog/node/{name}?stale"),
+            await get(f"/v1/catalog/node/{name}?stale"),
         ]
         for name in old["nodes"]
     }
     if "mode" in old:
-        found["mode"] = (await same("/v1/acl/mode"))["Mode"]
-        found["tokens"] = sorted(await same("/v1/acl/tokens"), key=itemgetter("AccessorID"))
-        found["roles"] = await same("/v1/acl/roles")
-        found["policies"] = [await same("/v1/acl/policy/name/settings")]
+        found["mode"] = (await get("/v1/acl/mode"))["Mode"]
+        found["tokens"] = sorted(await get("/v1/acl/tokens"), key=itemgetter("AccessorID"))
+        found["roles"] = await get("/v1/acl/roles")
+        found["policies"] = [await get("/v1/acl/policy/name/settings")]
         (reader,) = (row for row in found["tokens"] if row.get("Roles"))
-        found["reader"] = (await same(f"/v1/acl/token/{reader['AccessorID']}"))["Description"]
-        assert (await same("/v1/mesh/rollouts/shop"))["State"] == "paused"
+        found["reader"] = (await get(f"/v1/acl/token/{reader['AccessorID']}"))["Description"]
+        assert (await get("/v1/mesh/rollouts/shop"))["State"] == "paused"
     return found
 
 
@@ -145,6 +160,41 @@ async def test_data_directories_open_whole(api: Api, new_cluster: NewCluster, re
     await until("the agent's registrations", agent_knows)
     for server in cluster.servers:
         assert differing(old, await contents(api, server, released)) == [], server.name
+
+
+@pytest.mark.parametrize("archive", JOINED, ids=lambda file: file.name)
+async def test_a_cluster_from_init_opens_whole_and_admits_a_host(archive: Path, tmp_path: Path):
+    """The hosts run in a network of their own, since their files have fixed addresses."""
+    find("curl")
+    home, lines = tmp_path / "home", itertools.count()
+    async with terminal(tmp_path, Path(sys.executable).parent) as shell:
+        with tarfile.open(archive) as files:
+            extract(files, home)
+        for settings in home.glob("*/*.toml"):
+            settings.write_text(settings.read_text().replace("@DIR@", str(home)))
+
+        async def run(command: str, shown: str = "") -> None:
+            await shell.follow(Step(next(lines), command, shown, only_reads=bool(shown)))
+
+        async def get(address: str, path: str) -> Any:
+            curl = 'curl -sS --retry 5 -H "X-Consul-Token: $(<s1/management-token)"'
+            assert await shell.ask(f"{curl} -o response '{address}:8500{path}'; echo $?") == "0"
+            return msgspec.json.decode((home / "response").read_bytes())
+
+        for name in ("s1", "s2", "s3"):
+            await run(f"raftreg server --config {name}/server.toml &")
+        await run("raftreg agent --config a1/agent.toml &")
+        for name in ("s1", "s2", "s3", "a1"):
+            await run(f"RAFTREG_DIR={name} raftreg nodes", "…\na1 … passing…\n…")
+
+        old = recorded(home)
+        assert set(old.pop("agent-services")) <= set(await get("127.0.2.1", "/v1/agent/services"))
+        for address in ("127.0.1.1", "127.0.1.2", "127.0.1.3"):
+            assert differing(old, await dump(partial(get, address), old)) == [], address
+
+        await run("raftreg join - --dir a2 --node a2 --bind 127.0.2.2 <invitation")
+        await run("raftreg agent --config a2/agent.toml &")
+        await run("RAFTREG_DIR=a2 raftreg nodes", "…\na2 … passing…\n…")
 
 
 async def test_a_snapshot_restores_whole(api: Api, new_cluster: NewCluster, released: Path):

@@ -6,9 +6,9 @@ import asyncio
 import contextlib
 
 from raftreg.mesh.stats.report import ReportBuffer
-from tests.e2e.released import unpack_released
 from tests.e2e.test_mixed_versions import same_state
 from tests.mesh.rollout.leg_rows import new, old
+from tests.released.versions import V0_1
 from tests.support.waiting import until
 
 V2 = 'Service.Meta.version == "v2"'
@@ -103,7 +103,7 @@ async def test_a_cluster_with_an_older_server_comes_to_the_same_state(new_cluste
     """Leaders of the released version don't judge; they store the same."""
     cluster = new_cluster(servers=3)
     older, *newer = cluster.servers
-    older.sources = unpack_released(tmp_path)
+    older.sources = V0_1.sources()
     cluster.start()
     rollout = Rollout(api, cluster, "e2e-mixed")
     await rollout.depose_older()

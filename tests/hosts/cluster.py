@@ -94,6 +94,10 @@ class Cluster:
     async def set_up(self) -> None:
         """Make three servers and two agents by the lines of README.md."""
         await self.install(*await asyncio.gather(*map(self.add, SERVERS + AGENTS)))
+        await self.init_and_join()
+
+    async def init_and_join(self) -> None:
+        """Make the cluster of `set_up` from hosts on which raftreg is installed."""
         await self.follow(section("README.md", "A real cluster"))
         await self.run("host-2", f"sudo raftreg join {INVITATION}")
 

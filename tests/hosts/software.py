@@ -13,8 +13,8 @@ import sysconfig
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.e2e.released import WITHOUT_LIMITS
 from tests.hosts.rig import Host
+from tests.released.versions import Release
 from tests.support import wheel
 from tests.support.tools import missing, unable
 
@@ -56,10 +56,10 @@ def _tar(host: Host, *arguments: str | Path) -> None:
     subprocess.run(("tar", "-C", host.path("/"), *arguments), check=True)
 
 
-def earlier_release(directory: Path) -> Path:
-    """Unpack version 0.2 into a new directory, and build its wheel there; return the wheel."""
+def earlier_release(release: Release, directory: Path) -> Path:
+    """Unpack a release into a new directory, and build its wheel there; return the wheel."""
     directory.mkdir()
-    git = ("git", "-C", wheel.ROOT, "archive", WITHOUT_LIMITS)
+    git = ("git", "-C", wheel.ROOT, "archive", release.commit)
     archive = subprocess.run(git, capture_output=True, check=False)
     if archive.returncode:
         missing("the git history, which holds the released version")

@@ -7,22 +7,9 @@ from functools import partial
 from pathlib import Path
 
 from jepsen_like.environment.clock import Clock
-from tests.hosts.cluster import INVITATION, SERVERS, moved, section
-from tests.hosts.load import LOOKUPS, unit
+from tests.hosts.cluster import INVITATION, SERVERS
+from tests.hosts.load import LOOKUPS
 from tests.support.tools import find
-
-
-async def test_nobody_notices_a_restart_of_each_process(cluster, load):
-    await cluster.set_up()
-    await load.start([cluster["server-1"], *cluster.agents])
-    for host in cluster.hosts.values():
-        names = {"host-1": host.name, "raftreg-agent": unit(host)}
-        await cluster.follow(moved(section("docs/operations/upgrades.md", "A restart"), names))
-        await host.until("raftreg operator autopilot health")
-        await load.works()
-    assert await load.lost_writes() == []
-    assert await load.lost_locks() == []
-    assert load.faults(*LOOKUPS) == []
 
 
 async def test_nobody_notices_that_all_servers_are_replaced(cluster, load):

@@ -1,20 +1,54 @@
-"""A cluster of version 0.2 is upgraded by docs/operations/upgrades.md while programs use it."""
+"""Clusters are upgraded and restarted by docs/operations/upgrades.md while programs use them."""
 
 from __future__ import annotations
 
 import asyncio
+import shutil
 
+from raftreg.version import build
 from tests.hosts import by_hand, software
 from tests.hosts.cluster import AGENTS, DEPLOY, INVITATION, SERVERS, is_server, moved, section
 from tests.hosts.load import LOOKUPS, now_s, unit
+from tests.released.versions import LATEST, V0_2
 
 PAGE = "docs/operations/upgrades.md"
 #: The page says to write these addresses with TLS.
 HTTPS = {f"10.0.0.{last}:8500": f"https://10.0.0.{last}:8501" for last in (11, 12, 13)}
 
 
-async def test_a_rolling_upgrade_loses_nothing_and_brings_invitations(cluster, load, tmp_path):
-    software.earlier_release(cluster.rig.shared / "release")
+async def test_nobody_notices_an_upgrade_a_restart_or_a_downgrade(cluster, load, tmp_path):
+    """`init` and `join` of the latest release have set the cluster up."""
+    hosts = await asyncio.gather(*map(cluster.add, SERVERS + AGENTS))
+    shutil.copy(software.earlier_release(LATEST, tmp_path / "release"), hosts[0].home)
+    (line,) = moved(section(DEPLOY, "Install"), {build(): LATEST.version})
+    await software.install(hosts, line.command, tmp_path / "release.tar")
+    await cluster.init_and_join()
+    await load.start([cluster["server-1"], *cluster.agents])
+    await cluster.follow(section(PAGE, "Allowing a downgrade"))
+
+    async def restart(host, heading, version):
+        names = {"host-1": host.name, "raftreg-agent": unit(host)}
+        await cluster.follow(moved(section(PAGE, heading), names))
+        await runs(host, version)
+        await host.until("raftreg operator autopilot health")
+        await load.works()
+
+    await cluster.install(await cluster.add("host-3"))  # its files are those of the new version
+    for host in hosts:
+        await install(cluster, host)
+        await restart(host, "A restart", build())
+    for host in hosts:
+        await restart(host, "A restart", build())
+    for name in ("server-2", "host-1"):
+        await restart(cluster[name], "A downgrade", LATEST.version)
+    await cluster.run("host-3", f"sudo raftreg join {INVITATION}")
+    assert await load.lost_writes() == []
+    assert await load.lost_locks() == []
+    assert load.faults(*LOOKUPS) == []
+
+
+async def test_an_upgrade_from_0_2_loses_nothing_and_brings_invitations(cluster, load, tmp_path):
+    software.earlier_release(V0_2, cluster.rig.shared / "release")
     hosts = await asyncio.gather(*map(cluster.add, SERVERS + AGENTS))
     await software.install(hosts, by_hand.INSTALL, tmp_path / "release.tar")
     await by_hand.set_up(cluster)
@@ -60,16 +94,21 @@ async def test_a_rolling_upgrade_loses_nothing_and_brings_invitations(cluster, l
     assert [each for each in load.faults(*LOOKUPS) if each.began_s > since_s] == []
 
 
-async def upgrade(cluster, host):
-    """Replace the process of version 0.2 on a host."""
+async def install(cluster, host):
+    """Install this version and its unit beside the running version."""
     await cluster.install(host)
-    await host.run(f"sudo rm -f /etc/systemd/system/{unit(host)}.service.d/old.conf")
     _, *new_unit = section(PAGE, "An upgrade")
     await cluster.follow(moved(new_unit, {"server-1": host.name, "raftreg-server": unit(host)}))
+
+
+async def upgrade(cluster, host):
+    """Replace the process of version 0.2 on a host."""
+    await host.run(f"sudo rm -f /etc/systemd/system/{unit(host)}.service.d/old.conf")
+    await install(cluster, host)
     shown = "server-1" if is_server(host.name) else "host-1"
     steps = [step for step in section(PAGE, "From version 0.2") if step.host == shown]
     await cluster.follow(moved(steps, {shown: host.name} | HTTPS))
-    await runs(host, "0.3.0")
+    await runs(host, build())
 
 
 async def go_back(cluster, host):
@@ -78,7 +117,7 @@ async def go_back(cluster, host):
     if is_server(host.name):
         names["results.log"] = "agent/results.log"
     await cluster.follow(moved(section(PAGE, "Back to version 0.2"), names | HTTPS))
-    await runs(host, "0.2.0")
+    await runs(host, V0_2.version)
 
 
 async def runs(host, version):

@@ -1,0 +1,57 @@
+"""The released versions, with their sources from the git history."""
+
+from __future__ import annotations
+
+import contextlib
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+from bench.earlier import unpack
+from bench.failure import BenchFailure
+from tests.support.tools import missing
+
+_PROJECT = Path(__file__).parents[2]
+#: All tests share these trees, since Python needs seconds to compile a new one.
+_CACHE = _PROJECT / ".pytest_cache" / "released"
+
+
+@dataclass(frozen=True)
+class Release:
+    """A released version, with the highest feature level that it knows."""
+
+    version: str
+    commit: str
+    level: int
+
+    def __str__(self) -> str:
+        return self.version
+
+    def sources(self) -> Path:
+        """Return the source tree, which tests must not change.
+
+        Skips the test without the git history: a source archive has none, and a shallow clone lacks
+        the commit.
+        """
+        tree = _CACHE / self.commit
+        if tree.exists():
+            return tree
+        _CACHE.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=_CACHE) as directory:
+            unpacked = Path(directory, "tree")
+            try:
+                unpack(self.commit, unpacked)
+            except BenchFailure as error:
+                missing(f"the git history with version {self} ({error.message})")
+            with contextlib.suppress(OSError):  # another test process was faster
+                unpacked.rename(tree)
+        return tree
+
+
+#: The last version without feature levels and access control.
+V0_1 = Release("0.1.0", "c154c9fe11fba9ed1d08c26c1dd997c0dc4d8c05", level=0)
+#: The last version without limits of rows, invitations and planned restarts.
+V0_2 = Release("0.2.0", "3cd60fb5643ecd7c5284bd5b442309acd4b2096e", level=1)
+V0_3 = Release("0.3.0", "052d196db1b77be3160fe05b08b3464688e83053", level=2)
+#: The upgrade tests start from this version.
+LATEST = V0_3
