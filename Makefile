@@ -3,12 +3,14 @@
 # The environment lives in .venv and is built from requirements/*.txt: pinned and hashed, no download
 # addresses, so that any index or mirror that pip is set up for will serve it.
 
-PYTHON ?= $(shell command -v python3.11 || command -v python3)
+# A distribution's Python comes first: it is an optimised build, and pyenv's default build is not.
+PYTHON ?= $(shell /usr/bin/python3.11 -c 'import ensurepip, sys; print(sys.executable)' 2>/dev/null || \
+                  command -v python3.11 || command -v python3)
 VENV   := .venv
 LOWEST := .venv-lowest
 OTHER   = .venv-$(shell $(PYTHON) -c 'import platform; print(platform.python_version())')
 BIN    := $(VENV)/bin
-PIP    := $(BIN)/python -m pip --disable-pip-version-check install -qq
+PIP    := $(BIN)/python -m pip --disable-pip-version-check install -qq --no-compile
 LOCK   := $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-strip-extras \
           --no-emit-index-url --no-emit-find-links --custom-compile-command "make lock"
 CODE   := raftreg agent cli bench jepsen_like tests
@@ -19,15 +21,21 @@ export PYTHONDONTWRITEBYTECODE :=
 ARGS  ?=
 SEEDS ?= 1000
 SEED  ?=
-# A test of a cluster keeps a core busy. With more tests than cores, its processes miss deadlines.
-JOBS  ?= 2
+# Tests wait for about half of their time, so three of them keep two cores busy.
+JOBS  ?= 3
 SECONDS_EACH ?= 60
 EXAMPLES ?= 200
-PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal
+# `make check` runs these tests.
+TREE_TESTS := tests/packaging/test_tree.py
+# Tests of code that depends on the version of Python: event loop, TLS, threads, processes, annotations.
+PYTHON_TESTS := $(addprefix tests/,client config dataplane e2e http released schema service test_listening.py \
+                  agent/test_agent.py agent/test_probes.py agent/test_runners.py cli/processes cli/supervise \
+                  cli/test_every_command.py dns/test_server.py raft/test_replica.py raft/test_transport*.py)
+PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal --ignore $(TREE_TESTS)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help env demo test test-all test-python test-kubernetes test-tools test-lowest check fmt docs bench fuzz sim fleet jepsen jepsen-release jepsen-full jepsen-soak jepsen-prove lock clean
+.PHONY: help env demo test test-system test-all test-python test-kubernetes test-tools test-lowest check fmt docs bench fuzz sim fleet jepsen jepsen-release jepsen-full jepsen-soak jepsen-prove lock clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -63,18 +71,21 @@ env: $(VENV)/.dev ## build .venv from the pinned, hashed requirements
 demo: $(VENV)/.run ## three servers, three agents, sample services (ARGS=--once: check and exit)
 	@$(BIN)/raftreg demo $(ARGS)
 
-test: JOBS = 4
 test: $(VENV)/.dev ## unit tests, and a few of a real cluster (ARGS= goes to pytest, JOBS= processes)
 	@echo "==> running the quick tests in $(JOBS) processes"
 	@HYPOTHESIS_PROFILE=$${HYPOTHESIS_PROFILE:-quick} $(PYTEST) --quick $(ARGS)
 
-test-all: $(VENV)/.dev ## all tests: also clusters, browser, Consul, Envoy, documents, harness, simulator
+test-system: $(VENV)/.dev ## the other tests: clusters, browser, Consul, Envoy, documents, harness, simulator
+	@echo "==> running the system tests in $(JOBS) processes"
+	@$(PYTEST) -m "system and not smoke" $(ARGS)
+
+test-all: $(VENV)/.dev ## both, with all examples of each property
 	@echo "==> running all tests in $(JOBS) processes"
 	@$(PYTEST) $(ARGS)
 
-test-python: ## the demo and the quick tests with another Python (PYTHON=python3.14)
-	@$(MAKE) --no-print-directory VENV=$(OTHER) demo ARGS=--once
-	@$(MAKE) --no-print-directory VENV=$(OTHER) test
+test-python: ## a short demo, and the tests that depend on the version of Python (PYTHON=python3.14)
+	@$(MAKE) --no-print-directory VENV=$(OTHER) demo ARGS="--once --no-mesh"
+	@$(MAKE) --no-print-directory VENV=$(OTHER) test ARGS="$(PYTHON_TESTS) $(ARGS)"
 
 test-kubernetes: $(VENV)/.dev ## the chart, pods, Docker and Podman in private namespaces; as root, on Debian 12
 	@tests/lab/lab.sh python -m pytest -q tests/lab $(ARGS)
@@ -90,14 +101,14 @@ test-lowest: $(VENV)/.dev ## some tests with the oldest dependencies that pyproj
 	  --no-emit-index-url --no-emit-find-links -o $(LOWEST)/requirements.txt >/dev/null
 	@$(BIN)/uv pip install -q -p $(LOWEST) -r $(LOWEST)/requirements.txt --group dev
 	@$(BIN)/uv pip install -q -p $(LOWEST) --no-deps --no-build-isolation --editable .
-	@$(LOWEST)/bin/python -m pytest -q -n $(JOBS) tests/client tests/cli/test_commands.py \
+	@$(LOWEST)/bin/python -m pytest -q tests/client tests/cli/test_commands.py \
 	  tests/dns/test_server.py tests/server/test_kv.py
 
 check: $(VENV)/.dev ## format, lint, types, import rules, rules of the tree
 	@echo "==> ruff format" && $(BIN)/ruff format --check $(CODE)
 	@echo "==> ruff check" && $(BIN)/ruff check $(CODE)
 	@echo "==> mypy" && $(BIN)/mypy
-	@echo "==> import rules, rules of the tree" && $(BIN)/python -m pytest -q -n 0 tests/packaging/test_tree.py
+	@echo "==> import rules, rules of the tree" && $(BIN)/python -m pytest -q -n 0 $(TREE_TESTS)
 
 fmt: $(VENV)/.dev ## format, and fix what can be fixed
 	@$(BIN)/ruff format $(CODE)
