@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from raftreg_agent.links import WITHOUT_LINK_S
 from tests.released.versions import LATEST, V0_2
 from tests.support.waiting import until
 
 
+@pytest.mark.real_starts
 @pytest.mark.parametrize("release", [V0_2, LATEST], ids=str)
 async def test_agents_of_both_versions_work_with_servers_of_both(api, new_cluster, release):
     cluster = new_cluster(servers=3, agents=2)
@@ -40,7 +42,8 @@ async def test_agents_of_both_versions_work_with_servers_of_both(api, new_cluste
     async def has_a_reserve():
         return await api.metric(new, "raftreg_agent_links") >= 2
 
-    await until("two links", has_a_reserve)
+    # If no request failed during a restart, the agent asks that server for a link only later.
+    await until("two links", has_a_reserve, limit_s=3 * WITHOUT_LINK_S)
     old.kill()
     cluster.wipe(old)
     old.name = "renewed"
