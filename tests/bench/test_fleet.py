@@ -1,4 +1,4 @@
-"""A simulated agent behaves like a real one. `make fleet` runs a thousand of them."""
+"""Fleets of one simulated agent with real servers. `make fleet` runs a thousand agents."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from urllib.parse import parse_qs
 import msgspec
 import pytest
 
+from bench.failure import BenchFailure
 from bench.fleet import agent as simulated
 from bench.fleet.agent import Agent
+from bench.fleet.events import EVENTS, measure_all
 from bench.fleet.fleet import Fleet, Shape, running_fleet
 from bench.fleet.hosts import HostRows, token_of
 from bench.fleet.orders import Order
@@ -79,6 +81,19 @@ class Requests:
             claim = msgspec.json.decode(body)["nodes"][0] if path == RENEW_PATH else ()
             names = [*parse_qs(query, keep_blank_values=True), *headers, *claim]
             yield (path, method, headers["Accept-Encoding"], *sorted(names))
+
+
+async def test_a_failed_event_prints_the_log_of_each_server(tmp_path, monkeypatch):
+    logs, said = [], []
+
+    async def fail(fleet, _meter, _scale):
+        logs.extend(process.log_tail() for process in fleet.servers.processes.values())
+        raise BenchFailure("no recovery")
+
+    monkeypatch.setitem(EVENTS, "idle", fail)
+    with pytest.raises(BenchFailure, match="no recovery"):
+        await anext(measure_all(Shape(1), ["idle"], 1, tmp_path, said.append))
+    assert [log.splitlines()[-1] in said[-1] for log in logs] == [True] * 3
 
 
 async def test_a_simulated_agent_sends_what_a_real_one_sends(
