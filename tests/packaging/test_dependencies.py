@@ -69,6 +69,7 @@ def test_the_libraries_of_users_stay_optional() -> None:
     """Nothing else imports the modules that need them."""
     for file in (file for package in PACKAGES for file in package.rglob("*.py")):
         text = file.read_text()
-        if file.parent.name != "service" or file.stem not in USERS:
+        may_import = file.parent.name == "service" and file.stem in USERS
+        if not may_import and any(name in text for name in USERS):
             assert not USERS.intersection(imported(text)), file
             assert not re.search(rf"from raftreg.service.({'|'.join(USERS)}) import", text), file
