@@ -49,6 +49,8 @@ FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
     KVOp: {"ranges": READABLE_TREES},
     RestoreChunk: {"keep_acl": 1},
 }
+#: From this level on, `at_level` changes nothing.
+ALL_FIELDS: Final = max(level for fields in FIELDS.values() for level in fields.values())
 
 
 def level_of(command: msgspec.Struct) -> int:

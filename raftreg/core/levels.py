@@ -26,9 +26,15 @@ from typing import Final
 #: Level of a log that has raised no level yet: release 0.1.
 FIRST: Final = 0
 #: Highest level that this version knows. New clusters start with it.
-NEWEST: Final = 2
-#: What a cluster lacks below `NEWEST`, for a sentence to operators.
-NEWEST_FEATURES: Final = "invitations, limits of rows, and request ids by token"
+NEWEST: Final = 3
+#: What a cluster lacks below each level, for a sentence to operators.
+FEATURES: Final = {
+    1: "access control",
+    2: "invitations, limits of rows, request ids by token",
+    3: "lock delays after a restore",
+}
+#: What a cluster lacks at the level before `NEWEST`.
+NEWEST_FEATURES: Final = FEATURES[NEWEST]
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
 #: A negative timeout of a route or a resolver is valid and means "no limit".
@@ -53,3 +59,5 @@ READABLE_TREES: Final = 2
 LENIENT_RULES: Final = 2
 #: Hosts can join by an invitation.
 INVITATIONS: Final = 2
+#: A restore keeps lock delays, and starts one for each key that it takes from its holder.
+RESTORE_DELAYS: Final = 3

@@ -14,9 +14,10 @@ import msgspec
 from raftreg.core.changes import ALL, Changes
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.identity import IDENTITY, identity_entry
-from raftreg.core.levels import RECOVERY
+from raftreg.core.levels import RECOVERY, RESTORE_DELAYS
 from raftreg.core.lineage import LINEAGE
 from raftreg.core.results import Refused
+from raftreg.core.sessions import LOCK_DELAY_S_MAX
 from raftreg.core.shared_keys import ENTRY, entry_of, owners_after_restore, shared_keys
 from raftreg.core.snapshot import SnapshotError, restoring
 from raftreg.core.staging import Decoding, Staging
@@ -82,7 +83,9 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     owners = owners_after_restore(shared_keys(state), shared_keys(restored))
     if state.level >= RECOVERY:
         _keep_lineage(state, restored)
+    delays = _delays_of_holders(state, restored) if state.level >= RESTORE_DELAYS else {}
     state.replace_content(restored, keep_acl=last.keep_acl)
+    _delay_locks(state, delays)
     if owners is not None:
         state.config[ENTRY] = entry_of(owners, state.index)
     # The id of the restore is unique, and all servers have it.
@@ -100,6 +103,26 @@ def _keep_lineage(state: State, restored: State) -> None:
         restored.config[LINEAGE] = state.config[LINEAGE]
     elif LINEAGE in restored.config:
         del restored.config[LINEAGE]
+
+
+def _delays_of_holders(state: State, restored: State) -> dict[str, int]:
+    """Return until which cluster time a holder that a restore forgets may still use each key."""
+    delays = dict(state.lock_delays)
+    for session_id, keys in state.kv.held.items():
+        delay_ms = int(min(state.sessions[session_id].lock_delay_s, LOCK_DELAY_S_MAX) * 1000)
+        lost = set(keys).difference(restored.kv.held.get(session_id, ()))
+        delays.update(dict.fromkeys(lost, state.time_ms + delay_ms))
+    return {key: until_ms for key, until_ms in delays.items() if until_ms > state.time_ms}
+
+
+def _delay_locks(state: State, delays: dict[str, int]) -> None:
+    """Start lock delays. A restored holder loses the key, or it would get it without a delay."""
+    for key, until_ms in sorted(delays.items()):
+        state.lock_delays[key] = max(until_ms, state.lock_delays.get(key, 0))
+        entry = state.kv.rows.get(key)
+        if entry is not None and entry.session is not None:
+            freed = msgspec.structs.replace(entry, session=None, modify_index=state.index)
+            state.kv.put(freed, None)
 
 
 def _refused(message: str) -> Refused:

@@ -79,7 +79,7 @@ class RegistryMachine:
             decoded = commands.decode(command)
         except msgspec.DecodeError as error:
             return self._refuse_undecodable(command, error)
-        if self.state.level < levels.NEWEST:
+        if self.state.level < compatibility.ALL_FIELDS:
             decoded = compatibility.at_level(decoded, self.state.level)
         applied = apply(self.state, decoded, time_ms)
         if applied.topics:

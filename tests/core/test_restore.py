@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from raftreg.core import staging
+from raftreg.core import levels, staging
 from raftreg.core.changes import ALL
 from raftreg.core.commands import ConfigSet, KVVerb, ReapTombstones, RestoreChunk, SessionDestroy
 from raftreg.core.identity import identity_entry, identity_of
@@ -134,6 +134,56 @@ def test_lock_delays_keep_what_was_left_of_them() -> None:
     assert registry.kv(KVVerb.LOCK, "k", session="s2") is False
     registry.now_ms += 1
     assert registry.kv(KVVerb.LOCK, "k", session="s2") is True
+
+
+def restore_of(registry: Registry) -> RestoreChunk:
+    """Return the command that brings back the present state."""
+    data = b"".join(snapshot(registry.state))
+    return part(data, last=True, sha256=sha256(data).hexdigest())
+
+
+@pytest.mark.parametrize("in_backup", ["missing", "free", "held by the next"])
+@pytest.mark.parametrize("holder_ended", [False, True])
+def test_a_lock_that_a_restore_takes_has_its_delay(in_backup: str, holder_ended: bool) -> None:
+    registry = Registry(levels.RESTORE_DELAYS)
+    registry.host()
+    registry.session("next", lock_delay_s=0)
+    if in_backup != "missing":
+        registry.kv(KVVerb.SET if in_backup == "free" else KVVerb.LOCK, "k", session="next")
+    back = restore_of(registry)
+    registry.now_ms += 100_000
+    registry.kv(KVVerb.UNLOCK, "k", session="next")
+    registry.session("holder", lock_delay_s=15)
+    assert registry.kv(KVVerb.LOCK, "k", session="holder") is True
+    if holder_ended:
+        registry.run(SessionDestroy(id="holder"))
+    assert registry.run(back) is True
+    assert not registry.state.kv.held
+    registry.now_ms += 14_999
+    assert registry.kv(KVVerb.LOCK, "k", session="next") is False
+    assert registry.kv(KVVerb.LOCK, "other", session="next") is True
+    registry.now_ms += 1
+    assert registry.kv(KVVerb.LOCK, "k", session="next") is True
+
+
+def test_a_holder_that_the_backup_knows_keeps_its_lock() -> None:
+    registry = Registry(levels.RESTORE_DELAYS)
+    registry.host()
+    registry.session("holder")
+    registry.kv(KVVerb.LOCK, "k", session="holder")
+    assert registry.run(restore_of(registry)) is True
+    assert registry.state.kv.rows["k"].session == "holder"
+    assert not registry.state.lock_delays
+
+
+def test_beside_older_servers_a_restore_starts_no_delay() -> None:
+    registry = Registry(levels.RESTORE_DELAYS - 1)
+    registry.host()
+    registry.session("holder")
+    back = restore_of(registry)
+    registry.kv(KVVerb.LOCK, "k", session="holder")
+    assert registry.run(back) is True
+    assert not registry.state.lock_delays
 
 
 @pytest.mark.parametrize("empty_parts", [0, 2, None])

@@ -134,6 +134,7 @@ async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster,
         for said in await asyncio.gather(_output("status", agent), _output("doctor", first)):
             assert f"held at {release.level} by server-2" in said
             assert levels.NEWEST_FEATURES in said
+            assert ("invitations" in said) == (release.level < levels.INVITATIONS)
 
     logged = len(agent.log.read_text())
     await _switch(api, cluster, released)

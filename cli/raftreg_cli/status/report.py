@@ -403,9 +403,11 @@ def held_level(servers: Iterable[Member]) -> str:
     holds = {each.name: each.holds_level for each in servers if each.holds_level is not None}
     if not holds:
         return ""
+    held = min(holds.values())
+    lacks = ", ".join(text for level, text in levels.FEATURES.items() if level > held)
     return (
-        f"The feature level is held at {min(holds.values())} by {', '.join(sorted(holds))}. Until "
-        f"it rises to {levels.NEWEST}, the cluster lacks {levels.NEWEST_FEATURES}."
+        f"The feature level is held at {held} by {', '.join(sorted(holds))}. Until "
+        f"it rises to {levels.NEWEST}, the cluster lacks {lacks}."
     )
 
 
