@@ -134,6 +134,7 @@ class SimDisk:
         self._epoch = 0
         self._faults: list[OSError] = []
         self._stall_s = 0.0
+        self._hung = False
         self._crash_at: int | None = None
         self.operations = 0
         self.syncs = 0
@@ -151,7 +152,7 @@ class SimDisk:
         self._waiting.clear()
         self._crash_at = None
         self._faults.clear()
-        self._stall_s = 0.0
+        self._stall_s, self._hung = 0.0, False
         directories = [self._durable_files, *self._unsynced_directories]
         survivors = directories[rng.randrange(len(directories))]
         self._unsynced_directories.clear()
@@ -176,9 +177,16 @@ class SimDisk:
         self._faults.append(OSError(code, "injected"))
 
     def heal(self) -> None:
-        """Cancel the faults that have not happened yet, and the stall."""
+        """Cancel the faults that have not happened yet, and end a stall or hang."""
         self._faults.clear()
-        self._stall_s = 0.0
+        self._stall_s, self._crash_at = 0.0, None
+        if self._hung:
+            self._hung = False
+            self._complete_later(self._next_job)
+
+    def hang(self) -> None:
+        """Let no background operation complete until `heal`."""
+        self._hung = True
 
     def stall(self, delay_s: float) -> None:
         """Delay background operations by this time; 0 ends it."""
@@ -361,13 +369,15 @@ class SimDisk:
 
     def _later(self, job: Callable[[], None], done: Done) -> None:
         self._next_job += 1
-        number = self._next_job
-        self._waiting.append((number, job, done))
+        self._waiting.append((self._next_job, job, done))
+        self._complete_later(self._next_job)
+
+    def _complete_later(self, number: int) -> None:
         epoch = self._epoch
         delay_s = self._rng.uniform(*self._sync_delay_s) + self._stall_s
 
         def due() -> None:
-            if epoch == self._epoch:
+            if epoch == self._epoch and not self._hung:
                 self._finish_upto(number)
 
         self._call_later(delay_s, due)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -15,13 +15,22 @@ from tests.sim.whole.world import WholeWorld
 class DirectedWorld(WholeWorld):
     """A cluster whose methods advance the time until they have their result."""
 
-    def request(self, host, method, path, body=b"", headers=None, **params):
-        """Send a request for a path below /v1/; return the response. A dict is sent as JSON."""
-        client = SimClient(self.addresses(), lambda: self.timeline.now, lambda *_: None)
+    def send(self, host, method, path, body=b"", headers=None, timeout_s=25, **params):
+        """Start a request for a path below /v1/; return a list that receives the response.
+
+        A dict is sent as JSON.
+        """
+        client = SimClient(
+            self.addresses(), lambda: self.timeline.now, lambda *_: None, self.operator
+        )
         data = json.dumps(body).encode() if isinstance(body, dict) else body
-        options = {"params": params, "headers": headers, "body": data, "timeout_s": 25}
-        responses = self.spawn(lambda: client.request(host.name, method, f"/v1/{path}", **options))
-        self.run_while(lambda: not responses, f"{method} {path} at {host.name}")
+        options = {"params": params, "headers": headers, "body": data, "timeout_s": timeout_s}
+        return self.spawn(lambda: client.request(host.name, method, f"/v1/{path}", **options))
+
+    def request(self, host, method, path, *request, **params):
+        """Send a request as `send` does, and return its response."""
+        responses = self.send(host, method, path, *request, **params)
+        self.run_while(lambda: not responses, f"{method} {path} at {host.name}", 600)
         return responses[0]
 
     def json(self, *request, **params):
@@ -42,10 +51,24 @@ class DirectedWorld(WholeWorld):
 
 
 @pytest.fixture(params=range(2), ids="seed-{}".format)
-def world(request):
+def make_world(request):
+    """Give a function that starts one world; it takes the options of `WholeWorld`."""
+    with ExitStack() as stack:
+
+        def make(server_settings=(), **options):
+            world = DirectedWorld(request.param, **options)
+            world.restart_mean_s = None
+            for server in world.servers.values():
+                server.settings.update(server_settings)
+            stack.enter_context(installed(world))
+            stack.enter_context(closing(world))
+            world.settle()
+            return world
+
+        yield make
+
+
+@pytest.fixture
+def world(make_world):
     """Three servers and two agents. A killed process stays down until `settle`."""
-    world = DirectedWorld(request.param, agents=2)
-    world.restart_mean_s = None
-    with installed(world), closing(world):
-        world.settle()
-        yield world
+    return make_world(agents=2)

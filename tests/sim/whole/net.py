@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -17,6 +18,8 @@ _LOOPBACK_S = (0.00001, 0.00003)
 _LAN_S = (0.0002, 0.002)
 #: A lost packet is sent again after this; so is what waited for a path to open.
 _AGAIN_S = (0.05, 0.25)
+#: On a line of limited bandwidth, connections take turns of this length.
+_TURN_S = 0.01
 
 
 class Path:
@@ -26,6 +29,7 @@ class Path:
         blocked: No packet arrives; TCP repeats them.
         delay_s: Shortest and longest delay.
         loss: Share of the packets that has to be sent again.
+        bytes_per_s: Bandwidth, which all connections share; 0 for no limit.
     """
 
     def __init__(self, timeline: Timeline, rng: Random, delay_s: tuple[float, float]) -> None:
@@ -36,6 +40,27 @@ class Path:
         self.delay_s = delay_s
         self.loss = 0.0
         self.waiting: dict[Direction, None] = {}
+        self.bytes_per_s = 0.0
+        self._senders: deque[Direction] = deque()
+
+    def enqueue(self, direction: Direction) -> None:
+        """Give a connection turns on the line until it has sent everything."""
+        if direction not in self._senders:
+            self._senders.append(direction)
+            if len(self._senders) == 1:
+                self._begin_turn()
+
+    def _begin_turn(self) -> None:
+        rate = self.bytes_per_s or 1e9
+        size_bytes = min(self._senders[0].next_bytes(), int(rate * _TURN_S) + 1)
+        self._timeline.call_later(size_bytes / rate, lambda: self._end_turn(size_bytes))
+
+    def _end_turn(self, size_bytes: int) -> None:
+        direction = self._senders.popleft()
+        if direction.transmit(size_bytes):
+            self._senders.append(direction)
+        if self._senders:
+            self._begin_turn()
 
     def take_s(self) -> float:
         """Return the delay of the next packet."""
@@ -46,9 +71,9 @@ class Path:
         return delay_s
 
     def calm(self) -> None:
-        """End delay and loss."""
+        """End delay, loss and the limit of the bandwidth."""
         self.delay_s = self._usual_s
-        self.loss = 0.0
+        self.loss = self.bytes_per_s = 0.0
 
     def open(self) -> None:
         """Deliver the packets that have waited."""
@@ -159,12 +184,23 @@ class Network:
         if source != target:
             self.path(source, target).blocked = True
 
+    def cut(self, a: str, b: str) -> None:
+        """Interrupt both directions between two hosts."""
+        self.block(a, b)
+        self.block(b, a)
+
+    def slow(self, a: str, b: str, *, round_trip_s: float = 0.0, bits_per_s: float = 0.0) -> None:
+        """Delay both directions between two hosts, or limit their bandwidth."""
+        if a != b:
+            for path in (self.path(a, b), self.path(b, a)):
+                path.delay_s = (_LAN_S[0] + round_trip_s / 2, _LAN_S[1] + round_trip_s / 2)
+                path.bytes_per_s = bits_per_s / 8
+
     def cut_off(self, name: str, *, clients: tuple[str, ...] = ()) -> None:
         """Disconnect a host from all others except these."""
         for other in self.machines:
             if other not in clients:
-                self.block(name, other)
-                self.block(other, name)
+                self.cut(name, other)
 
     def heal(self) -> None:
         """Restore all paths to normal speed."""
@@ -183,6 +219,12 @@ class Network:
         ]
         if ends:
             end = rng.choice(ends)
+            end.broken()
+            end.peer.broken()
+
+    def reset_host(self, name: str) -> None:
+        """Break all connections of a host; the bytes in flight are lost."""
+        for end in list(self.machines[name].ends):
             end.broken()
             end.peer.broken()
 

@@ -7,6 +7,7 @@ They run the same code as `raftreg server` and `raftreg agent` (`processes.serve
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import Callable, Coroutine
 from random import Random
 from signal import SIGTERM
@@ -19,6 +20,7 @@ from raftreg.config.acl import AccessSettings, AclTokens
 from raftreg.errors import RaftregError
 from raftreg.raft.compaction import CompactionLimits
 from raftreg_agent.app import AgentApp
+from raftreg_agent.main import _run_agent
 from raftreg_cli.processes.run_server import replica_settings
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 from tests.sim.sim_disk import SimDisk
@@ -32,7 +34,7 @@ if TYPE_CHECKING:
 LIMITS = CompactionLimits(
     entries_max=150, log_bytes_max=1 << 20, trailing_entries=20, part_bytes=4096, retry_s=1.0
 )
-_EPOCH_S = 1.8e9  #: what the wall clocks show at the beginning
+EPOCH_S = 1.8e9  #: what the wall clocks show at the beginning
 
 
 class SimClock:
@@ -48,7 +50,7 @@ class SimClock:
 
     def wall(self) -> float:
         """See `Clock.wall`."""
-        return _EPOCH_S + self._process.world.timeline.now + self._process.wall_jump_s
+        return EPOCH_S + self._process.world.timeline.now + self._process.wall_jump_s
 
 
 class ProcessDisk:
@@ -79,6 +81,8 @@ class Process:
         loop: Event loop of the current or last process.
         incarnation: Number of that process.
         wall_jump_s: Error of the wall clock.
+        settings: Fields of the settings that the next start changes.
+        directory: Real directory with the files of the host's agent.
     """
 
     loop: ProcessLoop
@@ -93,6 +97,9 @@ class Process:
         self.rng = Random(f"{world.seed}/{name}")
         self._ids = Random(f"{world.seed}/{name}/ids")
         self._made = 0
+        self._terminated = 0
+        self.settings: dict[str, Any] = {}
+        self.directory = world.directory / name
 
     def start(self) -> None:
         """Start the process unless it runs."""
@@ -156,10 +163,22 @@ class Process:
             self.machine.lose_power()
             self._end_process()
 
+    def terminate(self, number: int = SIGTERM) -> bool:
+        """Send a signal; a second one ends the process at once. Return False without a handler."""
+        if self.running and self._terminated == self.incarnation:
+            self.kill()
+        elif self.running and number in self.loop.signals:
+            self.loop.call_soon(self.loop.signals[number])
+        else:
+            return False
+        self._terminated = self.incarnation
+        return True
+
     def _end_process(self) -> None:
         self.running = False
         self.machine.process = None
-        self.loop.kill()
+        with self.world.muted():
+            self.loop.kill()
         self.world.process_gone(self)
 
     def pause(self, seconds: float) -> None:
@@ -200,7 +219,6 @@ class ServerProcess(Process):
     def __init__(self, world: WholeWorld, name: str, expect: int | None) -> None:
         super().__init__(world, name)
         self.expect = expect
-        self._terminated = 0
         self.disk = self._empty_disk()
 
     def _empty_disk(self) -> SimDisk:
@@ -220,10 +238,10 @@ class ServerProcess(Process):
 
     def _settings(self) -> ServerSettings:
         world = self.world
-        return _SimSettings(
+        settings = ServerSettings(
             session_ttl_multiplier=1.0,  # so that sessions end within a run
             node=self.name,
-            data_dir="/simulated",
+            data_dir=str(self.directory),
             bind=self.machine.address,
             client=self.machine.address,
             join=tuple(world.server_addresses()),
@@ -235,6 +253,7 @@ class ServerProcess(Process):
                 tokens=AclTokens(initial_management=world.operator, agent=world.operator),
             ),
         )
+        return msgspec.structs.replace(settings, **self.settings)
 
     def main(self, rng: Random) -> Coroutine[Any, Any, None]:
         """Run a whole server."""
@@ -264,18 +283,6 @@ class ServerProcess(Process):
             self.disk.kill()
             super().kill()
 
-    def terminate(self) -> bool:
-        """Send SIGTERM; a second one ends the process at once. Return False without a handler."""
-        ending = self.loop.signals.pop(SIGTERM, None) if self.running else None
-        if ending is not None:
-            self.loop.call_soon(ending)
-        elif self._terminated == self.incarnation:
-            self.kill()
-        else:
-            return False
-        self._terminated = self.incarnation
-        return True
-
     def lose_power(self) -> None:
         """See `Process.lose_power`; unsynced writes are lost too, in whole or in part."""
         if self.running:
@@ -292,6 +299,7 @@ class ServerProcess(Process):
         """Replace the disk by an empty one."""
         self.kill()
         self.disk = self._empty_disk()
+        shutil.rmtree(self.directory, ignore_errors=True)
         self.start()
 
     @property
@@ -307,12 +315,12 @@ class ServerProcess(Process):
 
 
 class AgentProcess(Process):
-    """Simulated host with an agent, which stores nothing on disk."""
+    """Simulated host with an agent."""
 
     app: AgentApp
 
     async def main(self, rng: Random) -> None:
-        """Run a whole agent until it is killed."""
+        """Run a whole agent."""
         world = self.world
         settings = AgentSettings(
             node=self.name,
@@ -320,11 +328,11 @@ class AgentProcess(Process):
             client=self.machine.address,
             join=tuple(f"{address}:8500" for address in world.server_addresses()),
             dns_port=8600 if world.with_dns else -1,
+            data_dir=str(self.directory),
+            acl=AccessSettings(tokens=AclTokens(agent=world.operator)),
         )
-        self.app = AgentApp(settings, SimClock(self), rng)
-        async with asyncio.TaskGroup() as tasks:
-            await self.app.start(tasks)
-            await asyncio.get_running_loop().create_future()
+        self.app = AgentApp(msgspec.structs.replace(settings, **self.settings), SimClock(self), rng)
+        await _run_agent(self.app, None)
 
 
 class ClientProcess(Process):
@@ -334,11 +342,3 @@ class ClientProcess(Process):
         """Do nothing: clients are started by `WholeWorld.spawn`."""
         del rng
         await asyncio.get_running_loop().create_future()
-
-
-class _SimSettings(ServerSettings, frozen=True, kw_only=True):
-    """Settings of a simulated server. Its agent stores nothing on the real disk."""
-
-    def agent(self) -> AgentSettings:
-        """See `ServerSettings.agent`."""
-        return msgspec.structs.replace(super().agent(), data_dir="")

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -17,6 +18,7 @@ from unittest import mock
 import aiohappyeyeballs
 import structlog
 
+from raftreg import durable
 from raftreg.config import HTTP_PORT_DEFAULT
 from raftreg.dns import datagram
 from raftreg.http.fastpath import listener as http_listener
@@ -26,6 +28,7 @@ from raftreg_agent.lease import LeaseKeeper
 from raftreg_cli.processes import server_process
 from tests.sim.server import SimJournal
 from tests.sim.whole import udp
+from tests.sim.whole.process import EPOCH_S
 from tests.sim.whole.stream import Dialled, connect
 from tests.sim.whole.witness import WatchedTransport
 
@@ -54,6 +57,10 @@ def installed(world: WholeWorld) -> Iterator[None]:
     def open_disk(_: object, __: object) -> Any:
         return world.process().open_disk()
 
+    def sync(handle: int) -> None:
+        """Give a file of an agent the simulated time, and spare the real disk the sync."""
+        os.utime(handle, (0, EPOCH_S + world.timeline.now))
+
     real_renew = LeaseKeeper.renew
 
     async def renew(keeper: LeaseKeeper, *, revives: bool = True) -> str:
@@ -70,6 +77,8 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (replica, "PeerTransport", WatchedTransport),
             (replica, "new_id", lambda: world.process().new_id()),
             (replica, "pause", lambda _: None),
+            (os, "fsync", sync),
+            (durable, "sync_data", sync),
             (listener, "_bind", _bind),
             (http_listener, "listening_sockets", _listening_sockets),
             (datagram, "listen", udp.listen),
@@ -91,9 +100,9 @@ async def _listening_sockets(host: str, port: int, _backlog: int) -> list[Any]:
     return [_loop().listen_raw(host, port)]
 
 
-async def _start_connection(addr_infos: Any, **_: Any) -> Dialled:
+async def _start_connection(addr_infos: Any, socket_factory: object = None, **_: Any) -> Dialled:
     host, port = addr_infos[0][4][:2]
-    return await connect(_loop(), host, port)
+    return await connect(_loop(), host, port, keepalive=socket_factory is not None)
 
 
 async def _connect_to_own_server(_: object) -> Dialled:

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 _KERNEL_BYTES = 256 * 1024
 _HIGH_WATER_BYTES = 64 * 1024
 _SYN_AGAIN_S = 1.0
+#: TCP keepalive as `keepalive_socket` sets it: about 10 s of silence end a connection.
+_PROBE_EVERY_S, _PROBES_MAX = 2.0, 6
 
 Address = tuple[str, int]
 
@@ -48,23 +50,50 @@ class Direction:
         self.unread_bytes = 0
         self._source = source
         self._queue: deque[tuple[float, bytes | Packet]] = deque()
+        self._unsent: deque[bytes | Packet] = deque()
         self._last = 0.0
 
     def send(self, item: bytes | Packet) -> None:
         """Send data or a control packet."""
+        if isinstance(item, bytes):
+            self.unread_bytes += len(item)
+        if self.path.bytes_per_s or self._unsent:
+            self._unsent.append(item)
+            self.path.enqueue(self)
+        else:
+            self._launch(item)
+
+    def next_bytes(self) -> int:
+        """Return the size of the next write that waits for a line of limited bandwidth."""
+        return len(self._unsent[0]) if self._unsent and isinstance(self._unsent[0], bytes) else 0
+
+    def transmit(self, size_bytes: int) -> bool:
+        """Put the start of that write on the line; return whether more is waiting."""
+        if self._unsent:
+            item = self._unsent.popleft()
+            if isinstance(item, bytes) and len(item) > size_bytes > 0:
+                self._unsent.appendleft(item[size_bytes:])
+                item = item[:size_bytes]
+            self._launch(item)
+        return bool(self._unsent)
+
+    def discard_unsent(self) -> None:
+        """Lose the data that waits for the line, as an aborted connection does."""
+        self._unsent = deque(item for item in self._unsent if isinstance(item, Packet))
+
+    def _launch(self, item: bytes | Packet) -> None:
         network = self._source.machine.network
         network.sent += 1
         now = network.timeline.now
         delay_s = self.path.take_s()
         at = self._last = max(self._last, now + delay_s)
         self._queue.append((at, item))
-        if isinstance(item, bytes):
-            self.unread_bytes += len(item)
         network.timeline.call_later(at - now, self.pump)
 
     def drop(self) -> None:
         """Lose the data in flight: its sender no longer exists."""
         self._queue.clear()
+        self._unsent.clear()
 
     def pump(self) -> None:
         """Deliver the data that has arrived."""
@@ -160,6 +189,19 @@ class End(asyncio.Transport):
         if self.open:
             self._loop.call_soon(self._receive, Packet.RESET)
 
+    def keep_alive(self, missed: int = 0) -> None:
+        """Probe the other end from now on, and break the connection if that end is silent."""
+        if not self.open:
+            return
+        peer = self.peer
+        is_gone = not peer.open and not peer.out.next_bytes()
+        is_silent = self.out.path.blocked or peer.out.path.blocked or is_gone
+        missed = missed + 1 if is_silent else 0
+        if missed < _PROBES_MAX:
+            self.machine.network.call_later(_PROBE_EVERY_S, lambda: self.keep_alive(missed))
+        else:
+            self.broken()
+
     def vanish(self, last: Packet | None) -> None:
         """Close this end because its process has ended, or, with None, its host was turned off.
 
@@ -252,6 +294,7 @@ class End(asyncio.Transport):
         if not self.open:
             return
         self._closing = True
+        self.out.discard_unsent()
         self.out.send(Packet.RESET)
         self._end(None)
 
@@ -304,7 +347,9 @@ class Dialled:
         self._end.abort()
 
 
-async def connect(loop: ProcessLoop, address: str, port: int) -> Dialled:
+async def connect(
+    loop: ProcessLoop, address: str, port: int, *, keepalive: bool = False
+) -> Dialled:
     """Connect to a port.
 
     Raises:
@@ -331,6 +376,8 @@ async def connect(loop: ProcessLoop, address: str, port: int) -> Dialled:
     theirs = End(target, listener.loop, back, remote, local)
     ours.peer, theirs.peer = theirs, ours
     ours.out.send(Packet.OPEN)
+    if keepalive:
+        ours.keep_alive()
     return Dialled(ours)
 
 

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 from typing import Any
 
+from raftreg.client.api import RegistryClient
 from tests.sim.scheduler import Violation
 from tests.sim.whole.loop import ProcessLoop
 from tests.sim.whole.net import Network
-from tests.sim.whole.process import AgentProcess, ClientProcess, Process, ServerProcess
+from tests.sim.whole.process import AgentProcess, ClientProcess, Process, ServerProcess, SimClock
 from tests.sim.whole.timeline import Timeline
 from tests.sim.whole.witness import Witness
 
@@ -82,6 +86,9 @@ class WholeWorld:
         operator: str = "",
     ) -> None:
         self.seed = seed
+        self._files = TemporaryDirectory(prefix="raftreg-sim-")
+        self.directory = Path(self._files.name)
+        self._is_muted = False
         self.with_dns = with_dns
         self.operator = operator
         self.rng = Random(f"{seed}/world")
@@ -137,6 +144,8 @@ class WholeWorld:
 
     def logged(self, level: str, line: Mapping[str, Any]) -> None:
         """Handle a log line of a process."""
+        if self._is_muted:
+            return
         event = str(line.get("event"))
         if event in _BROKEN or level == "exception":
             self.broken(f"log: {dict(line)}", None)
@@ -144,8 +153,19 @@ class WholeWorld:
             details = " ".join(f"{key}={value}" for key, value in line.items() if key != "event")
             self.note(f"{self.process().name} says {event} {details}")
 
+    @contextmanager
+    def muted(self) -> Iterator[None]:
+        """Ignore log lines while the tasks of a killed process are unwound."""
+        self._is_muted = True
+        try:
+            yield
+        finally:
+            self._is_muted = False
+
     def broken(self, what: str, error: BaseException | None) -> None:
         """Record a failure of the tested code that no fault explains."""
+        if self._is_muted:
+            return
         if isinstance(error, Violation):
             self.timeline.violation = self.timeline.violation or error
         elif self.timeline.violation is None:
@@ -225,11 +245,22 @@ class WholeWorld:
         loop.call_soon(begin)
         return result
 
+    def client(self, *hosts: Process, **options: Any) -> RegistryClient:
+        """Return a real client of some hosts. Call it in a coroutine that `spawn` has started."""
+        process = self.process()
+        return RegistryClient(
+            [host.machine.address for host in hosts],
+            clock=SimClock(process),
+            rng=Random(process.rng.getrandbits(64)),
+            **{"token": self.operator, **options},
+        )
+
     def close(self) -> None:
         """End all processes."""
         self.restart_mean_s = None
         for process in [*self.servers.values(), *self.agents.values(), self.clients]:
             process.kill()
+        self._files.cleanup()
 
     # --- looking
 
