@@ -160,7 +160,7 @@ def repeated_entry() -> None:
 
     def again(node: RaftNode, entry: bytes) -> None:
         for proposal in decode_batch(entry).proposals:
-            node._machine.apply(proposal.command, node._time_ms)
+            node._machine.apply(proposal.command, node._time.stamp_ms)
 
     _after_restart(again)
 

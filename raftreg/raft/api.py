@@ -59,8 +59,9 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     first_log_index: int
     last_snapshot_index: int
     servers: tuple[Server, ...]
-    leader_contact_age_s: float | None  #: None: no contact since start; 0.0 on the leader
+    leader_contact_age_s: float | None  #: `ReplicaAPI.state_age_s`; None if that is infinite
     is_caught_up: bool = True  #: see `raftreg.raft.catch_up`
+    sync_s: float = 0.0  #: see `PeerStatus`
     peers: dict[str, PeerStatus] = {}
     level: int = 0  #: feature level of the cluster, as this server's configuration has it
     removed: bool = False  #: the cluster has removed this server, so its state is no longer updated
@@ -83,11 +84,16 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
         match_index: Highest log index that it is known to have; 0 unless this server leads.
         contact_age_s: Seconds since its last response if this server leads, otherwise since its
             connection was lost (0 while it is connected); None without any contact.
+        round_trip_s: Seconds for a message to it and back; 0 unless this server leads.
+        sync_s: Seconds that its syncs usually take, or that the present one has taken if that is
+            longer; 0 unless this server leads.
     """
 
     connected: bool
     match_index: int = 0
     contact_age_s: float | None = None
+    round_trip_s: float = 0.0
+    sync_s: float = 0.0
 
 
 class StateMachine(Protocol):
@@ -252,6 +258,17 @@ class ReplicaAPI(Protocol):
 
     def cluster_time_ms(self) -> int:
         """Return the cluster time, in milliseconds, that a command proposed now would get."""
+        ...
+
+    def record_time(self) -> None:
+        """Write the cluster time into the log, if this server leads and writes nothing else."""
+        ...
+
+    def state_age_s(self) -> float:
+        """Return how long ago this server's state was last known to be complete. Cheap.
+
+        The age is infinite until the server has caught up once; see `raftreg.raft.catch_up`.
+        """
         ...
 
     async def add_server(self, server: Server, *, timeout_s: float = 60.0) -> None:

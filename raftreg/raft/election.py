@@ -3,6 +3,9 @@
 A server that was disconnected for a while could otherwise return with a higher term and depose a
 healthy leader. With the pre-vote it first asks whether an election could succeed, and peers that
 hear a leader refuse (Raft dissertation, Ongaro 2014, section 9.6).
+
+A server takes no part in pre-votes while its vote waits for the disk. So a new term can't begin
+before a majority has finished voting in the last one, however slow the disks are.
 """
 
 from __future__ import annotations
@@ -50,7 +53,6 @@ class Election:
         self._max_s = max_s
         self._rng = rng
         self._heard_at: float | None = None
-        self._contact_at: float | None = None
         self._granted: set[str] = set()
         self._round = 0
         self._asking_term: int | None = None
@@ -61,13 +63,9 @@ class Election:
 
     def leader_heard(self, now: float) -> None:
         """Restart the timer after an append of the current leader."""
-        self._heard_at = self._contact_at = now
+        self._heard_at = now
         self._asking_term = None
         self.deadline = now + self._timeout_s()
-
-    def follower_heard(self, now: float) -> None:
-        """Note a message that this server has got as the leader."""
-        self._contact_at = now
 
     def postpone(self, now: float) -> None:
         """Restart the timer, for example after a vote for another server."""
@@ -88,13 +86,6 @@ class Election:
         soon = now + self._rng.uniform(0.2, 1.0) * self.LOST_LEADER_DELAY_S
         self.deadline = min(self.deadline, soon)
 
-    def leader_contact_age_s(self, now: float) -> float | None:
-        """Return the seconds since a leader was last heard, or since this server last led.
-
-        None if neither has happened since the start.
-        """
-        return None if self._contact_at is None else now - self._contact_at
-
     def leader_is_silent(self, now: float) -> bool:
         """Return True if the leader was lost, or not heard for the longest election timeout."""
         return self._heard_at is None or now - self._heard_at > self._max_s
@@ -104,8 +95,12 @@ class Election:
         return self._heard_at is not None and now - self._heard_at < self._min_s
 
     def start_round(self, term: int, now: float) -> int:
-        """Start a pre-vote for `term`, the one after the current term; return the round number."""
-        self._round += 1
+        """Start a pre-vote for `term`, the one after the current term; return the round number.
+
+        A repetition keeps the number, since replies may take longer than the timeout.
+        """
+        if term != self._asking_term:
+            self._round += 1
         self._asking_term = term
         self._granted = set()
         self.deadline = now + self._timeout_s()
@@ -155,6 +150,7 @@ class PreVote:
         election: Timer and count.
         server_id: Id of this server.
         configuration: Returns the configuration in force.
+        can_vote: Returns False while this server's disk could not store a vote.
         send: Sends a message to a peer.
         clock: Monotonic seconds.
     """
@@ -167,6 +163,7 @@ class PreVote:
         election: Election,
         server_id: str,
         configuration: Callable[[], Configuration],
+        can_vote: Callable[[], bool],
         send: Callable[[str, Message], bool],
         clock: Callable[[], float],
     ) -> None:
@@ -175,6 +172,7 @@ class PreVote:
         self._election = election
         self._server_id = server_id
         self._configuration = configuration
+        self._can_vote = can_vote
         self._send = send
         self._clock = clock
         self.handlers: dict[str, Callable[[str, Message], None]] = {
@@ -190,7 +188,7 @@ class PreVote:
         if self._engine.role is Role.LEADER or now < self._election.deadline:
             return
         voters = self._configuration().voters()
-        if self._server_id not in voters:
+        if self._server_id not in voters or not self._can_vote():
             self._election.postpone(now)  # a server without a vote can only wait
             return
         term = self._engine.term + 1
@@ -210,6 +208,8 @@ class PreVote:
 
     def _on_pre_vote(self, sender: str, message: Message) -> None:
         """Reply to a request for a pre-vote, and delay this server's own election after a yes."""
+        if not self._can_vote():
+            return
         granted = self._grants(sender, message)
         if granted:
             # Otherwise two servers that lose their leader at the same time would split the votes,

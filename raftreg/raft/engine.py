@@ -56,6 +56,8 @@ APPLY_S_MAX = 0.02
 UNSYNCED_BYTES_MAX = 64 * 1024 * 1024
 #: Size of the entries in one append. A single entry is always smaller (`COMMAND_BYTES_MAX`).
 APPEND_BYTES_MAX = 4 * 1024 * 1024
+#: A longer round trip comes from a pause or a queue, not from the distance.
+ROUND_TRIP_S_MAX = 2.0
 
 
 class _Time:
@@ -179,6 +181,8 @@ class Engine(SyncObj):
     ) -> None:
         self._clock = clock
         self._log = journal
+        self._heartbeat_s = heartbeat_s
+        self._fallback_s = fallback_s
         self._reset_again_s = heartbeat_s / 2
         self._apply = apply
         self._install = install
@@ -192,7 +196,7 @@ class Engine(SyncObj):
         # PySyncObj's constructor reads every attribute, including the property `heartbeat_due`.
         self._SyncObj__newAppendEntriesTime = 0.0
         self._use_own_clock()
-        conf = SyncObjConf(
+        conf = self._conf = SyncObjConf(
             autoTick=False,
             journalFile=journal,
             raftMinTimeout=heartbeat_s * 4,
@@ -357,6 +361,22 @@ class Engine(SyncObj):
         """Send each peer the entries that it lacks, or a heartbeat."""
         self._use_own_clock()
         self._SyncObj__sendAppendEntries()
+
+    def send_sign_of_life(self, leader: str) -> None:
+        """Send the leader a reply that acknowledges nothing."""
+        self._SyncObj__sendNextNodeIdx(Peer(leader), nextNodeIdx=1, success=False)
+
+    def heard(self, server_id: str) -> None:
+        """Count a peer as alive although no whole reply has arrived."""
+        if (peer := Peer(server_id)) in self._SyncObj__lastResponseTime:
+            self._SyncObj__lastResponseTime[peer] = self._clock()
+
+    def allow_for(self, round_trip_s: float) -> None:
+        """Extend the waits for replies by a round trip. A leader keeps that of its election."""
+        if self.role is not Role.LEADER:
+            round_trip_s = min(round_trip_s, ROUND_TRIP_S_MAX)
+            self._reset_again_s = self._heartbeat_s / 2 + round_trip_s
+            self._conf.leaderFallbackTimeout = self._fallback_s + round_trip_s
 
     def connected(self, server_id: str) -> None:
         """Note that messages can be sent to a peer."""
@@ -535,7 +555,7 @@ class Engine(SyncObj):
             # A part of a snapshot proves nothing about this server's log.
             message["commit_index"] = min(message["commit_index"], self._commit)
             self._deliver(sender, message)
-            self._SyncObj__sendNextNodeIdx(Peer(sender), nextNodeIdx=1, success=False)
+            self.send_sign_of_life(sender)
         if not self.transfer_pending:
             self.disable_election_timer()
 

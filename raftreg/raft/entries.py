@@ -42,7 +42,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
     """Proposals that share a log entry.
 
     Attributes:
-        time_ms: Cluster time at which the batch was created, in milliseconds.
+        time_ms: Cluster time at which the leader appended the batch, in milliseconds.
         proposals: In the order in which they are applied.
     """
 
@@ -52,6 +52,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = MsgpackDecoder[Batch](Batch)
+_stamp_decoder = MsgpackDecoder[tuple[int, msgspec.Raw]](tuple[int, msgspec.Raw])
 
 
 def encode_batch(batch: Batch) -> bytes:
@@ -66,6 +67,15 @@ def decode_batch(entry: bytes) -> Batch:
         msgspec.DecodeError: The entry holds no valid batch.
     """
     return _decoder.decode(memoryview(entry)[1:])
+
+
+def stamped(entry: bytes, time_ms: int) -> bytes:
+    """Return a forwarded batch with the leader's time. Other bytes are returned unchanged."""
+    try:
+        _, proposals = _stamp_decoder.decode(memoryview(entry)[1:])
+    except msgspec.DecodeError:
+        return entry
+    return entry[:1] + _encoder.encode((time_ms, proposals))
 
 
 def encode_configuration_entry(configuration: Configuration) -> bytes:

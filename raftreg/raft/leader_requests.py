@@ -44,16 +44,18 @@ class PeerRequests:
     Args:
         send: Sends a message to a peer; returns False if it was dropped.
         spawn: Runs a coroutine as a task.
+        first_id: The ids of the requests are above it.
     """
 
     def __init__(
         self,
         send: Callable[[str, Message], bool],
         spawn: Callable[[Coroutine[Any, Any, None]], object],
+        first_id: int = 0,
     ) -> None:
         self._send = send
         self._spawn = spawn
-        self._last_id = 0
+        self._last_id = first_id
         self._pending: dict[int, tuple[str, asyncio.Future[bytes]]] = {}
         self._handlers: dict[str, Handler] = {}
         self._handled_now = 0

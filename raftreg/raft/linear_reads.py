@@ -30,7 +30,7 @@ class LinearReads:
             committed before its term.
         connected: Ids of the peers that messages can be sent to.
         send: Sends a message to a peer.
-        retry_s: A request to the leader is repeated after this time, in seconds.
+        requests: The reads of this server while it follows.
     """
 
     def __init__(
@@ -42,7 +42,7 @@ class LinearReads:
         leads: Callable[[], bool],
         connected: Collection[str],
         send: Callable[[str, Message], bool],
-        retry_s: float,
+        requests: ReadRequests,
     ) -> None:
         self._engine = engine
         self._server_id = server_id
@@ -51,7 +51,7 @@ class LinearReads:
         self._connected = connected
         self._send = send
         self._rounds = ReadRounds()
-        self._requests = ReadRequests(retry_s)
+        self._requests = requests
         self._waiting: deque[tuple[int, ReadDone]] = deque()
         self._echo_order = EchoOrder()
         self._pinged_at = 0.0

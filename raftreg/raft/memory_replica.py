@@ -104,6 +104,13 @@ class InMemoryReplica:
         """Return the time of this server's clock."""
         return int(self._clock.monotonic() * 1000)
 
+    def record_time(self) -> None:
+        """Do nothing: there is no log."""
+
+    def state_age_s(self) -> float:
+        """Return 0: the state of a single server is always current."""
+        return 0.0
+
     def status(self) -> ReplicaStatus:
         """Return the status of the leader of term 1."""
         return ReplicaStatus(

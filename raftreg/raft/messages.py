@@ -6,6 +6,8 @@ first fields of a message before it reads the others.
 
 from __future__ import annotations
 
+import hashlib
+import math
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -57,6 +59,15 @@ def _snapshot_part(value: Any) -> bool:
     return _bytes(part) and _flag(first) and _flag(last) and _text(name)
 
 
+def _times(value: Any) -> bool:
+    """Return True for the field that `contacts.py` describes."""
+    try:
+        theirs, ours, sync_s = value[:3]
+        return bool(math.isfinite(theirs) and ours < math.inf and 0 <= sync_s < math.inf)
+    except (TypeError, KeyError, ValueError):
+        return False
+
+
 _HEAD: Mapping[str, Check] = {"term": _number, "commit_index": _number}
 _APPEND: Mapping[str, Check] = {
     **_HEAD,
@@ -92,6 +103,16 @@ _FIELDS: Mapping[str, Mapping[str, Check]] = {
 }
 _ANSWER: Mapping[str, Check] = {"id": _number, "payload": _bytes}
 _REFUSAL: Mapping[str, Check] = {"id": _number, "code": _text, "error": _text}
+#: Fields that servers before version 0.4 do not send.
+_OPTIONAL: Mapping[str, Check] = {"times": _times, "time_ms": _number}
+
+
+def first_request_id(incarnation: str) -> int:
+    """Return where the request ids of one run of a server begin.
+
+    A late reply to an earlier run must match no request of this one.
+    """
+    return int.from_bytes(hashlib.sha256(incarnation.encode()).digest()[:7])
 
 
 def _fields_of(message: Mapping[str, Any]) -> Mapping[str, Check]:
@@ -115,3 +136,6 @@ def check_fields(sender: str, message: Mapping[str, Any]) -> None:
             raise ProtocolViolation(
                 f"{message['type']} of {sender}: field {field!r} is missing or has a wrong type"
             )
+    for field, is_good in _OPTIONAL.items():
+        if field in message and not is_good(message[field]):
+            raise ProtocolViolation(f"{message['type']} of {sender}: field {field!r} is invalid")

@@ -5,14 +5,12 @@ randomness, network and disk are arguments, so the same code runs on asyncio (`r
 the deterministic simulator (`tests/sim`). After each call the owner must call `tick` soon; `tick`
 returns the time of the next one.
 
-Acknowledgements, votes and vote requests promise something about this server's disk, so they wait
-in the outbox until all earlier records are synced. Appends and echoes promise nothing and are sent
-at once: followers sync at the same time as the leader.
+Slow is not dead (ADR 0040): timers count only the time without progress.
 """
 
 from __future__ import annotations
 
-from collections import deque
+import math
 from collections.abc import Callable
 from random import Random
 from typing import Any, Protocol
@@ -21,7 +19,8 @@ import msgspec
 
 from raftreg.errors import NoLeader, StoreFull, TooLarge
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
-from raftreg.raft.catch_up import CatchUp
+from raftreg.raft.catch_up import LAG_S_MAX, CatchUp
+from raftreg.raft.cluster_clock import ClusterClock
 from raftreg.raft.compaction import Compaction, CompactionLimits, Worker
 from raftreg.raft.configuration_tracker import Changed, ConfigurationTracker
 from raftreg.raft.contacts import Contacts
@@ -36,6 +35,7 @@ from raftreg.raft.entries import (
     decode_batch,
     decode_configuration_entry,
     encode_batch,
+    stamped,
 )
 from raftreg.raft.errors import (
     CorruptSnapshot,
@@ -43,19 +43,20 @@ from raftreg.raft.errors import (
     NewerData,
     ProtocolViolation,
 )
+from raftreg.raft.hand_over import SLOW_SYNC_S, successors
 from raftreg.raft.linear_reads import LinearReads
 from raftreg.raft.membership import Configuration
-from raftreg.raft.messages import check_fields
+from raftreg.raft.messages import check_fields, first_request_id
 from raftreg.raft.metrics import NodeMetrics
 from raftreg.raft.network.wire import Message
+from raftreg.raft.outbox import Outbox
 from raftreg.raft.proposals import Key, Pending, ProposalDone, ProposalQueue
-from raftreg.raft.read_index import ReadDone
+from raftreg.raft.read_index import ReadDone, ReadRequests
 from raftreg.raft.storage.disk import Space
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore
+from raftreg.raft.storage.sync_timer import SyncTimer
 
-#: Messages that promise something about this server's disk. They are sent after the next sync.
-_AFTER_SYNC = frozenset({"next_node_idx", "request_vote", "response_vote"})
 _ENGINE_TYPES = frozenset(
     {
         "append_entries",
@@ -65,10 +66,9 @@ _ENGINE_TYPES = frozenset(
         "apply_command",
         "timeout_now",
         "stale_term",
+        "stalled",
     }
 )
-#: Limit of messages that wait for a sync; further ones are dropped. Only a stalled disk reaches it.
-OUTBOX_MAX = 100_000
 #: After this time the commit index is stored even if nothing else is written.
 NOTE_COMMIT_S = 0.2
 
@@ -95,7 +95,8 @@ class Timing(msgspec.Struct, frozen=True, kw_only=True):
             heartbeats, and longer than the longest pause of a healthy server.
         fallback_s: A leader steps down after this time without responses from a majority.
         retry_s: Forwarded proposals and read requests are repeated after this time.
-        disk_stall_s: A leader steps down if a sync takes longer than this.
+        disk_stall_s: A server neither leads nor votes while a sync takes longer than this, and
+            much longer than its syncs usually do.
     """
 
     heartbeat_s: float = 0.08
@@ -149,21 +150,19 @@ class RaftNode:
         self._network = network
         self._clock = clock
         self._applied_requests = AppliedRequests()
-        self._time_ms = 0
-        self._time_at = clock()
+        self._time = ClusterClock(clock)
         self._election = Election(timing.election_min_s, timing.election_max_s, rng, clock())
         self._proposals = ProposalQueue(of_server(incarnation), timing.retry_s)
-        self._outbox: deque[tuple[int, str, Message]] = deque()
+        self._outbox = Outbox(journal, self._transmit)
         self._contacts = Contacts(clock)
-        self._catch_up = CatchUp()
+        self.catch_up = CatchUp()
         self._resolved: list[tuple[Pending, Any]] = []
         self._role_callbacks: list[Callable[[Role, int], None]] = []
         self._reported: tuple[Role, int] = (Role.FOLLOWER, 0)
         self._seen_leader: tuple[str | None, int] = (None, 0)
         self._sent_position: tuple[int, int] = (0, 0)
         self._committed_at = clock()
-        self._syncing_lsn = 0
-        self._syncing_since = clock()
+        self._syncs = SyncTimer(timing.disk_stall_s)
         self._compaction = Compaction(
             journal=journal,
             store=snapshots,
@@ -197,7 +196,7 @@ class RaftNode:
             leads=lambda: self.leads,
             connected=self._contacts.connected,
             send=network.send,
-            retry_s=timing.retry_s,
+            requests=ReadRequests(timing.retry_s, first_request_id(incarnation)),
         )
         self._pre_vote = PreVote(
             engine=self._engine,
@@ -205,6 +204,7 @@ class RaftNode:
             election=self._election,
             server_id=server.id,
             configuration=lambda: self.configuration_tracker.current,
+            can_vote=self._can_vote,
             send=network.send,
             clock=clock,
         )
@@ -235,8 +235,7 @@ class RaftNode:
         covered, newest = self._compaction.configuration, self._machine.newest_level
         if covered is not None and covered.level > newest:
             raise NewerData(covered.level, newest)
-        self._time_ms = loaded.header.time_ms
-        self._time_at = self._clock()
+        self._time.applied(loaded.header.time_ms)
         self._applied_requests = loaded.read_requests(self._machine.decode_result)
         self._machine.restore(loaded.machine_chunks())
         return loaded.meta.index
@@ -263,7 +262,7 @@ class RaftNode:
     def capture(self) -> tuple[int, Any, Any]:
         """Copy cluster time, applied requests and machine for a snapshot at the applied index."""
         rows = self._applied_requests.rows(self._machine.encode_result)
-        return self._time_ms, rows, self._machine.snapshot()
+        return self._time.stamp_ms, rows, self._machine.snapshot()
 
     def _install(self) -> None:
         """Take over a snapshot of the leader, which is complete and durable.
@@ -318,10 +317,8 @@ class RaftNode:
             # Every server has the same bytes, so every server skips them.
             self.metrics.bad_entries_total += 1
             return 0
-        if batch.time_ms > self._time_ms:
-            self._time_ms = batch.time_ms
-            self._time_at = self._clock()
-        requests, machine, time_ms = self._applied_requests, self._machine, self._time_ms
+        self._time.applied(batch.time_ms)
+        requests, machine, time_ms = self._applied_requests, self._machine, self._time.stamp_ms
         for proposal in batch.proposals:
             proposer, sequence = proposal.proposer, proposal.sequence
             known, result = requests.seen(proposer, sequence)
@@ -337,11 +334,13 @@ class RaftNode:
         return len(batch.proposals)
 
     def cluster_time_ms(self) -> int:
-        """Return the cluster time: the last applied timestamp plus the time since then.
+        """See `ReplicaAPI.cluster_time_ms`."""
+        return self._time.now_ms()
 
-        LogCabin determines the expiry of sessions in the same way.
-        """
-        return self._time_ms + int((self._clock() - self._time_at) * 1000)
+    def record_time(self) -> None:
+        """See `ReplicaAPI.record_time`."""
+        if self.leads and self._engine.applied_index == self._journal.last_index:
+            self._engine.submit(encode_batch(Batch(self._time.now_ms(), [])))
 
     # --- configuration
 
@@ -375,31 +374,44 @@ class RaftNode:
     # --- messages
 
     def _send(self, peer: str, message: Message) -> bool:
-        """Send a message of the engine, or keep it in the outbox until the log is synced.
-
-        Returns:
-            False if it was dropped.
-        """
+        """Complete a message of the engine and pass it to the outbox; False if it was dropped."""
         kind = message["type"]
         if kind == "next_node_idx":
             message["term"] = self._engine.term
-        if kind in _AFTER_SYNC:
-            if len(self._outbox) < OUTBOX_MAX:
-                self._outbox.append((self._journal.lsn, peer, message))
-            return True
-        return self._network.send(peer, message)
+        elif kind == "append_entries":
+            message["time_ms"] = self._time.now_ms()
+        return self._outbox.send(peer, message)
 
-    def _release_outbox(self) -> None:
-        """Send the messages whose log records are synced."""
-        durable = self._journal.durable_lsn
-        while self._outbox and self._outbox[0][0] <= durable:
-            _, peer, message = self._outbox.popleft()
-            self._network.send(peer, message)
+    def _transmit(self, peer: str, message: Message) -> bool:
+        """Send a message now, with the times that `Contacts` describes."""
+        now = self._clock()
+        message["times"] = self._contacts.times_for(peer, now, self._syncs.sync_s(now))
+        return self._network.send(peer, message)
 
     def log_durable(self) -> None:
         """Process the end of a sync: send the messages that waited for it."""
+        now = self._clock()
+        took_s = self._syncs.ended(now)
+        self.metrics.fsync_s.observe(took_s)
+        if self._outbox.holds_vote:
+            # The other voters may be as slow, and may first have to end an earlier sync.
+            self._election.postpone(now + 2 * min(took_s, self.timing.disk_stall_s))
         self._engine.log_durable()
-        self._release_outbox()
+        self._outbox.release()
+        if self._syncs.lasting_s >= SLOW_SYNC_S and self.leads:
+            self._hand_over(self._syncs.lasting_s)
+
+    def _hand_over(self, sync_s: float) -> None:
+        """Ask a much faster follower to take over, if one has all entries."""
+        voters = self.configuration.voters()
+        followers = {
+            peer: pace.sync_s + pace.round_trip_s
+            for peer, pace in self._contacts.paces.items()
+            if peer in voters and self.match_index(peer) >= self._journal.durable_index
+        }
+        for peer in successors(sync_s, followers, self.configuration.majority()):
+            if self.transfer_to(peer):
+                return
 
     def peer_connected(self, peer: str) -> None:
         """Note that messages can be sent to a peer."""
@@ -437,19 +449,56 @@ class RaftNode:
 
         Appends of the leader and new votes restart the election timer.
         """
-        engine, now = self._engine, self._clock()
+        engine, now, kind = self._engine, self._clock(), message["type"]
+        sent_at = self._contacts.heard(sender, message, now)
+        if kind in {"append_entries", "response_vote"}:
+            engine.allow_for(self._contacts.pace(sender).round_trip_s)
+        elif kind == "apply_command":
+            message["command"] = stamped(message["command"], self._time.now_ms())
         voted_before = (engine.term, engine.voted_for)
         committed = message.get("commit_index", 0)  # the engine lowers it to what this log proves
         engine.receive(sender, message)
-        if message["type"] == "append_entries":
-            if engine.leader_id == sender and message["term"] == engine.term:
-                self._election.leader_heard(now)
-                self._catch_up.committed(committed, now)
+        current = message.get("term") == engine.term
+        if kind == "append_entries" and current and engine.leader_id == sender:
+            self._leader_heard(sender, now)
+            self.catch_up.committed(committed, engine.term, sent_at)
+            self._time.follow(message.get("time_ms"))
+        elif kind == "next_node_idx" and current:
+            self._contacts.followed(sender, sent_at)
         elif engine.voted_for == sender and voted_before != (engine.term, sender):
             self._election.postpone(now)
-        if engine.role is Role.LEADER:
-            self._election.follower_heard(now)
         self.configuration_tracker.refresh()
+
+    def receiving(self, sender: str) -> None:
+        """Note that a part of a long message has arrived. Heartbeats or replies wait behind it."""
+        if self._engine.leader_id == sender:
+            self._leader_heard(sender, self._clock())
+        else:
+            self._engine.heard(sender)
+
+    def _leader_heard(self, leader: str, now: float) -> None:
+        """Restart the election timer, and send a sign of life while the reply is late.
+
+        A server with a stalled disk only reports that: it must not keep a leader in office that
+        can't commit.
+        """
+        self._election.leader_heard(now)
+        if not self._outbox.is_reply_late(now, self.timing.heartbeat_s / 2):
+            return
+        if self._syncs.is_stalled(now):
+            self._send(leader, {"type": "stalled"})
+        else:
+            self._engine.send_sign_of_life(leader)
+
+    def _can_vote(self) -> bool:
+        """Return False while the disk has stalled, or has not stored the last vote yet."""
+        return not (self._outbox.holds_vote or self._syncs.is_stalled(self._clock()))
+
+    def commit_s(self) -> float:
+        """Return how much slow disks and lines may add to the time of a commit, in seconds."""
+        paces = self._contacts.paces.values()
+        peers_s = max((pace.round_trip_s + pace.sync_s for pace in paces), default=0.0)
+        return 2 * min(max(peers_s, self._syncs.usual_s), self.timing.disk_stall_s)
 
     # --- linearizable reads
 
@@ -520,7 +569,9 @@ class RaftNode:
         if not self._proposals.ready or not self._may_propose():
             return False
         leads = engine.role is Role.LEADER
-        proposals = self._proposals.take_batch(now, engine.term if leads else None)
+        proposals = self._proposals.take_batch(
+            now + self.commit_s(), engine.term if leads else None
+        )
         if not proposals:
             return False
         engine.submit(encode_batch(Batch(self.cluster_time_ms(), proposals)))
@@ -550,11 +601,9 @@ class RaftNode:
     def tick(self) -> float:
         """Do everything that is due; return the time of the next tick (monotonic seconds)."""
         now = self._clock()
-        if self._disk_stalled(now):
+        if self._syncs.is_stalled(now) and self._engine.role is Role.LEADER:
             # A server with a working disk should lead, since nothing can commit here.
-            self._election.postpone(now)
-            if self._engine.role is Role.LEADER:
-                self._engine.step_down(self._engine.term)
+            self._engine.step_down(self._engine.term)
         self._pre_vote.drive(now)
         self._check_retries(now)
         self._engine.tick()
@@ -571,13 +620,13 @@ class RaftNode:
         self._reads.release()
         self.metrics.read_rounds_total = self._reads.rounds_total
         self._report_role()
-        if self.leads:
-            self._catch_up.committed(self._engine.commit_index, now)
-        self._catch_up.applied(self._engine.applied_index)
+        self._note_age(now)
         self._compaction.start_if_due(self._engine.applied_index, self.configuration_tracker.at)
         self._note_commit(now)
         self._journal.flush()
-        self._release_outbox()
+        if self._journal.durable_lsn < self._journal.lsn:
+            self._syncs.began(self._clock())
+        self._outbox.release()
         return self._next_due(now)
 
     def _note_commit(self, now: float) -> None:
@@ -588,15 +637,14 @@ class RaftNode:
         elif journal.lsn > journal.durable_lsn or now - self._committed_at > NOTE_COMMIT_S:
             journal.note_commit()
 
-    def _disk_stalled(self, now: float) -> bool:
-        """Return True if a record has waited for its sync longer than `disk_stall_s`.
-
-        Each call also notes which record to wait for next, so it must run in every tick.
-        """
-        if self._journal.durable_lsn >= self._syncing_lsn:
-            self._syncing_lsn, self._syncing_since = self._journal.lsn, now
-        waiting = self._journal.durable_lsn < self._syncing_lsn
-        return waiting and now - self._syncing_since > self.timing.disk_stall_s
+    def _note_age(self, now: float) -> None:
+        """Bring `catch_up` up to date. A leader is only as current as the replies of a majority."""
+        engine = self._engine
+        if self.leads:
+            at = self._contacts.majority_followed_at(self.configuration, self.server.id, now)
+            self.catch_up.committed(engine.commit_index, engine.term, at)
+        applied = engine.applied_index
+        self.catch_up.applied(applied, self._journal.term_at(applied) or 0)
 
     def _next_due(self, now: float) -> float:
         """Return the time of the next tick: now, if work is left."""
@@ -659,10 +707,18 @@ class RaftNode:
         self._proposals.fail_all(reason)
         self._reads.stop()
 
+    def state_age_s(self) -> float:
+        """See `ReplicaAPI.state_age_s`."""
+        now = self._clock()
+        if self.catch_up.age_s(now) > self.timing.heartbeat_s:
+            self._note_age(now)  # the next tick may be late
+        age_s = self.catch_up.age_s(now)
+        # No other server is elected within a few heartbeats. Consul's leader reports 0, too.
+        return 0.0 if age_s < 2 * self.timing.heartbeat_s and self.leads else age_s
+
     def status(self) -> ReplicaStatus:
         """See `ReplicaAPI.status`."""
-        engine, now = self._engine, self._clock()
-        leads = engine.role is Role.LEADER
+        engine, age_s = self._engine, self.state_age_s()
         servers = self.configuration_tracker.current.servers
         return ReplicaStatus(
             id=self.server.id,
@@ -675,8 +731,9 @@ class RaftNode:
             first_log_index=self._journal.first_index,
             last_snapshot_index=self._compaction.last_index,
             servers=servers,
-            leader_contact_age_s=0.0 if leads else self._election.leader_contact_age_s(now),
-            is_caught_up=self._catch_up.is_caught_up(now),
+            leader_contact_age_s=age_s if age_s < math.inf else None,
+            is_caught_up=age_s <= LAG_S_MAX,
+            sync_s=self._syncs.sync_s(self._clock()),
             peers=self._contacts.status(servers, engine),
             level=self.configuration_tracker.current.level,
         )

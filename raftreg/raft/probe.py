@@ -92,5 +92,8 @@ class _Question:
             connection.hello = decode_map(body)
         connection.close(Disconnected("the hello has come"))
 
+    def receiving(self, connection: Connection) -> None:
+        """Do nothing: only the whole hello counts."""
+
     def lost(self, connection: Connection) -> None:
         """Do nothing: `ask` waits for the end."""

@@ -22,16 +22,18 @@ WAITING_MAX = 20_000
 WAITING_BYTES_MAX = 128 * 1024 * 1024
 #: Abandoned proposals that may stay in the queue, so that it is not searched for each of them.
 _ABANDONED_KEPT = 64
+#: A batch gets a second more for so many bytes. An early repetition would congest a slow line.
+_BYTES_A_SECOND = 128 * 1024
 
 
 class _Batch:
     """Proposals that were passed to the engine together. `remaining`: number without a result."""
 
-    __slots__ = ("remaining", "sent_at")
+    __slots__ = ("expected_at", "remaining")
 
-    def __init__(self, size: int, sent_at: float) -> None:
+    def __init__(self, size: int, expected_at: float) -> None:
         self.remaining = size
-        self.sent_at = sent_at
+        self.expected_at = expected_at
 
 
 class Pending:
@@ -83,7 +85,7 @@ class ProposalQueue:
 
     Args:
         proposer: Id of this run of the server; must never be used again.
-        retry_s: A forwarded batch is repeated after this time, in seconds.
+        retry_s: A forwarded batch is repeated when it is this late, in seconds.
         in_flight_max: Number of batches in flight at the same time.
     """
 
@@ -142,16 +144,16 @@ class ProposalQueue:
         """True if a batch can be formed now."""
         return bool(self._waiting) and len(self._in_flight) < self._in_flight_max
 
-    def take_batch(self, now: float, leads_term: int | None) -> list[Proposal]:
+    def take_batch(self, expected_at: float, leads_term: int | None) -> list[Proposal]:
         """Move waiting proposals into a new batch in flight; empty if there are none.
 
         Proposals that are bound to another term fail.
 
         Args:
-            now: Current time in seconds.
+            expected_at: Time at which a small batch should be applied, in seconds.
             leads_term: Term that this server leads; None if it does not lead.
         """
-        batch = _Batch(0, now)
+        batch = _Batch(0, expected_at)
         proposals: list[Proposal] = []
         low = next(iter(self._own), 0)
         size, load = 0, 0.0
@@ -171,6 +173,7 @@ class ProposalQueue:
             load += pending.load
             pending.batch, pending.proposed = batch, True
         batch.remaining = len(proposals)
+        batch.expected_at += size // _BYTES_A_SECOND
         if proposals:
             self._in_flight.add(batch)
         return proposals
@@ -218,7 +221,7 @@ class ProposalQueue:
         """Return the time to repeat the oldest batch; None if no batch is in flight."""
         if not self._in_flight:
             return None
-        return min(batch.sent_at for batch in self._in_flight) + self._retry_s
+        return min(batch.expected_at for batch in self._in_flight) + self._retry_s
 
     def requeue(self) -> None:
         """Put all proposals in flight back into the queue, in their order.

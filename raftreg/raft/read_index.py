@@ -7,6 +7,7 @@ share the next one, so any number of reads costs one round trip.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final
 
@@ -114,31 +115,31 @@ class ReadRounds:
 
 
 class ReadRequests:
-    """Reads of a follower: one request to the leader at a time, for all waiting reads.
+    """Reads of a follower: a request to the leader serves all reads that waited when it was sent.
 
     `LinearReads` sends the requests.
 
     Args:
-        retry_s: A request without a response is repeated after this time, in seconds.
+        retry_s: Another request follows after this time without a response, in seconds.
+        first_id: The ids of the requests are above it.
     """
 
-    def __init__(self, retry_s: float) -> None:
+    def __init__(self, retry_s: float, first_id: int = 0) -> None:
         self.retry_s = retry_s
-        self._waiting: list[ReadDone] = []
-        self._asked: list[ReadDone] = []
-        self._id = 0
-        self._asked_at = 0.0
+        self._waiting: deque[tuple[int, ReadDone]] = deque()  # with the first id that serves each
+        self._id = first_id
+        self._due: float | None = None
 
     def ask(self, done: ReadDone) -> bool:
         """Queue a read; return False if too many wait."""
-        if len(self._waiting) + len(self._asked) >= READS_WAITING_MAX:
+        if len(self._waiting) >= READS_WAITING_MAX:
             return False
-        self._waiting.append(done)
+        self._waiting.append((self._id + 1, done))
         return True
 
     def due(self) -> float | None:
-        """Return the time to repeat the request; None if there is none."""
-        return self._asked_at + self.retry_s if self._asked else None
+        """Return the time of the next request; None if no request is in progress."""
+        return self._due
 
     def next_request(self, now: float) -> int | None:
         """Start a request for all waiting reads, if none is in progress or the last one is too old.
@@ -146,37 +147,31 @@ class ReadRequests:
         Returns:
             The number of the request to send; None if there is nothing to send.
         """
-        if self._asked and now >= self._asked_at + self.retry_s:
-            self._waiting = self._asked + self._waiting
-            self._asked = []
-        if self._asked or not self._waiting:
+        if not self._waiting or (self._due is not None and now < self._due):
             return None
-        self._asked, self._waiting = self._waiting, []
         self._id += 1
-        self._asked_at = now
+        self._due = now + self.retry_s
         return self._id
 
     def leader_changed(self) -> None:
-        """Queue the reads of the current request again: the former leader may not respond."""
-        self._waiting = self._asked + self._waiting
-        self._asked = []
+        """Send the next request at once: the former leader may not respond."""
+        self._due = None
 
     def answered(self, request_id: int, index: int | None) -> list[ReadDone]:
         """Process a response and return the reads that may run once `index` is applied.
 
-        If `index` is None, the leader could not confirm its leadership, and the reads are queued
-        again.
+        If `index` is None, the leader could not confirm its leadership, and the reads stay queued.
         """
-        if request_id != self._id or not self._asked:
-            return []
-        readers, self._asked = self._asked, []
-        if index is None:
-            self._waiting = readers + self._waiting
-            return []
+        readers, waiting = [], self._waiting
+        while index is not None and waiting and waiting[0][0] <= request_id <= self._id:
+            readers.append(waiting.popleft()[1])
+        if request_id == self._id or not waiting:
+            self._due = None
         return readers
 
     def take_all(self) -> list[ReadDone]:
         """Remove and return all reads, because this server now leads or stops."""
-        readers = self._asked + self._waiting
-        self._asked, self._waiting = [], []
+        readers = [done for _, done in self._waiting]
+        self._waiting.clear()
+        self._due = None
         return readers

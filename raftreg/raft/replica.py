@@ -26,6 +26,7 @@ from raftreg.raft.errors import DiskFailure, ProtocolViolation
 from raftreg.raft.leader_requests import Handler, LeaderRequests, PeerRequests
 from raftreg.raft.membership_changes import CHANNEL as MEMBERSHIP_CHANNEL
 from raftreg.raft.membership_changes import MembershipChanges
+from raftreg.raft.messages import first_request_id
 from raftreg.raft.network.peers import Address
 from raftreg.raft.network.transport import PeerTransport
 from raftreg.raft.node import RaftNode
@@ -119,7 +120,6 @@ class Replica:
         self._security = settings.security()
         self._open = False
         self._large_turn = asyncio.Lock()
-        self._sync_began_s: float | None = None
         self._role_callbacks: list[Callable[[Role, int], None]] = []
         self._leader_request_handler: Handler | None = None
 
@@ -218,7 +218,9 @@ class Replica:
             disk=self._disk,
             lineage=self._lineage,
         )
-        self._peer_requests = PeerRequests(self.transport.send, self.runner.spawn)
+        self._peer_requests = PeerRequests(
+            self.transport.send, self.runner.spawn, first_request_id(run)
+        )
         self._leader = LeaderRequests(
             self._peer_requests, self._cluster, self.transport, self.runner
         )
@@ -248,6 +250,7 @@ class Replica:
             hello=lambda: self._cluster.hello() | self._changes.hello_fields(),
             refusal=lambda hello: self._cluster.refusal(hello) or self._copies.refusal(hello),
             on_message=self._on_message,
+            on_progress=self._on_progress,
             on_connected=self._on_connected,
             on_disconnected=self._on_disconnected,
             on_hello=self._on_hello,
@@ -299,9 +302,7 @@ class Replica:
     # --- events
 
     def _after_tick(self) -> None:
-        """Measure the time of syncs, and react to changes of the configuration."""
-        if self._sync_began_s is None and self._journal.durable_lsn < self._journal.lsn:
-            self._sync_began_s = self._clock.monotonic()
+        """React to changes of the configuration."""
         if self._cluster.observe():
             self._review()
 
@@ -314,9 +315,6 @@ class Replica:
 
     def _on_durable(self) -> None:
         """Process the end of a sync."""
-        if self._sync_began_s is not None:
-            self.node.metrics.fsync_s.observe(self._clock.monotonic() - self._sync_began_s)
-            self._sync_began_s = None
         if self.runner.running:
             self.node.log_durable()
             self.runner.wake()
@@ -332,6 +330,10 @@ class Replica:
             self.node.metrics.protocol_violations_total += 1
             log.warning("message_dropped", peer=sender, reason=violation.message)
         self.runner.wake()
+
+    def _on_progress(self, sender: str) -> None:
+        if self.runner.running and not self._copies.is_copy:
+            self.node.receiving(sender)
 
     def _on_hello(self, peer: str, hello: dict[str, Any], address: Address) -> None:
         self._cluster.on_hello(peer, hello, address)
@@ -476,6 +478,7 @@ class Replica:
             timer.cancel()
         if index is None:
             raise self._cluster.no_leader()
+        self.node.catch_up.confirmed(began_s)
         self.node.metrics.read_index_s.observe(self._clock.monotonic() - began_s)
         return index
 
@@ -527,6 +530,15 @@ class Replica:
     def cluster_time_ms(self) -> int:
         """See `ReplicaAPI.cluster_time_ms`."""
         return self.node.cluster_time_ms()
+
+    def record_time(self) -> None:
+        """See `ReplicaAPI.record_time`."""
+        self.node.record_time()
+        self.runner.wake()
+
+    def state_age_s(self) -> float:
+        """See `ReplicaAPI.state_age_s`."""
+        return self.node.state_age_s()
 
     # --- membership
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 from msgspec.structs import replace
 
@@ -29,10 +31,10 @@ def test_the_lag_is_a_time_and_not_a_number_of_entries() -> None:
     steady, falling = CatchUp(), CatchUp()
     for second in range(1, 30):
         for each, applied in ((steady, (second - 1) * 10_000), (falling, second * 5_000 + 5_000)):
-            each.applied(applied)
-            each.committed(second * 10_000, second)
-        assert steady.is_caught_up(second) is (second > 1)
-    assert not falling.is_caught_up(second)
+            each.applied(applied, 1)
+            each.committed(second * 10_000, 1, second)
+        assert steady.age_s(second) == (1 if second > 1 else math.inf)
+    assert falling.age_s(second) == 14
 
 
 @pytest.mark.parametrize("compact_after", [30, 10_000], ids=["snapshot", "log"])

@@ -21,7 +21,6 @@ def test_a_sign_of_life_puts_the_deadline_off(seed: int, now: float) -> None:
     timer = election(seed)
     timer.leader_heard(now)
     assert now + 0.4 <= timer.deadline <= now + 0.8
-    assert timer.leader_contact_age_s(now + 1) == (now + 1) - now
 
 
 def test_a_leader_is_heard_for_the_shortest_timeout() -> None:

@@ -9,6 +9,7 @@ from raftreg.raft.api import Role, Server
 from raftreg.raft.engine import Engine
 from raftreg.raft.linear_reads import HEDGE_S, LinearReads
 from raftreg.raft.membership import Configuration
+from raftreg.raft.read_index import ReadRequests
 
 RETRY_S = 0.5
 
@@ -38,7 +39,7 @@ class Rig:
             leads=lambda: True,
             connected={"b", "c"},
             send=self._send,
-            retry_s=RETRY_S,
+            requests=ReadRequests(RETRY_S),
         )
 
     def _configuration(self) -> Configuration:

@@ -228,11 +228,11 @@ def test_m8_a_leader_without_followers_steps_down_within_the_fallback() -> None:
     lab.flow("ABC")
     for other in set("ABC") - {leader}:
         lab.cut(leader, other)
-    ticks = 0
+    ticks, round_trip_s = 0, 0.11  # one round of `flow`
     while lab.leads(leader):
         lab.tick(leader, dt=0.05)
         ticks += 1
-        assert ticks * 0.05 <= timing.fallback_s + 0.1
+        assert ticks * 0.05 <= timing.fallback_s + round_trip_s + 0.1
 
 
 def commit_under_an_unsynced_no_op() -> tuple[list[str], EnvelopeLab]:

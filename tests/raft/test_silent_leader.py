@@ -18,13 +18,3 @@ def test_a_leader_is_named_while_it_is_heard() -> None:
     election.leader_heard(101.0)
     election.leader_lost(101.1)
     assert election.leader_is_silent(101.1)
-
-
-def test_the_age_of_the_last_contact_outlasts_the_leader() -> None:
-    election = Election(0.4, 0.8, Random(1), 100.0)
-    assert election.leader_contact_age_s(101.0) is None
-    election.leader_heard(101.0)
-    election.leader_lost(102.0)
-    assert election.leader_contact_age_s(105.0) == 4.0
-    election.follower_heard(110.0)
-    assert election.leader_contact_age_s(112.0) == 2.0

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftreg.raft import node
+from raftreg.raft import node, outbox
 from raftreg.raft.api import Role
 from raftreg.raft.dedup import AppliedRequests
 from raftreg.raft.election import Election
@@ -47,12 +47,12 @@ def acks_of_any_term(patch: pytest.MonkeyPatch) -> None:
 
 def acks_before_sync(patch: pytest.MonkeyPatch) -> None:
     """Acknowledgements are sent before the entries are on disk (S4)."""
-    patch.setattr(node, "_AFTER_SYNC", node._AFTER_SYNC - {"next_node_idx"})
+    patch.setattr(outbox, "_AFTER_SYNC", outbox._AFTER_SYNC - {"next_node_idx"})
 
 
 def votes_before_sync(patch: pytest.MonkeyPatch) -> None:
     """Votes are sent before they are on disk."""
-    patch.setattr(node, "_AFTER_SYNC", node._AFTER_SYNC - {"response_vote", "request_vote"})
+    patch.setattr(outbox, "_AFTER_SYNC", outbox._AFTER_SYNC - {"response_vote", "request_vote"})
 
 
 def leader_counts_unsynced(patch: pytest.MonkeyPatch) -> None:

@@ -50,7 +50,8 @@ def test_a_divergent_log_is_replaced_in_one_step(monkeypatch: pytest.MonkeyPatch
     # A leader begins at its own end with everybody: this one knows nothing of the old one's log.
     third = next(other for other in others if other is not new)
     assert new.node is not None
-    new.node.transfer_to(third.name)
+    world.run(0.5)
+    assert new.node.transfer_to(third.name)
     new.poke()
     world.run_while(lambda: third.node is None or not third.node.leads, "the transfer")
     new = third

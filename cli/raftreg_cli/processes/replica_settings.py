@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from raftreg.config import ServerSettings
+from raftreg.raft.catch_up import LAG_S_MAX
 from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.node import Timing
 from raftreg.raft.settings import ReplicaSettings
@@ -15,7 +16,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
     # The ratios are those of the defaults: several heartbeats fit into the shortest timeout, and a
     # leader without contact steps down at about the time when the others elect a new one.
     timing = Timing(
-        heartbeat_s=shortest_s / 5,
+        heartbeat_s=min(shortest_s / 5, LAG_S_MAX / 6),  # heartbeats keep followers current
         election_min_s=shortest_s,
         election_max_s=longest_s,
         fallback_s=shortest_s * 1.5,

@@ -60,6 +60,10 @@ class ConnectionOwner(Protocol):
         """A payload has arrived. A RaftregError raised here closes the connection."""
         ...
 
+    def receiving(self, connection: Connection) -> None:
+        """A part of a payload has arrived."""
+        ...
+
     def lost(self, connection: Connection) -> None:
         """The connection is closed; `error` holds the reason. No further call follows."""
         ...
@@ -177,6 +181,8 @@ class Connection(asyncio.Protocol):
                 self._take(frame)
         except RaftregError as error:
             self.close(error)
+        if self._decoder.buffered_bytes and self.error is None:
+            self._owner.receiving(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Set the reason, resolve the futures and notify the owner, once."""

@@ -87,6 +87,7 @@ class PeerTransport:
         refusal: Returns why a peer is refused because of its hello, or None to accept it. The
             field "remote" is added: "host:port" of the connection's other end.
         on_message: Receives (peer id, message).
+        on_progress: Receives the id of a peer whenever a part of a long message has arrived.
         on_connected: Receives the id of a peer once messages can be sent to it.
         on_disconnected: Receives the id of a peer once messages can no longer be sent to it.
         on_hello: Receives (peer id, hello, advertised address) for each hello, before
@@ -112,6 +113,7 @@ class PeerTransport:
         hello: Callable[[], dict[str, Any]],
         refusal: Callable[[dict[str, Any]], str | None],
         on_message: Callable[[str, Message], None],
+        on_progress: Callable[[str], None] = lambda _: None,
         on_connected: Callable[[str], None],
         on_disconnected: Callable[[str], None],
         on_hello: Callable[[str, dict[str, Any], Address], None],
@@ -128,6 +130,7 @@ class PeerTransport:
         self._security = security
         self._rotation = Rotation(security, limits.withdrawn_s_max, clock)
         self._on_message = on_message
+        self._on_progress = on_progress
         self._on_connected = on_connected
         self._on_disconnected = on_disconnected
         self._on_hello = on_hello
@@ -354,6 +357,11 @@ class PeerTransport:
             self._send_control(connection, Kind.PONG)
         elif kind != Kind.PONG or connection.side is Side.LISTENER:
             raise WireError(f"payload of kind {kind} from a {connection.side.value}'s peer")
+
+    def receiving(self, connection: Connection) -> None:
+        """Report the progress of a message from an accepted peer."""
+        if self._inbound.get(connection.peer_id) is connection:
+            self._call(self._on_progress, connection.peer_id)
 
     def lost(self, connection: Connection) -> None:
         """Remove a closed connection; count and log the reason."""

@@ -1,0 +1,47 @@
+"""Cluster time: the clock by which the leader stamps entries (ADR 0006). No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+
+class ClusterClock:
+    """The leader's clock, or a follower's estimate of it. An estimate is never ahead.
+
+    Args:
+        clock: Monotonic seconds.
+
+    Attributes:
+        stamp_ms: Highest stamp that was applied. This is the time of the replicated state.
+    """
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self.stamp_ms = 0
+        self._clock = clock
+        #: Cluster time minus this server's clock: in force, and by the last stamp alone.
+        self._offset_ms = self._stamp_offset_ms = -self._local_ms()
+
+    def _local_ms(self) -> int:
+        return int(self._clock() * 1000)
+
+    def now_ms(self) -> int:
+        """Return the cluster time."""
+        return self._local_ms() + self._offset_ms
+
+    def applied(self, stamp_ms: int) -> None:
+        """Note the stamp of an entry or snapshot. It is old, so it never sets the clock back."""
+        if stamp_ms > self.stamp_ms:
+            self.stamp_ms = stamp_ms
+            self._stamp_offset_ms = stamp_ms - self._local_ms()
+            self._offset_ms = max(self._offset_ms, self._stamp_offset_ms)
+
+    def follow(self, leader_ms: int | None) -> None:
+        """Take over the leader's time, also an earlier one: a successor must not jump ahead.
+
+        Args:
+            leader_ms: None from a leader before version 0.4, which continues from the last stamp.
+        """
+        if leader_ms is None:
+            self._offset_ms = self._stamp_offset_ms
+        else:
+            self._offset_ms = max(leader_ms, self.stamp_ms) - self._local_ms()
