@@ -456,12 +456,16 @@ class LocalAgent:
         for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
             self.registrations.admit(check)
         self.registrations.refuse_builtin(service_id)
+        keys = []
         for each in (definition, sidecar):
             if each is not None:
                 self.registrations.put_service(each, Source.API, replace_checks=replace_checks)
                 self._persistence.put_service(each.service.id)
                 self._persistence.put_token(service_key(each.service.id), token)
-        return self._settle(service_key(service_id))
+                self.ledger.touch_service(each.service.id)  # there may be room for it by now
+                keys.append(service_key(each.service.id))
+                keys += (check_key(check.check_id) for check in each.checks)
+        return self._settle(*keys)
 
     async def deregister_service(
         self, service_id: str, shows: Callable[[str], bool] = lambda _: True
@@ -553,6 +557,7 @@ class LocalAgent:
 
         Raises:
             NotFound: There is no such instance.
+            Rejected: The registry refuses the start.
         """
         self._require_running()
         if service_id and service_id not in self.state.services:
@@ -568,21 +573,21 @@ class LocalAgent:
             self._persistence.put_check(check.check_id)
         elif not self.registrations.remove_check(check.check_id):
             return
-        await self._settle()
+        await self._settle(*[check_key(check.check_id)] if enable else ())
 
     def _require_running(self) -> None:
         """Refuse a change during a stop. Call this first: the stop stores what has changed."""
         if self._stopped:
             raise NotProposed("this agent is stopping")
 
-    async def _settle(self, what: str = "") -> None:
+    async def _settle(self, *keys: str) -> None:
         """Wait until a change is on disk and in the catalog.
 
         Args:
-            what: Key of the row in `SyncLedger.refused`; "" ignores refusals.
+            *keys: Keys in `SyncLedger.refused` of the rows whose refusal is an error.
 
         Raises:
-            Rejected: The registry refuses the row, or it could not be written to disk.
+            Rejected: The registry refuses a row, or it could not be written to disk.
         """
         revision = self.ledger.revision
         cut_off = self.lease.failing and not self.lease.held
@@ -594,9 +599,9 @@ class LocalAgent:
         await self.registrar.synced(revision, wait_s)
         if written is not None:
             raise Rejected(f"registered, but not written to {self.settings.data_dir}: {written}")
-        refused = self.ledger.refused.get(what)
-        if refused is not None:
-            raise Rejected(f"the registry refuses {what}: {refused}")
+        for key in keys:
+            if key in self.ledger.refused:
+                raise Rejected(f"the registry refuses {key}: {self.ledger.refused[key]}")
 
     # -- events ------------------------------------------------------------------------------
 

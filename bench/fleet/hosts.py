@@ -99,6 +99,9 @@ class HostRows:
     def check_row(self, check_id: str) -> Check | None:  # noqa: D102
         return self._checks.get(check_id)
 
+    def checks_of(self, service_id: str) -> Iterable[Check]:  # noqa: D102
+        return (self._checks[f"service:{service_id}"],)
+
     def overridable(self) -> Collection[str]:  # noqa: D102
         return ()
 

@@ -36,7 +36,13 @@ from raftreg.core.config.entries.chaos import EXPERIMENT
 from raftreg.core.config.entries.rollout import ROLLOUT
 from raftreg.core.identity import IDENTITY
 from raftreg.core.kvstore import ENTRY_BYTES
-from raftreg.core.registration import check_on_node, service_on_node
+from raftreg.core.registration import (
+    check_on_node,
+    removed_checks,
+    removed_services,
+    service_on_node,
+)
+from raftreg.core.reserved_checks import is_maintenance
 from raftreg.core.sizes import encoded_bytes, size_of
 from raftreg.core.state import State
 from raftreg.model import Check, Node, ServiceInstance, Status
@@ -50,7 +56,8 @@ class Growth(NamedTuple):
 
     Attributes:
         rows: Everything but `outputs`.
-        outputs: The outputs of checks that exist already, which change with their health.
+        outputs: The outputs of checks that exist already, which change with their health, and
+            the checks that mark maintenance.
     """
 
     rows: int = 0
@@ -98,6 +105,8 @@ def _service(state: State, node: str, row: ServiceInstance, *, deletes: bool = F
 def _check(state: State, node: str, row: Check, *, deletes: bool = False) -> _Change:
     row = check_on_node(node, row)
     key, old = ("check", node, row.check_id), state.catalog.check(node, row.check_id)
+    if old is None and not deletes and is_maintenance(row.check_id):
+        return key, Growth(outputs=size_of(row))
     if deletes or old is None:
         return key, _difference(None if deletes else row, old)
     # The catalog fills in the name of the service.
@@ -134,7 +143,9 @@ def _register(state: State, command: Register) -> Iterator[_Change]:
 
 def _node_sync(state: State, command: NodeSync) -> Iterator[_Change]:
     node = command.node.name
-    for row_id in command.remove_services:
+    for row_id in removed_checks(state.catalog, command, command.checks):
+        yield ("check", node, row_id), _difference(None, state.catalog.check(node, row_id))
+    for row_id in removed_services(state.catalog, command, command.services):
         yield ("service", node, row_id), _difference(None, state.catalog.service(node, row_id))
     yield _node(state, command.node)
     yield from (_service(state, node, row) for row in command.services)

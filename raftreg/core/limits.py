@@ -201,7 +201,10 @@ def _register(state: State, command: Register | NodeSync) -> Refused | None:
     checks = [check_on_node(name, check) for check in command.checks]
     gone: tuple[set[str], ...] = ()
     if isinstance(command, NodeSync):
-        gone = removed_services(state, command, services), removed_checks(state, command, checks)
+        gone = (
+            removed_services(catalog, command, services),
+            removed_checks(catalog, command, checks),
+        )
     return row_refusal(command.node, catalog.nodes.get(name)) or rows_refusal(
         catalog, name, services, checks, *gone
     )

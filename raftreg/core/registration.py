@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from raftreg.core import levels, sessions
+from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Changes
 from raftreg.core.commands import Deregister, NodeSync, Register, SetLiveness
 from raftreg.core.results import Refused
@@ -81,7 +82,7 @@ def node_sync(state: State, command: NodeSync, changes: Changes) -> bool | Refus
     services = [service_on_node(name, service) for service in command.services]
     checks = [check_on_node(name, check) for check in command.checks]
     checks = [check for check in checks if check.check_id != SERF_HEALTH]
-    removed = removed_services(state, command, services)
+    removed = removed_services(state.catalog, command, services)
     refused = (
         node_refusal(command.node)
         or _name_refusal(state, command.node)
@@ -95,7 +96,7 @@ def node_sync(state: State, command: NodeSync, changes: Changes) -> bool | Refus
         sessions.end_of_node(state, name, changes)
     catalog.put_node(command.node, index, changes)
     # Checks first: a check that moves from a deleted instance to another is written again below.
-    for check_id in sorted(removed_checks(state, command, checks)):
+    for check_id in sorted(removed_checks(catalog, command, checks)):
         catalog.delete_check(name, check_id, index, changes)
     for service_id in sorted(removed):
         catalog.delete_service(name, service_id, index, changes)
@@ -261,17 +262,19 @@ def _put_rows(
         state.catalog.put_check(check, state.index, changes)
 
 
-def removed_services(state: State, command: NodeSync, kept: Iterable[ServiceInstance]) -> set[str]:
+def removed_services(
+    catalog: Catalog, command: NodeSync, kept: Iterable[ServiceInstance]
+) -> set[str]:
     """Return the ids of the instances that a report deletes."""
     removed = set(command.remove_services)
     if command.full:
-        removed.update(row.id for row in state.catalog.services_of(command.node.name))
+        removed.update(row.id for row in catalog.services_of(command.node.name))
     return removed and removed - {row.id for row in kept}
 
 
-def removed_checks(state: State, command: NodeSync, kept: Iterable[Check]) -> set[str]:
+def removed_checks(catalog: Catalog, command: NodeSync, kept: Iterable[Check]) -> set[str]:
     """Return the ids of the checks that a report deletes."""
     removed = set(command.remove_checks)
     if command.full:
-        removed.update(row.check_id for row in state.catalog.checks_of(command.node.name))
+        removed.update(row.check_id for row in catalog.checks_of(command.node.name))
     return removed and removed - {row.check_id for row in kept} - {SERF_HEALTH}

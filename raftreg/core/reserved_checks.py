@@ -19,3 +19,8 @@ def is_reserved_for_other(check_id: str, service_id: str) -> bool:
     if folded.startswith(SERVICE_MAINTENANCE_PREFIX):
         return check_id != SERVICE_MAINTENANCE_PREFIX + service_id
     return folded in _OF_NODES and bool(service_id)
+
+
+def is_maintenance(check_id: str) -> bool:
+    """Return whether a check marks maintenance."""
+    return check_id == NODE_MAINTENANCE or check_id.startswith(SERVICE_MAINTENANCE_PREFIX)

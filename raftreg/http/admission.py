@@ -19,6 +19,7 @@ from aiohttp import web
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.overload import OverloadSigns
 from raftreg.http.turns import StepQueue, TurnBudget
+from raftreg.schema.node_sync import FAILURE
 
 #: A request is refused after this wait, so that an agent gets the refusal before it gives up.
 WAIT_S: Final = 0.5
@@ -38,8 +39,10 @@ ROUTE: Final = "overloaded"
 #: Starts of the paths that keep hosts alive, and this server in service. They come first, and wait
 #: as long as it takes.
 _VITAL: Final = ("/v1/internal/renew", "/v1/internal/link", "/v1/status/ready")
-#: Those that come next: they keep sessions, checks and views alive, or show the overload.
+#: Those that come next: they keep sessions, checks and views alive, report a failure, or show
+#: the overload. Other syncs are ordinary: those of a fleet that starts would crowd these out.
 _URGENT: Final = (
+    "/v1/agent/check/fail/",
     "/v1/agent/check/pass/",
     "/v1/agent/check/update/",
     "/v1/agent/check/warn/",
@@ -48,6 +51,7 @@ _URGENT: Final = (
     "/v1/agent/problems",
     "/v1/agent/self",
     "/v1/internal/identity",
+    f"/v1/internal/node-sync?{FAILURE}",
     "/v1/internal/view",
     "/v1/operator/autopilot/health",
     "/v1/operator/raft/",

@@ -1,12 +1,13 @@
 """Request and response of `PUT /v1/internal/node-sync`, by which agents register.
 
-The request is the command of the log with one more field for the tokens of its rows. Servers of
-earlier versions ignore the field, and agents of earlier versions do not send it.
+The request is the command of the log with more fields, such as the tokens of its rows. Servers of
+earlier versions ignore these fields, and agents of earlier versions do not send them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 import msgspec
 
@@ -21,6 +22,9 @@ from raftreg.model import (
 from raftreg.schema.fields import meta_of, name_of, refuse_long_list
 from raftreg.schema.service_definition import check_instance
 
+#: Query parameter of a sync that reports a failure. An overloaded server prefers such a sync.
+FAILURE: Final = "failure"
+
 
 class NodeSyncRequest(NodeSync, frozen=True, kw_only=True, omit_defaults=True, tag="node-sync"):
     """A sync with the tokens of its rows. Only `command` may be written to the log.
@@ -28,9 +32,12 @@ class NodeSyncRequest(NodeSync, frozen=True, kw_only=True, omit_defaults=True, t
     Attributes:
         tokens: Secrets by `service_key` or `check_key`. None from an agent of an earlier version,
             which expects an error if a row is refused.
+        whole: With a row, refuse all changes of its instance and of that instance's checks. The
+            agent then sends their health by itself.
     """
 
     tokens: Mapping[str, str] | None = None
+    whole: bool = False
 
     def __repr__(self) -> str:
         """Return no token: a traceback with local variables may be logged."""

@@ -1,8 +1,9 @@
 """Permissions for the rows that an agent registers. Pure.
 
 The agent's own token needs `node:write`. That is enough to remove rows, to write checks of the
-host, and to update existing checks of services. A new or changed service and a new check of a
-service need `service:write`, by the token of their registration or by the agent's own.
+host, to update existing checks of services, and to start maintenance. A new or changed service and
+another new check of a service need `service:write`, by the token of their registration or by the
+agent's own.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ import msgspec
 
 from raftreg.core.catalog import Catalog
 from raftreg.core.commands import NodeSync
+from raftreg.core.registration import removed_checks
 from raftreg.core.rows import written_services
 from raftreg.core.sizes import without_tags
-from raftreg.model import Check, ServiceInstance
+from raftreg.model import SERVICE_MAINTENANCE_PREFIX, Check, ServiceInstance
 from raftreg.schema.node_sync import RefusedRow, check_key, service_key
 
 #: Returns why a row may not be written, or "". Its arguments are the row's key and service name.
@@ -35,17 +37,55 @@ class Permitted(NamedTuple):
     refused: tuple[RefusedRow, ...]
 
 
-def permitted(command: NodeSync, catalog: Catalog, denial: FindDenial) -> Permitted:
-    """Separate the rows that may be written from those that may not."""
+def permitted(
+    command: NodeSync, catalog: Catalog, denial: FindDenial, *, whole: bool = False
+) -> Permitted:
+    """Separate the rows that may be written from those that may not.
+
+    With `whole`, an instance and all its checks stay as they are if one of their rows is refused.
+    """
     services = _Services(command, catalog, denial)
     checks = _Checks(command, catalog, denial, services)
     refused = (*services.refused, *checks.refused)
     if not refused:
         return Permitted(command, ())
+    if whole:
+        return _whole_instances(command, catalog, refused)
     allowed = msgspec.structs.replace(
         command, services=tuple(services.allowed), checks=tuple(checks.allowed)
     )
     return Permitted(allowed, refused)
+
+
+def _whole_instances(
+    command: NodeSync, catalog: Catalog, refused: tuple[RefusedRow, ...]
+) -> Permitted:
+    """Extend refusals to all that a sync writes or removes of the same instances."""
+    node, replace = command.node.name, msgspec.structs.replace
+    owners = {service_key(row.id): row.id for row in command.services}
+    owners |= {check_key(row.check_id): row.service_id for row in command.checks}
+    causes = {owners[row.key]: replace(row, service=None, check=None) for row in reversed(refused)}
+    gone = sorted(removed_checks(catalog, command, command.checks))
+    removed = [row for key in gone if (row := catalog.check(node, key))]
+    rows = [
+        replace(causes[row.id], key=service_key(row.id), service=catalog.service(node, row.id))
+        for row in command.services
+        if row.id in causes
+    ]
+    for row in (*command.checks, *removed):
+        if cause := causes.get(row.service_id):
+            held = catalog.check(node, row.check_id)
+            key = check_key(row.check_id)
+            rows.append(replace(cause, key=key, check=without_tags(held) if held else None))
+    services = [row for row in command.services if row.id not in causes]
+    checks = [row for row in command.checks if row.service_id not in causes]
+    if command.full:
+        services += (row.service for row in rows if row.service)
+        checks += (row.check for row in rows if row.check)
+    stay = {row.check_id for row in removed if row.service_id in causes}
+    remove = tuple(key for key in command.remove_checks if key not in stay)
+    allowed = replace(command, services=tuple(services), checks=tuple(checks), remove_checks=remove)
+    return Permitted(allowed, tuple(rows))
 
 
 class _Services:
@@ -99,7 +139,8 @@ class _Checks:
             service = catalog.service(command.node.name, row.service_id)
             name = services.names.get(row.service_id, "" if service is None else service.name)
             key = check_key(row.check_id)
-            why = denial(key, name)
+            is_maintenance = row.check_id == SERVICE_MAINTENANCE_PREFIX + row.service_id
+            why = "" if is_maintenance else denial(key, name)
             if row.service_id in services.missing:
                 why = why or f"its service {row.service_id!r} was refused"
             if not why:

@@ -59,13 +59,13 @@ class WritesInFlight:
         self._entries = 0.0
         self._full_since_s = math.inf
 
-    def add(self, entries: float) -> None:
-        """Count a write that fills this share of a log entry.
+    def add(self, entries: float, *, urgent: bool = False) -> None:
+        """Count a write that fills this share of a log entry. An urgent one is never refused.
 
         Raises:
             Overloaded: The writes in flight have been above the limit for `BURST_S`.
         """
-        if self._entries > ENTRIES_MAX and self._count > WAITING_KEPT:
+        if self._entries > ENTRIES_MAX and self._count > WAITING_KEPT and not urgent:
             now_s = asyncio.get_running_loop().time()
             self._full_since_s = min(self._full_since_s, now_s)
             if now_s - self._full_since_s >= BURST_S:
@@ -100,7 +100,9 @@ class Writes:
         self._machine = machine
         self._timeout_s = timeout_s
 
-    async def run(self, request: web.Request, command: Command, attempt: int = 0) -> Outcome:
+    async def run(
+        self, request: web.Request, command: Command, attempt: int = 0, *, urgent: bool = False
+    ) -> Outcome:
         """Propose the command of a request, under the request's id if it has one.
 
         The id belongs to the caller's token, once all servers agree on that.
@@ -110,6 +112,7 @@ class Writes:
             command: The command.
             attempt: Number of commands of this request that were refused before. Each attempt has
                 an id of its own: under the same id, the first refusal would be the outcome of all.
+            urgent: See `propose`.
 
         Raises:
             InvalidRequest: The request id is malformed.
@@ -119,7 +122,7 @@ class Writes:
         """
         text = request.headers.get(REQUEST_ID_HEADER)
         if text is None:
-            return await self.propose(command)
+            return await self.propose(command, urgent=urgent)
         request_id = parse_request_id(text)
         proposer = request_id.proposer
         if attempt:
@@ -129,14 +132,17 @@ class Writes:
             await self._replica.read_index(min(self._timeout_s, _LEVEL_WAIT_S))
         if self._machine.state.level >= levels.LIMITS:
             proposer = owned(id_owner(request), proposer)
-        return await self.propose(command, replace(request_id, proposer=proposer))
+        return await self.propose(command, replace(request_id, proposer=proposer), urgent=urgent)
 
-    async def propose(self, command: Command, request_id: RequestId | None = None) -> Outcome:
+    async def propose(
+        self, command: Command, request_id: RequestId | None = None, *, urgent: bool = False
+    ) -> Outcome:
         """Propose a command; see `run` for more errors.
 
         Args:
             command: The command.
             request_id: Makes a repeated request take effect only once; None if nobody repeats it.
+            urgent: Propose it even if too many writes wait for the log.
 
         Raises:
             Rejected: Some server of the cluster is too old for this command; nothing was proposed.
@@ -153,7 +159,7 @@ class Writes:
             raise RefusedByRules(refused)
         data, load = commands.encode(command), effort(state, command) / ENTRY_MAX
         entries = max(load, len(data) / BATCH_BYTES_MAX, 1 / BATCH_PROPOSALS_MAX)
-        self._in_flight.add(entries)
+        self._in_flight.add(entries, urgent=urgent)
         reserved_bytes = 0
         try:
             reserved_bytes = self._quota.reserve(command, len(data))

@@ -1,20 +1,25 @@
 from __future__ import annotations
 
+from random import Random
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from raftreg.clock import ManualClock
 from raftreg.core import commands
 from raftreg.core.apply import apply
 from raftreg.core.commands import NodeSync
 from raftreg.core.digest import node_digest
+from raftreg.core.growth import growth
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Node, ServiceInstance, Status
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.registration.ledger import SyncLedger
-from raftreg_agent.registration.state import LocalState, Source
+from raftreg_agent.registration.state import LocalState, Source, worst
 
 NODE = Node(name="n1", id="6f3b0f0e-8f0c-4ad5-8a2e-0f4f5b1d8a01", address="10.0.0.1")
 
@@ -294,3 +299,66 @@ def _send(world: World, verb: str, number: int) -> None:
         world.ledger.acknowledged(batch, 0.0)
     else:
         world.ledger.failed(batch, definite=False)
+
+
+def test_an_instance_too_large_for_one_sync_arrives_with_its_failure() -> None:
+    world = World()
+    world.sync()
+    checks = [
+        replace(ttl(f"c{n}", "web"), notes="x" * 60_000, status=Status.PASSING) for n in range(30)
+    ]
+    world.local.put_service(service("web", *checks, ttl("dead", "web")), Source.API, 0.0)
+    sent = world.sync()
+    assert worst(sent[0].checks) is Status.CRITICAL
+    assert max(len(commands.encode(command)) for command in sent) < 1 << 20
+    world.assert_equal()
+
+
+def test_only_a_failure_is_reported_as_one() -> None:
+    world = World()
+    world.local.put_service(service("web", ttl("c", "web")), Source.API, 0.0)
+    reported = []
+    for status in (Status.CRITICAL, Status.PASSING, Status.CRITICAL):
+        world.local.set_ttl_status("c", status, "", 0.0)
+        batch = world.ledger.next_batch(world.local)
+        reported.append(world.ledger.reports_failure(batch))
+        world.ledger.acknowledged(batch, 0.0)
+    assert reported == [False, False, True]
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_no_refusal_or_batch_limit_makes_an_instance_look_healthy(seed: int) -> None:
+    world, rng = World(), Random(seed)
+    world.sync()
+    catalog, local = world.registry.catalog, world.local
+
+    def wrongly_offered() -> set[str]:
+        failing = {row.service_id for row in catalog.checks_of("n1") if row.status is critical}
+        offered = {row.id for row in catalog.services_of("n1")} - failing
+        return offered - {k for k in local.services if worst(local.checks_of(k)) is not critical}
+
+    critical = Status.CRITICAL
+    for _ in range(60):
+        key, is_full = rng.choice("ab"), rng.random() < 0.6
+        checks = [replace(ttl(key + n, key), notes="x" * rng.randrange(3)) for n in "123"]
+        definition = service(key, *rng.sample(checks, rng.randrange(3)), port=rng.choice((1, 999)))
+        if rng.random() < 0.5:
+            local.put_service(definition, Source.API, 0.0, replace_checks=rng.random() < 0.5)
+        elif rng.random() < 0.2:
+            local.remove_service(key)
+        for check_id in rng.sample(list(local.checks), len(local.checks) // 2):
+            local.set_ttl_status(check_id, rng.choice(list(Status)), "x" * rng.randrange(3), 0.0)
+        while batch := world.ledger.next_batch(local, rows_max=1):
+            before = wrongly_offered()
+            if is_full and max(growth(world.registry, batch.command)) > 0:
+                world.ledger.refuse(batch, "full")
+            else:
+                world.take(batch.command)
+                world.ledger.acknowledged(batch, 0.0)
+            assert wrongly_offered() <= before
+        assert not wrongly_offered()
+        assert world.ledger.digest() == world.registry_digest()
+    world.ledger.retry_denied()
+    world.sync()
+    world.assert_equal()
+    assert not world.ledger.refused

@@ -18,6 +18,10 @@ from tests.support.waiting import eventually
 FAST = request("GET /v1/kv/a?stale")
 FRAMEWORK = request("GET /v1/kv/a?stale&keys")
 TURNS_MAX = 10_000
+FAILURE = request(
+    "PUT /v1/internal/node-sync?failure=1",
+    {"type": "node-sync", "node": {"name": "n1", "address": "10.0.0.1"}},
+)
 
 
 class Load:
@@ -65,7 +69,7 @@ async def test_overload_is_refused_while_renewals_and_status_get_through(sent):
             vital = load.send(request(RENEW, renewal("a"))) + load.send(
                 request("GET /v1/status/leader")
             )
-            assert await load.answers(vital) == [200, 200]
+            assert await load.answers(vital + load.send(FAILURE)) == [200, 200, 200]
             assert sum(not client.transport.written for client in clients) > 100
             statuses = await load.answers(clients)
         assert set(statuses) == {404, 429}
@@ -176,6 +180,7 @@ async def test_writes_that_the_log_does_not_take_are_refused_after_a_burst(monke
         first = load.send(request("PUT /v1/kv/a", b"1"), admission.WAITING_KEPT + 1)
         await first[0].settle(20)
         last = [load.send(request(f"PUT /v1/kv/a{query}"))[0] for query in ("", "?flags=1")]
+        first += load.send(FAILURE)
         await first[0].settle(20)
         may_commit.set()
         assert set(await load.answers(first)) == {200}

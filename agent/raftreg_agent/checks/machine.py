@@ -31,7 +31,7 @@ from raftreg.schema.checks import CheckDefinition
 DEREGISTER_AFTER_MIN_S = 60.0
 TTL_EXPIRED = "TTL expired"
 
-_SEVERITY = {Status.PASSING: 0, Status.WARNING: 1, Status.CRITICAL: 2}
+SEVERITY = {Status.PASSING: 0, Status.WARNING: 1, Status.CRITICAL: 2}
 _FALL_PENALTY = {Status.PASSING: 0.0, Status.WARNING: 0.5, Status.CRITICAL: 1.0}
 
 
@@ -167,7 +167,7 @@ class CheckMachine:
     def observe(self, result: CheckResult, now_s: float) -> bool:
         """Apply the result of a probe. Return True if the published status changed."""
         settled, pending = self._by_thresholds(result.status)
-        if _SEVERITY[settled] > _SEVERITY[self._settled]:
+        if SEVERITY[settled] > SEVERITY[self._settled]:
             self._meter.fell(settled, now_s)
         self._settled = settled
         target, held = self._by_damping(settled, now_s)
@@ -231,7 +231,7 @@ class CheckMachine:
         if not self._meter.suppressed(now_s):
             self._worst_held = Status.PASSING
             return target, ""
-        self._worst_held = max(self._worst_held, self.status, target, key=_SEVERITY.__getitem__)
+        self._worst_held = max(self._worst_held, self.status, target, key=SEVERITY.__getitem__)
         if self._worst_held is target:
             return target, ""
         wait_s = math.ceil(self._meter.held_for_s(now_s))

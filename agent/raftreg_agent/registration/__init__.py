@@ -5,9 +5,9 @@
 
 `state` holds the services, checks and health of this host. It is authoritative: the servers and the
 disk follow it. `registrations` changes one service or check, with everything that depends on it.
-`ledger` knows which rows the servers have acknowledged, and computes the differences to `state`.
-`registrar` sends these differences until there are none. `persistence` decides what is stored, and
-`store` writes it.
+`ledger` knows which rows the servers have acknowledged, and computes the differences to `state`,
+in whole `groups`. `registrar` sends them until there are none. `persistence` decides what is
+stored, and `store` writes it.
 
-`state`, `ledger` and `checks.machine` are pure: no I/O, and time is an argument.
+`state`, `ledger`, `groups` and `checks.machine` are pure: no I/O, and time is an argument.
 """

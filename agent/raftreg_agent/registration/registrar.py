@@ -2,7 +2,7 @@
 
 One sync is in flight at a time. Changes that arrive meanwhile go into the next one together, so
 that many registrations cost few log entries. If the registry refuses a batch, it is halved until
-the refused row is found. That row is left out, and the others are sent.
+the refused group of rows is found. Only its health is sent then, and all other groups.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from raftreg.client.retry import Backoff
 from raftreg.clock import Clock
 from raftreg.core.sizes import without_tags
 from raftreg.errors import Forbidden, RaftregError
-from raftreg.model import SERF_HEALTH, Check, ServiceInstance
-from raftreg.schema.node_sync import NodeSyncReply, NodeSyncRequest, RefusedRow
+from raftreg.model import SERF_HEALTH, Check, Node, ServiceInstance
+from raftreg.schema.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest, RefusedRow
 from raftreg_agent.outage import Outage
 from raftreg_agent.registration.ledger import SYNC_BYTES_MAX, Batch, HostRegistrations, SyncLedger
 from raftreg_agent.tokens import lacks_permission
@@ -209,9 +209,10 @@ class Registrar:
         if batch.command.full and len(body) > SYNC_BYTES_MAX:
             await self._start_in_parts()
             return
+        params = {FAILURE: "1"} if self._ledger.reports_failure(batch) else None
         try:
             response = await self._client.request(
-                "PUT", SYNC_PATH, data=body, headers=MSGPACK, deadline_s=DEADLINE_S
+                "PUT", SYNC_PATH, params=params, data=body, headers=MSGPACK, deadline_s=DEADLINE_S
             )
             reply = response.json(NodeSyncReply | bool)
         except asyncio.CancelledError:
@@ -229,7 +230,8 @@ class Registrar:
         refused = reply.refused if isinstance(reply, NodeSyncReply) else ()
         self._log_refused(refused)
         self._ledger.acknowledged(batch, self._clock.monotonic(), refused)
-        self.on_checks(batch.command.checks)
+        if not batch.is_health:
+            self.on_checks(batch.command.checks)
 
     def _encode(self, batch: Batch) -> bytes:
         """Encode a batch with the tokens of its rows."""
@@ -237,7 +239,7 @@ class Registrar:
         fields = {name: getattr(command, name) for name in command.__struct_fields__}
         fields["checks"] = tuple(map(without_tags, command.checks))
         tokens = self._tokens(command.services, command.checks)
-        return msgspec.msgpack.encode(NodeSyncRequest(**fields, tokens=tokens))
+        return msgspec.msgpack.encode(NodeSyncRequest(**fields, tokens=tokens, whole=True))
 
     def _log_refused(self, refused: Iterable[RefusedRow]) -> None:
         """Log rows that lack a permission, each reason once."""
@@ -246,17 +248,17 @@ class Registrar:
                 log.warning("not_registered", row=row.key, reason=row.reason, rule=row.rule)
 
     async def _refused(self, batch: Batch, error: RaftregError) -> None:
-        """Search for the row that the registry refuses.
+        """Search for the group that the registry refuses.
 
         After a refused full sync, all rows are sent in batches. After a refused batch, the next
-        ones have half as many rows. A single refused row is recorded in `SyncLedger.refused`, and
-        logged once.
+        ones have half as many rows. A single refused group is recorded in `SyncLedger.refused`,
+        and logged once.
         """
         if batch.command.full:
             self._ledger.failed(batch, definite=True)
             log.warning("full_sync_refused", error=error.message)
             await self._start_in_parts()
-        elif batch.rows > 1:
+        elif len(batch.groups) > 1:
             self._ledger.failed(batch, definite=True)
             self._rows_max = max(1, batch.rows // 2)
         else:
@@ -272,7 +274,7 @@ class Registrar:
         ids = self._host.overridable()
         if not ids:
             return
-        held = await self._held_services()
+        _, held = await self._held()
         for service_id in ids:
             if service_id not in held:
                 continue
@@ -281,10 +283,10 @@ class Registrar:
             if tags != self._ledger.sent_tags(service_id):
                 self._host.take_tags(service_id, tags)
 
-    async def _held_services(self) -> dict[str, ServiceInstance]:
-        """Return the instances that the registry has of this host, by id."""
+    async def _held(self) -> tuple[Node | None, dict[str, ServiceInstance]]:
+        """Return the registry's row of this host, and its instances by id."""
         entry = await self._client.catalog.node(self._host.node.name)
-        return {} if entry is None else {row.id: row for row in entry.services}
+        return (entry.node, {row.id: row for row in entry.services}) if entry else (None, {})
 
     async def _start_in_parts(self) -> None:
         """Read which rows the registry has of this host, and mark all rows to be sent in batches.
@@ -293,13 +295,14 @@ class Registrar:
             RaftregError: No server could be reached. The next sync is a full one again.
         """
         try:
-            services = await self._held_services()
+            node, services = await self._held()
             checks = await self._client.health.node(self._host.node.name)
         except RaftregError:
             self._ledger.require_full()
             raise
-        check_ids = [check.check_id for check in checks if check.check_id != SERF_HEALTH]
-        self._ledger.assume(self._host, services, check_ids)
+        own = {check.check_id: check for check in checks if check.check_id != SERF_HEALTH}
+        self._ledger.assume(self._host, services, own)
+        self._ledger.learn(node, services.values(), own.values())
 
     async def _back_off(self, error: RaftregError) -> None:
         self.failures_total += 1

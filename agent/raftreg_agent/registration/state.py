@@ -12,6 +12,7 @@ from functools import lru_cache
 
 import msgspec
 
+from raftreg.core.reserved_checks import is_maintenance
 from raftreg.durations import format_duration
 from raftreg.errors import NotFound, Rejected
 from raftreg.model import (
@@ -434,6 +435,8 @@ class LocalState:
             callback(check_id)
 
     def _unlink(self, check: LocalCheck) -> None:
+        if check.definition.service_id:  # the ledger can't find it by this check any more
+            self._ledger.touch_service(check.definition.service_id)
         siblings = self._of_service.get(check.definition.service_id)
         if siblings is not None:
             siblings.pop(check.definition.check_id, None)
@@ -482,11 +485,6 @@ def check_type(definition: CheckDefinition) -> str:
     if is_maintenance(definition.check_id):
         return "maintenance"
     return definition.kind.value
-
-
-def is_maintenance(check_id: str) -> bool:
-    """Return whether a check marks maintenance."""
-    return check_id == NODE_MAINTENANCE or check_id.startswith(SERVICE_MAINTENANCE_PREFIX)
 
 
 def worst(checks: Iterable[Check]) -> Status:

@@ -31,7 +31,7 @@ from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import Node
 from raftreg.schema.json import dumps
-from raftreg.schema.node_sync import NodeSyncReply, NodeSyncRequest
+from raftreg.schema.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest
 from raftreg.schema.servers import IDENTITY_PATH
 from raftreg.schema.view_frames import DECIDES
 from raftreg.server.api.base import Context, Endpoints, read_body
@@ -82,17 +82,17 @@ class Internal(Endpoints):
             raise InvalidRequest(f"Request decode failed: {error}") from error
         agent = authorization_of(request)
         self._require_node(agent, sync.node)
-        command = sync.command()
+        command, urgent = sync.command(), FAILURE in request.query
         if agent.principal is None:
-            await self._context.writes.run(request, command)
+            await self._context.writes.run(request, command, urgent=urgent)
             return Reply(TRUE)
         authorizer = request.app[AUTHORIZER]
         denial = await _service_denial(authorizer, agent, sync.tokens or {})
         catalog = self._context.machine.state.catalog
-        command, refused = permitted(command, catalog, denial)
+        command, refused = permitted(command, catalog, denial, whole=sync.whole)
         if refused and sync.tokens is None:
             raise PermissionDenied(refused[0].reason)
-        await self._context.writes.run(request, command)
+        await self._context.writes.run(request, command, urgent=urgent)
         return Reply(msgspec.json.encode(NodeSyncReply(refused)) if refused else TRUE)
 
     def _require_node(self, agent: Authorization, node: Node) -> None:
