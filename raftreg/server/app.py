@@ -82,6 +82,7 @@ from raftreg.server.expiry.keys import KeyExpiry
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import RENEW, RenewalQueue
 from raftreg.server.expiry.silence import SILENCE
+from raftreg.server.expiry.time_records import record_time
 from raftreg.server.fastpath import MoreEndpoints, server_router
 from raftreg.server.json.openapi import OpenApi
 from raftreg.server.leader_channel import LeaderChannel
@@ -378,6 +379,7 @@ class RegistryServer:
             "dates": self.dates.run,
             "chaos experiments": self.chaos.run,
             "coordinates": self._coordinates.run,
+            "cluster time": lambda: record_time(self._context.replica, self._context.machine),
         }
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.leases.run(tasks), name="leases")
