@@ -70,6 +70,8 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     copies_at: dict[str, list[str]] = {}
     #: Raft addresses of new, empty servers that have the name of a missing member, by its id.
     replacements: dict[str, str] = {}
+    #: Id of the server that passes on the messages for a peer whose path is cut, by the peer's id.
+    detours: dict[str, str] = {}
     #: Highest feature level that a member allows, by its id, if this version knows a higher one.
     level_holds: dict[str, int] = {}
     #: Fingerprints of the keys or CAs of this server and its connected peers, as a text by id.
@@ -84,7 +86,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
         match_index: Highest log index that it is known to have; 0 unless this server leads.
         contact_age_s: Seconds since its last response if this server leads, otherwise since its
             connection was lost (0 while it is connected); None without any contact.
-        round_trip_s: Seconds for a message to it and back; 0 unless this server leads.
+        round_trip_s: Seconds that a message to it and back usually takes; 0 on followers.
         sync_s: Seconds that its syncs usually take, or that the present one has taken if that is
             longer; 0 unless this server leads.
     """

@@ -23,15 +23,20 @@ class Pace(NamedTuple):
 
     Attributes:
         offset_s: Its clock minus this server's, or less; minus infinity if it is unknown.
-        round_trip_s, sync_s: See `PeerStatus`.
+        round_trip_s: Time for a message to it and back.
+        usual_round_trip_s: The same without short peaks.
+        sync_s: See `PeerStatus`.
     """
 
     offset_s: float = -math.inf
     round_trip_s: float = 0.0
+    usual_round_trip_s: float = 0.0
     sync_s: float = 0.0
 
 
 _UNKNOWN = Pace()
+#: The usual round trip rises by this much at most with each message.
+_RISE_S = 0.02
 
 
 class Contacts:
@@ -80,7 +85,8 @@ class Contacts:
             return now
         theirs, sent_at, sync_s = times[0], min(times[1], now), times[2]
         round_trip_s = now - sent_at if sent_at > -math.inf else 0.0
-        self.paces[peer] = Pace(theirs - now, round_trip_s, sync_s)
+        usual_s = min(round_trip_s, self.pace(peer).usual_round_trip_s + _RISE_S)
+        self.paces[peer] = Pace(theirs - now, round_trip_s, usual_s, sync_s)
         return sent_at
 
     def followed(self, peer: str, at: float) -> None:
@@ -104,7 +110,7 @@ class Contacts:
                 connected=server.id in self.connected,
                 match_index=engine.match_index(server.id) if leads else 0,
                 contact_age_s=engine.response_age_s(server.id) if leads else self._age_s(server.id),
-                round_trip_s=self.pace(server.id).round_trip_s if leads else 0.0,
+                round_trip_s=self.pace(server.id).usual_round_trip_s if leads else 0.0,
                 sync_s=self.pace(server.id).sync_s if leads else 0.0,
             )
             for server in servers

@@ -199,7 +199,9 @@ class LeaderRequests:
         leader = node.leader_id
         if leader is None:
             raise self._cluster.no_leader()
-        return await self._requests.request(leader, channel, payload, _ATTEMPT_S)
+        return await self._requests.request(
+            leader, channel, payload, _ATTEMPT_S + 2 * node.commit_s()
+        )
 
     def _leader_reachable(self) -> bool:
         """Return True if this server leads or is connected to the leader."""

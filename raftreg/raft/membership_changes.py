@@ -31,14 +31,13 @@ from raftreg.raft.leader_requests import LeaderRequests, RemoteError
 from raftreg.raft.membership import Configuration
 from raftreg.raft.network.hello import number
 from raftreg.raft.network.transport import PeerTransport
+from raftreg.raft.node import CAUGHT_UP_ENTRIES
 from raftreg.raft.node_runner import NodeRunner
 
 log = structlog.get_logger(__name__)
 
 #: Channel of the requests for membership changes.
 CHANNEL = "cluster"
-#: Entries that a new server may lack when it is promoted.
-_CAUGHT_UP_ENTRIES = 100
 _COMMIT_S = 10.0
 _CATCH_UP_S = 30.0
 _TRANSFER_S = 5.0
@@ -46,11 +45,12 @@ _RETRY_S = 0.25
 
 
 class _Request(msgspec.Struct, frozen=True, kw_only=True):
-    """Request for a change, sent to the leader."""
+    """Request for a change, sent to the leader. `former` is the leader that should hand over."""
 
     operation: str
     server: Server | None = None
     server_id: str = ""
+    former: str | None = None
 
 
 _requests = MsgpackDecoder[_Request](_Request)
@@ -273,7 +273,7 @@ class MembershipChanges:
 
         def caught_up() -> bool:
             missing = node.last_log_index - node.match_index(server.id)
-            return not node.leads or missing <= _CAUGHT_UP_ENTRIES
+            return not node.leads or missing <= CAUGHT_UP_ENTRIES
 
         await self._runner.until(caught_up, _CATCH_UP_S)
         voter = msgspec.structs.replace(server, voter=True)
@@ -334,12 +334,9 @@ class MembershipChanges:
             return target
         if target not in node.configuration.voters():
             raise NotFound(f"no voter with id {target!r}")
-        await self._runner.until(
-            lambda: not node.leads or node.transfer_to(target), _TRANSFER_S / 2
-        )
-        await self._runner.until(
-            lambda: not node.leads and node.leader_id is not None, _TRANSFER_S / 2
-        )
+        step_s = _TRANSFER_S / 2 + 2 * node.commit_s()
+        await self._runner.until(lambda: not node.leads or node.transfer_to(target), step_s)
+        await self._runner.until(lambda: not node.leads and node.leader_id is not None, step_s)
         return node.leader_id or ""
 
     def _best_follower(self) -> str:
@@ -370,8 +367,9 @@ class MembershipChanges:
 
     async def transfer_leadership(self, server_id: str | None) -> str:
         """See `ReplicaAPI.transfer_leadership`."""
-        request = _Request(operation="transfer", server_id=server_id or "")
-        return (await self._request(request, _TRANSFER_S)).decode()
+        former = None if server_id else self._node.leader_id
+        request = _Request(operation="transfer", server_id=server_id or "", former=former)
+        return (await self._request(request, _TRANSFER_S + 4 * self._node.commit_s())).decode()
 
     async def _request(self, request: _Request, timeout_s: float) -> bytes:
         """Send a request to the leader.
@@ -412,7 +410,9 @@ class MembershipChanges:
         request.
         """
         if request.operation == "transfer":
-            return (await self._transfer(request.server_id or None)).encode()
+            me = self._node.server.id
+            is_repeated = request.former not in {None, me}
+            return (me if is_repeated else await self._transfer(request.server_id)).encode()
         if request.operation == "remove":
             self._node.configuration.without(request.server_id)  # raises if it can't be removed
             if request.server_id == self._node.server.id:

@@ -71,6 +71,8 @@ _ENGINE_TYPES = frozenset(
 )
 #: After this time the commit index is stored even if nothing else is written.
 NOTE_COMMIT_S = 0.2
+#: Entries that a server may lack when it is promoted, or is to take over.
+CAUGHT_UP_ENTRIES = 100
 
 
 class Network(Protocol):
@@ -162,7 +164,8 @@ class RaftNode:
         self._seen_leader: tuple[str | None, int] = (None, 0)
         self._sent_position: tuple[int, int] = (0, 0)
         self._committed_at = clock()
-        self._syncs = SyncTimer(timing.disk_stall_s)
+        self._transfers_until = -math.inf
+        self.syncs = SyncTimer(timing.disk_stall_s)
         self._compaction = Compaction(
             journal=journal,
             store=snapshots,
@@ -339,7 +342,8 @@ class RaftNode:
 
     def record_time(self) -> None:
         """See `ReplicaAPI.record_time`."""
-        if self.leads and self._engine.applied_index == self._journal.last_index:
+        is_idle = self._engine.applied_index == self._journal.last_index
+        if self.leads and is_idle and self._clock() >= self._transfers_until:
             self._engine.submit(encode_batch(Batch(self._time.now_ms(), [])))
 
     # --- configuration
@@ -385,21 +389,21 @@ class RaftNode:
     def _transmit(self, peer: str, message: Message) -> bool:
         """Send a message now, with the times that `Contacts` describes."""
         now = self._clock()
-        message["times"] = self._contacts.times_for(peer, now, self._syncs.sync_s(now))
+        message["times"] = self._contacts.times_for(peer, now, self.syncs.sync_s(now))
         return self._network.send(peer, message)
 
     def log_durable(self) -> None:
         """Process the end of a sync: send the messages that waited for it."""
         now = self._clock()
-        took_s = self._syncs.ended(now)
+        took_s = self.syncs.ended(now)
         self.metrics.fsync_s.observe(took_s)
         if self._outbox.holds_vote:
             # The other voters may be as slow, and may first have to end an earlier sync.
             self._election.postpone(now + 2 * min(took_s, self.timing.disk_stall_s))
         self._engine.log_durable()
         self._outbox.release()
-        if self._syncs.lasting_s >= SLOW_SYNC_S and self.leads:
-            self._hand_over(self._syncs.lasting_s)
+        if self.syncs.lasting_s >= SLOW_SYNC_S and self.leads:
+            self._hand_over(self.syncs.lasting_s)
 
     def _hand_over(self, sync_s: float) -> None:
         """Ask a much faster follower to take over, if one has all entries."""
@@ -454,6 +458,8 @@ class RaftNode:
         if kind in {"append_entries", "response_vote"}:
             engine.allow_for(self._contacts.pace(sender).round_trip_s)
         elif kind == "apply_command":
+            if now < self._transfers_until:
+                return  # the follower repeats it
             message["command"] = stamped(message["command"], self._time.now_ms())
         voted_before = (engine.term, engine.voted_for)
         committed = message.get("commit_index", 0)  # the engine lowers it to what this log proves
@@ -485,20 +491,21 @@ class RaftNode:
         self._election.leader_heard(now)
         if not self._outbox.is_reply_late(now, self.timing.heartbeat_s / 2):
             return
-        if self._syncs.is_stalled(now):
+        if self.syncs.is_stalled(now):
             self._send(leader, {"type": "stalled"})
         else:
             self._engine.send_sign_of_life(leader)
 
     def _can_vote(self) -> bool:
         """Return False while the disk has stalled, or has not stored the last vote yet."""
-        return not (self._outbox.holds_vote or self._syncs.is_stalled(self._clock()))
+        return not (self._outbox.holds_vote or self.syncs.is_stalled(self._clock()))
 
     def commit_s(self) -> float:
         """Return how much slow disks and lines may add to the time of a commit, in seconds."""
-        paces = self._contacts.paces.values()
+        contacts, leader = self._contacts, self._engine.leader_id
+        paces = [contacts.paces[leader]] if leader in contacts.paces else contacts.paces.values()
         peers_s = max((pace.round_trip_s + pace.sync_s for pace in paces), default=0.0)
-        return 2 * min(max(peers_s, self._syncs.usual_s), self.timing.disk_stall_s)
+        return 2 * min(max(peers_s, self.syncs.usual_s), self.timing.disk_stall_s)
 
     # --- linearizable reads
 
@@ -563,15 +570,16 @@ class RaftNode:
         engine = self._engine
         return engine.role is Role.LEADER or engine.leader_id in self._contacts.connected
 
+    def _has_batch(self, now: float) -> bool:
+        return self._proposals.ready(now) and now >= self._transfers_until
+
     def _submit_batch(self, now: float) -> bool:
         """Pass the next batch to the engine; return False if there is none."""
         engine = self._engine
-        if not self._proposals.ready or not self._may_propose():
+        if not self._has_batch(now) or not self._may_propose():
             return False
         leads = engine.role is Role.LEADER
-        proposals = self._proposals.take_batch(
-            now + self.commit_s(), engine.term if leads else None
-        )
+        proposals = self._proposals.take_batch(now, engine.term if leads else None, self.commit_s())
         if not proposals:
             return False
         engine.submit(encode_batch(Batch(self.cluster_time_ms(), proposals)))
@@ -588,7 +596,7 @@ class RaftNode:
         """Repeat proposals after a change of the leader, or if they were not applied in time."""
         leader = (self._engine.leader_id, self._engine.term)
         if leader != self._seen_leader:
-            self._seen_leader = leader
+            self._seen_leader, self._transfers_until = leader, -math.inf
             self._requeue()
             return
         due = self._proposals.retry_due()
@@ -601,7 +609,7 @@ class RaftNode:
     def tick(self) -> float:
         """Do everything that is due; return the time of the next tick (monotonic seconds)."""
         now = self._clock()
-        if self._syncs.is_stalled(now) and self._engine.role is Role.LEADER:
+        if self.syncs.is_stalled(now) and self._engine.role is Role.LEADER:
             # A server with a working disk should lead, since nothing can commit here.
             self._engine.step_down(self._engine.term)
         self._pre_vote.drive(now)
@@ -625,7 +633,7 @@ class RaftNode:
         self._note_commit(now)
         self._journal.flush()
         if self._journal.durable_lsn < self._journal.lsn:
-            self._syncs.began(self._clock())
+            self.syncs.began(self._clock())
         self._outbox.release()
         return self._next_due(now)
 
@@ -651,7 +659,7 @@ class RaftNode:
         if self._engine.applied_index < self._engine.commit_index:
             return now
         if self._engine.role is Role.LEADER:
-            if self._proposals.ready or self._reads.can_start:
+            if self._has_batch(now) or self._reads.can_start:
                 return now
             # PySyncObj sends only after this time, not at it.
             dues = [self._engine.heartbeat_due + 0.0005, self._reads.due()]
@@ -683,7 +691,15 @@ class RaftNode:
     # --- state
 
     def transfer_to(self, server_id: str) -> bool:
-        """Ask a follower to take over now; return False if it has not caught up."""
+        """Ask a follower to take over now; return False if it has not caught up.
+
+        If the follower is close, writes wait meanwhile. Otherwise its log would be too short for
+        the election (Raft dissertation, section 3.10).
+        """
+        age_s = self._engine.response_age_s(server_id)
+        lacks = self.last_log_index - self.match_index(server_id)
+        if age_s is not None and age_s < self.timing.fallback_s and lacks <= CAUGHT_UP_ENTRIES:
+            self._transfers_until = self._clock() + self.timing.election_min_s + self.commit_s()
         return self._engine.transfer_to(server_id)
 
     @property
@@ -697,6 +713,11 @@ class RaftNode:
     def last_log_index(self) -> int:
         """Index of the last entry, committed or not."""
         return self._journal.last_index
+
+    @property
+    def last_log_term(self) -> int:
+        """Term of the last entry."""
+        return self._journal.last_term
 
     def match_index(self, server_id: str) -> int:
         """Return the highest index that a peer is known to have on disk. For leaders only."""
@@ -733,7 +754,7 @@ class RaftNode:
             servers=servers,
             leader_contact_age_s=age_s if age_s < math.inf else None,
             is_caught_up=age_s <= LAG_S_MAX,
-            sync_s=self._syncs.sync_s(self._clock()),
+            sync_s=self.syncs.sync_s(self._clock()),
             peers=self._contacts.status(servers, engine),
             level=self.configuration_tracker.current.level,
         )

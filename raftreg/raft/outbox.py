@@ -15,7 +15,8 @@ from raftreg.raft.network.wire import Message
 from raftreg.raft.storage.journal import DurableJournal
 
 _VOTES = frozenset({"request_vote", "response_vote"})
-_AFTER_SYNC = _VOTES | {"next_node_idx"}
+#: A successor deposes the leader (`stale_term`) only once it can ask for votes.
+_AFTER_SYNC = _VOTES | {"next_node_idx", "stale_term"}
 #: Limit of messages that wait for a sync; further ones are dropped. Only a stalled disk reaches it.
 OUTBOX_MAX = 100_000
 

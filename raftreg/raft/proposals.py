@@ -1,7 +1,7 @@
 """Queue of proposals: forms batches, and repeats proposals until their result is known. No I/O.
 
-While a batch is in flight, new proposals wait and form the next batch. Repeating a proposal is
-safe, because the replicated state detects it (`dedup.py`).
+While a batch is in flight, new proposals wait and form the next batch, unless commits are slow.
+Repeating a proposal is safe, because the replicated state detects it (`dedup.py`).
 """
 
 from __future__ import annotations
@@ -24,6 +24,9 @@ WAITING_BYTES_MAX = 128 * 1024 * 1024
 _ABANDONED_KEPT = 64
 #: A batch gets a second more for so many bytes. An early repetition would congest a slow line.
 _BYTES_A_SECOND = 128 * 1024
+#: The next batch follows after this time, so that a write need not wait for two slow commits.
+_OVERLAP_AFTER_S = 0.25
+_OVERLAPPING_MAX = 32
 
 
 class _Batch:
@@ -86,7 +89,7 @@ class ProposalQueue:
     Args:
         proposer: Id of this run of the server; must never be used again.
         retry_s: A forwarded batch is repeated when it is this late, in seconds.
-        in_flight_max: Number of batches in flight at the same time.
+        in_flight_max: Number of batches in flight at the same time, while commits are fast.
     """
 
     def __init__(self, proposer: str, retry_s: float, in_flight_max: int = 1) -> None:
@@ -99,6 +102,7 @@ class ProposalQueue:
         self._waiting: deque[Pending] = deque()
         self._waiting_bytes = 0
         self._in_flight: set[_Batch] = set()
+        self._overlaps_at = 0.0
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -139,21 +143,24 @@ class ProposalQueue:
         """Size of the commands that are not part of a batch yet."""
         return self._waiting_bytes
 
-    @property
-    def ready(self) -> bool:
+    def ready(self, now: float) -> bool:
         """True if a batch can be formed now."""
-        return bool(self._waiting) and len(self._in_flight) < self._in_flight_max
+        most = _OVERLAPPING_MAX if now >= self._overlaps_at else self._in_flight_max
+        return bool(self._waiting) and len(self._in_flight) < most
 
-    def take_batch(self, expected_at: float, leads_term: int | None) -> list[Proposal]:
+    def take_batch(
+        self, now: float, leads_term: int | None, commit_s: float = 0.0
+    ) -> list[Proposal]:
         """Move waiting proposals into a new batch in flight; empty if there are none.
 
         Proposals that are bound to another term fail.
 
         Args:
-            expected_at: Time at which a small batch should be applied, in seconds.
+            now: Current time in seconds.
             leads_term: Term that this server leads; None if it does not lead.
+            commit_s: Time that the commit of a small batch may take.
         """
-        batch = _Batch(0, expected_at)
+        batch = _Batch(0, now + commit_s)
         proposals: list[Proposal] = []
         low = next(iter(self._own), 0)
         size, load = 0, 0.0
@@ -173,7 +180,9 @@ class ProposalQueue:
             load += pending.load
             pending.batch, pending.proposed = batch, True
         batch.remaining = len(proposals)
-        batch.expected_at += size // _BYTES_A_SECOND
+        transfer_s = size // _BYTES_A_SECOND
+        batch.expected_at += transfer_s
+        self._overlaps_at = now + transfer_s + _OVERLAP_AFTER_S
         if proposals:
             self._in_flight.add(batch)
         return proposals

@@ -23,6 +23,7 @@ from raftreg.raft.copies import Copies
 from raftreg.raft.dedup import Forgotten
 from raftreg.raft.entries import SMALL_COMMAND_BYTES_MAX
 from raftreg.raft.errors import DiskFailure, ProtocolViolation
+from raftreg.raft.hand_over import SLOW_SYNC_S
 from raftreg.raft.leader_requests import Handler, LeaderRequests, PeerRequests
 from raftreg.raft.membership_changes import CHANNEL as MEMBERSHIP_CHANNEL
 from raftreg.raft.membership_changes import MembershipChanges
@@ -49,6 +50,7 @@ _LEADER_WAIT_S = 4.0
 _SNAPSHOT_PAUSE_S = 0.0005
 #: Period in which a large proposal looks whether the log has room.
 _LOG_POLL_S = 0.01
+_WARN_EVERY_S = 60.0
 
 
 class _SnapshotThread:
@@ -120,6 +122,7 @@ class Replica:
         self._security = settings.security()
         self._open = False
         self._large_turn = asyncio.Lock()
+        self._warns_at_s = clock.monotonic()
         self._role_callbacks: list[Callable[[Role, int], None]] = []
         self._leader_request_handler: Handler | None = None
 
@@ -302,9 +305,15 @@ class Replica:
     # --- events
 
     def _after_tick(self) -> None:
-        """React to changes of the configuration."""
+        """React to changes of the configuration, and warn of a slow disk."""
         if self._cluster.observe():
             self._review()
+        now_s, syncs = self._clock.monotonic(), self.node.syncs
+        if now_s >= self._warns_at_s and (syncs.usual_s >= SLOW_SYNC_S or syncs.is_stalled(now_s)):
+            self._warns_at_s = now_s + _WARN_EVERY_S
+            log.warning(
+                "disk_slow", sync_s=round(syncs.sync_s(now_s), 2), directory=self.settings.data_dir
+            )
 
     def _review(self) -> None:
         """Take the steps that a change in the cluster makes possible: form, join or change it."""

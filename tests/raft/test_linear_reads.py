@@ -10,6 +10,7 @@ from raftreg.raft.engine import Engine
 from raftreg.raft.linear_reads import HEDGE_S, LinearReads
 from raftreg.raft.membership import Configuration
 from raftreg.raft.read_index import ReadRequests
+from tests.raft.lab import EnvelopeLab
 
 RETRY_S = 0.5
 
@@ -133,3 +134,35 @@ def test_the_echo_of_a_removed_server_does_not_count() -> None:
     assert rig.read == []
     rig.echo("d", 2)
     assert rig.read == [7]
+
+
+def test_a_reply_to_the_former_process_completes_no_read() -> None:
+    """The reply was confirmed before the restart, and misses a write of a later leader."""
+    lab, indexes = EnvelopeLab("abcde"), []
+    assert lab.elect("a", "bcde")
+    lab.flow("abcde")
+    lab.nodes["e"].read(indexes.append)
+    lab.tick("e")
+    lab.deliver("e", "a")
+    for follower in "bcd":
+        lab.deliver("a", follower)  # their echoes are delayed
+    lab.crash("e")
+    assert lab.elect("b", "cd")
+    acknowledged = lab.write("b", "x")
+    lab.flow("bcd")
+    assert acknowledged == ["ok"]
+
+    lab.start("e")
+    lab.tick("a")
+    lab.deliver("a", "e")
+    lab.nodes["e"].read(indexes.append)
+    lab.tick("e")
+    for follower in "bc":
+        echoes = [sent for sent in lab.queues[follower, "a"] if b"read_echo" in sent]
+        lab.queues[follower, "a"] = echoes
+        lab.deliver(follower, "a")
+    assert any(b"read_reply" in sent for sent in lab.queues["a", "e"])
+    lab.deliver("a", "e")
+    assert indexes == []
+    lab.flow("abcde", rounds=12)
+    assert (len(indexes), lab.values("e")) == (1, {"x": 1})

@@ -54,7 +54,7 @@ class Callers:
 
     def take(self) -> None:
         """The next batch is in the order of the callers."""
-        if self.target.ready:
+        if self.target.ready(0.0):
             batch = [proposal.sequence for proposal in self.target.take_batch(1.0, None)]
             assert batch == [n for n in self._waiting() if n in batch]
             self.taken |= set(batch)
@@ -128,7 +128,7 @@ def test_a_batch_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     for size in (1, 1, 1, 1, 50, 5):
         target.add(b"c" * size, None, None, lambda *_: None)
     sizes = []
-    while target.ready:
+    while target.ready(0.0):
         sizes.append([len(proposal.command) for proposal in target.take_batch(1.0, None)])
     assert sizes == [[1, 1, 1], [1, 50], [5]]
 
@@ -157,7 +157,7 @@ def test_a_proposal_bound_to_a_term_is_never_repeated() -> None:
     assert len(target.take_batch(1.0, 5)) == 1
     target.requeue()
     assert isinstance(answers[1][1], UnknownOutcome)
-    assert not target.ready
+    assert not target.ready(0.0)
 
 
 def test_the_same_request_at_the_same_time_is_proposed_once() -> None:
@@ -207,8 +207,19 @@ def test_the_next_batch_waits_for_the_one_that_is_out() -> None:
     target.take_batch(3.0, None)
     add(target, answers)
     add(target, answers)
-    assert not target.ready
+    assert not target.ready(0.0)
     assert target.retry_due() == 3.5
     assert target.applied(*first) is not None
-    assert target.ready
+    assert target.ready(0.0)
     assert len(target.take_batch(4.0, None)) == 2
+
+
+def test_batches_overlap_while_commits_are_slow_but_not_on_a_slow_line() -> None:
+    target = ProposalQueue("me", 0.5)
+    target.add(b"small", None, None, print)
+    target.take_batch(3.0, None, commit_s=4.0)
+    target.add(bytes(600_000), None, None, print)
+    assert (target.ready(3.1), target.ready(3.3), target.retry_due()) == (False, True, 7.5)
+    target.take_batch(3.3, None)
+    target.add(b"small", None, None, print)
+    assert (target.ready(6.0), target.ready(8.0), target.retry_due()) == (False, True, 7.5)
