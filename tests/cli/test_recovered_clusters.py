@@ -87,10 +87,13 @@ def _append(servers: Servers, name: str, *batches: Batch) -> None:
 
 async def test_a_survivor_keeps_its_whole_log(servers: Servers) -> None:
     """Also an entry that was never committed, whose request then takes effect only once."""
+    term = servers.replicas["a"].node.last_log_term
     await servers.kill("a", "b", "c")
     write = encode(KVOp(verb=KVVerb.CAS, key="tail"))
     _append(servers, "a", Batch(0, [Proposal("client", 1, 1, write)]))
-    await _recovered(servers, "a")
+    plan = (await _recover(servers, "a", "--yes")).output
+    assert f"of term {term}," in plan
+    assert "highest term, and among those with the highest index" in plan
     assert "already" in (await _recover(servers, "a")).output
     servers.wipe("b", "c")
     await servers.start("a", "b", "c", expect=3)

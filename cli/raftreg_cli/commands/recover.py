@@ -53,6 +53,7 @@ def recover(config_file: Path | None, data_dir: str | None, yes: bool, output: O
             OwnCertificates(settings, SystemClock()).at_start()  # or root would issue them below
         facts = {
             "node": survivor.server.name,
+            "last_term": survivor.last_term,
             "last_index": survivor.last_index,
             "members": [member.name for member in survivor.members],
         }
@@ -102,10 +103,11 @@ def _plan(survivor: Survivor) -> str:
     others = ", ".join(each.name for each in survivor.members if each.id != survivor.server.id)
     keys, sessions = counted(survivor.keys, "key"), counted(survivor.sessions, "session")
     lines = [
-        f"{survivor.server.name} has the log up to index {survivor.last_index}, with {keys} and "
-        f"{sessions}. The other members are: {others or 'none'}.",
+        f"{survivor.server.name} has the log up to index {survivor.last_index} of term "
+        f"{survivor.last_term}, with {keys} and {sessions}. "
+        f"The other members are: {others or 'none'}.",
         "Writes that only they had are lost. If several servers are left, recover only the one "
-        "with the highest index.",
+        "with the highest term, and among those with the highest index.",
         "All sessions end, and no lock is granted in the first minute.",
         "The other members stop for good when they return, and can join only without their data.",
     ]

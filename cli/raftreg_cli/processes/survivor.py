@@ -29,7 +29,7 @@ class Survivor:
     Attributes:
         server: The server, as a voter.
         members: The newest configuration in its log.
-        last_index: Index of the last entry of its log.
+        last_term, last_index: Term and index of the last entry of its log.
         keys, sessions: Their number after that entry.
         successor: The recovered cluster that has stopped this server; None if none has.
 
@@ -45,7 +45,7 @@ class Survivor:
         member = node.configuration.get(node.server.id) or as_member(settings, node.server.id)
         self.server = msgspec.structs.replace(member, voter=True)
         self.members = sorted(node.configuration.servers, key=lambda each: each.name)
-        self.last_index = node.last_log_index
+        self.last_term, self.last_index = node.last_log_term, node.last_log_index
         self.keys, self.sessions = len(self._machine.state.kv), len(self._machine.state.sessions)
         self.successor = read_successor(disk)
 
