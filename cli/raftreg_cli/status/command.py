@@ -222,6 +222,9 @@ def _member(server: Mapping[str, Any], hold: ExpiryHold | None) -> Member:
         copies_at=tuple(server.get("CopiesAt") or ()),
         replacement_at=str(server.get("ReplacementAt", "")),
         overload=str(server.get("Overload", "")),
+        sync_s=server.get("SyncMs", 0) / 1000,
+        round_trip_s=server.get("RoundTripMs", 0) / 1000,
+        reached_through=str(server.get("ReachedThrough", "")),
         holds_level=server.get("FeatureLevelHeld"),
         hold=hold if server.get("Leader") else None,
     )

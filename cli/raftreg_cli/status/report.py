@@ -18,6 +18,8 @@ from raftreg_cli.status.host import NO_LEADER, HostProblem
 
 #: Time without contact after which a server counts as silent; heartbeats come every 0.1 s.
 SILENT_S: Final = 2.0
+#: A sync or a round trip is slow from this time on.
+SLOW_S: Final = 0.4
 CLOCK_OFF_S: Final = 5.0
 DISK_FREE_MIN: Final = 0.1
 #: A Kubernetes registrar compares every 10 s, and another replica takes over within 30 s.
@@ -91,6 +93,8 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
         copies_at: Addresses of further live processes with its id.
         replacement_at: Address of a server with its name and without its data; "" for none.
         overload: Its last sign of lasting overload; "" for none.
+        sync_s, round_trip_s: Time of its log syncs, and from the leader and back; 0: unknown.
+        reached_through: Server that connects it with the leader; "" if the direct path works.
         holds_level: Feature level at which it holds the cluster; None: it does not.
         hold: Its hold on expiries; only the leader has one.
     """
@@ -108,6 +112,9 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     copies_at: tuple[str, ...] = ()
     replacement_at: str = ""
     overload: str = ""
+    sync_s: float = 0.0
+    round_trip_s: float = 0.0
+    reached_through: str = ""
     holds_level: int | None = None
     hold: ExpiryHold | None = None
 
@@ -301,12 +308,27 @@ def _server_problems(seen: Observation, server: Member, *, is_critical: bool) ->
         last = seen.leader is not None and is_critical
         risk = " If one more server fails, changes are refused." if last else ""
         yield f"Server {server.name} is {state(server)}.{risk}"
+    yield from map(" ".join, slow_parts(server))
     if server.hold is not None:
         yield f"{server.hold} {HOLD_REMEDY}"
     if server.overload:
         yield f"Server {server.name} is overloaded: {server.overload}. {OVERLOAD_REMEDY}"
     for address in server.copies_at:
         yield f"A copy of server {server.name} runs at {address}, and is refused. {COPY_REMEDY}"
+
+
+def slow_parts(server: Member) -> Iterator[tuple[str, str]]:
+    """Yield the problem and its remedy for a slow disk, and for a slow or cut path."""
+    if server.sync_s >= SLOW_S:
+        yield (
+            f"The disk of {server.name} is slow: a sync takes {server.sync_s:.1f} s or more.",
+            "Look for other users of the disk, and for a limit on its operations.",
+        )
+    path, remedy = f"The path between the leader and {server.name}", "Check the network."
+    if server.reached_through:
+        yield f"{path} is cut: messages go through {server.reached_through}.", remedy
+    elif server.alive and server.round_trip_s >= SLOW_S:
+        yield f"{path} is slow: a round trip takes {server.round_trip_s:.1f} s.", remedy
 
 
 def _age_problems(seen: Observation) -> Iterator[str]:

@@ -380,7 +380,20 @@ def _health_of(
         health["ReplacementAt"] = status.replacements[server.id]
     if status.level_holds.get(server.id, levels.NEWEST) <= status.level < levels.NEWEST:
         health["FeatureLevelHeld"] = status.level
+    _add_pace(health, status)
     return health
+
+
+def _add_pace(server: ServerHealthJson, status: ReplicaStatus) -> None:
+    """Add the speed of a server's disk and path to its health, as far as they are known."""
+    peer = status.peers.get(server["ID"])
+    if sync_s := (peer or status).sync_s:
+        server["SyncMs"] = round(sync_s * 1000)
+    if peer is not None and peer.round_trip_s:
+        server["RoundTripMs"] = round(peer.round_trip_s * 1000)
+    for other in status.servers:
+        if other.id == status.detours.get(server["ID"]):
+            server["ReachedThrough"] = other.name
 
 
 def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:

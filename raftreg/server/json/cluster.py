@@ -52,7 +52,9 @@ class ServerHealthJson(TypedDict):
     processes that run on a copy of this server's data. At `ReplacementAt` a new, empty server waits
     to take the place of this missing one. `Overload` is the last sign of a server that has been
     overloaded for some seconds. `Backup` is missing if the server has no scheduled backups.
-    `FeatureLevelHeld` is the level at which its `feature_level_max` holds the cluster.
+    `FeatureLevelHeld` is the level at which its `feature_level_max` holds the cluster. `SyncMs` is
+    the time that its log syncs take now, and `RoundTripMs` that of a message from the leader and
+    back. `ReachedThrough` names the server that passes these on while the direct path is cut.
     """
 
     ID: str
@@ -74,6 +76,9 @@ class ServerHealthJson(TypedDict):
     QuotaByDisk: NotRequired[bool]
     CopiesAt: NotRequired[list[str]]
     ReplacementAt: NotRequired[str]
+    SyncMs: NotRequired[int]
+    RoundTripMs: NotRequired[int]
+    ReachedThrough: NotRequired[str]
     Overload: NotRequired[str]
     Backup: NotRequired[BackupJson]
     FeatureLevelHeld: NotRequired[int]

@@ -27,6 +27,7 @@ from raftreg_cli.status.report import (
     fullest_store,
     held_level,
     newest_backup,
+    slow_parts,
     state,
 )
 
@@ -98,7 +99,7 @@ def _missing(facts: Facts) -> Iterator[Finding]:
 
 
 def _load(facts: Facts) -> Iterator[Finding]:
-    """Look for overloaded servers, and for a hold on the expiry of hosts."""
+    """Look for overloaded or slow servers, and for a hold on the expiry of hosts."""
     for server in known(facts.servers):
         if server.hold is not None:
             yield Finding(
@@ -106,6 +107,8 @@ def _load(facts: Facts) -> Iterator[Finding]:
                 why="Callers may get addresses of dead hosts, and locks of those stay taken.",
                 fix=HOLD_REMEDY,
             )
+        for what, fix in slow_parts(server):
+            yield Finding(what=what, why="Writes and elections may have to wait for it.", fix=fix)
         if server.overload:
             yield Finding(
                 what=f"Server {server.name} is overloaded: {server.overload}.",
