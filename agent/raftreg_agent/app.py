@@ -44,7 +44,7 @@ from raftreg_agent.fastpath import agent_router
 from raftreg_agent.host_problems import host_problems, why_not_ready
 from raftreg_agent.host_rights import HostRights
 from raftreg_agent.joining import check_server, http_address
-from raftreg_agent.lease import ATTEMPT_SHARE
+from raftreg_agent.lease import ATTEMPT_SHARE, HEDGES
 from raftreg_agent.links import Links
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
@@ -57,7 +57,7 @@ from raftreg_agent.server_tls import server_tls
 from raftreg_agent.servers import ServerFinder
 from raftreg_agent.view import CatalogView
 
-#: Time limit for one server to answer a sync; then the next server is tried.
+#: Time for one server to answer a sync; then the next server is asked, too.
 ATTEMPT_S = 1.0
 
 log = structlog.get_logger(__name__)
@@ -102,8 +102,10 @@ class AgentApp:
             tunnel=self.links,
             may_be_empty=True,
         )
-        self._sync_client = client(attempt_timeout_s=ATTEMPT_S)
-        self._lease_client = client(attempt_timeout_s=settings.lease_ttl_s * ATTEMPT_SHARE)
+        self._sync_client = client(attempt_timeout_s=ATTEMPT_S, hedges=1)
+        self._lease_client = client(
+            attempt_timeout_s=settings.lease_ttl_s * ATTEMPT_SHARE, hedges=HEDGES
+        )
         self._request_client = client()
         self._watch_client = client(connections_max=WATCHES_MAX)
         self._clients = (
@@ -304,6 +306,7 @@ class AgentApp:
             ("denials", partial(self._rights.report, self._sync_client, self._rng)),
             ("view", self._follow_view),
             ("servers", self.servers.run),
+            ("reserve", self.servers.keep_reserve),
         ):
             self._keep_running(tasks, name, run)
         self._loops.append(tasks.create_task(self._end_when_refused()))

@@ -36,9 +36,12 @@ from raftreg_agent.registration.ledger import HostRegistrations, SyncLedger
 from raftreg_agent.registration.registrar import Registrar
 
 RENEW_PATH = "/v1/internal/renew"
-#: Time limit for one server, as a share of the lease. Two of five servers may be silent, and the
-#: third must get the renewal before the lease ends.
+#: Time after which a renewal is also sent to the next server, as a share of the lease. Two of five
+#: servers may be silent, and the third must get the renewal before the lease ends.
 ATTEMPT_SHARE: Final = 0.25
+#: Attempts for which a renewal waits after a failure. Each one extends the lease when it arrives,
+#: so the lease also holds if the responses take longer than its term.
+HEDGES: Final = 8
 #: A renewal may take effect twice. Without an id all renewals are equal, and cheaper for servers.
 _NO_REQUEST_ID: Final = {REQUEST_ID_HEADER: ""}
 #: Shortest pause between two renewals, as a share of `renew_s`.
@@ -96,7 +99,7 @@ class LeaseKeeper:
 
     Args:
         client: Client for the servers. Its limit for one attempt should be `ATTEMPT_SHARE` of
-            `ttl_s`.
+            `ttl_s`, with `HEDGES`.
         ledger: Computes the digest.
         host: Returns the node's name and id.
         registrar: Sends a full sync if the registry's digest differs.
@@ -307,10 +310,10 @@ class LeaseKeeper:
         Raises:
             RaftregError: It failed.
         """
+        is_patient = self._pace.is_slow and not self.is_in_large_fleet()
         async with self._sending:
-            # The client tries the next server after `attempt_timeout_s`, so that one server that
-            # hangs does not cost the lease.
-            return await self._request(claim, 0.75 * self._ttl_s)
+            attempts = HEDGES if is_patient else 3
+            return await self._request(claim, attempts * ATTEMPT_SHARE * self._ttl_s)
 
     async def _request(self, claim: Mapping[str, object], deadline_s: float) -> _Answer:
         node = self._host.node

@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 
 import aiohappyeyeballs
 
+from raftreg.client.hedge import Hedge, Late
 from raftreg.client.http import keepalive_socket
 from raftreg.client.tls import ClientTls
 from raftreg.clock import Clock
@@ -30,6 +31,10 @@ from raftreg.tls.transport import TlsChannel, TlsTransport
 #: Time limit for the TCP connection, and for the whole dial: a busy server queues handshakes.
 CONNECT_S: Final = 1.0
 DIAL_S: Final = 30.0
+#: A load balancer may have passed a dial to a lost server. So a further connection is tried beside
+#: it after this time, plus `spread_s`. The time doubles.
+REDIAL_S: Final = 1.0
+_CONNECTIONS_MAX: Final = 5
 #: A link that has not answered for this long is replaced, if the server answers a new one first.
 STALLED_S: Final = 0.7
 #: The agent is served if a link has received something within this time.
@@ -174,6 +179,15 @@ class Links:
         known = self._open.get(url)
         return known is not None and not known.is_stalled(self._clock.monotonic())
 
+    def streams(self, url: str) -> int:
+        """Return the number of open streams to a server."""
+        return len(self._open[url].link.streams) if url in self._open else 0
+
+    def drop(self, url: str) -> None:
+        """Close the link to a server, if there is one."""
+        if url in self._open:
+            self._open[url].link.transport.abort()
+
     async def open(self, url: str, factory: Factory) -> asyncio.Protocol | None:
         """Open a stream to a server; see `Tunnel.open`."""
         if self._is_plain(url):
@@ -252,11 +266,16 @@ class Links:
 
     async def _try_dial(self, url: str) -> Exception | None:
         """Dial, and return the error for the requests that wait."""
+        wait_s = REDIAL_S + self.pacer.spread_s
+        hedge = Hedge(self._dial, lambda _: False, _CONNECTIONS_MAX)
         try:
-            await self._dial(url)
+            async with asyncio.timeout(DIAL_S), hedge:
+                while True:
+                    with contextlib.suppress(Late):
+                        return await hedge.add(url, wait_s)
+                    wait_s *= 2
         except (OSError, ValueError, RaftregError) as error:
             return error
-        return None
 
     async def _dial(self, url: str) -> None:
         """Open a link, or note that the server has none.
@@ -274,14 +293,12 @@ class Links:
             channel = TlsChannel(self._tls.context(), server=False, name=name)
             first = TlsTransport(channel, lambda: upgrade)
         with contextlib.ExitStack() as on_failure:
-            async with asyncio.timeout(DIAL_S):
-                sock = await self._connect(parts.hostname, parts.port)
-                loop = asyncio.get_running_loop()
-                raw, _ = await loop.create_connection(lambda: first, sock=sock)
-                on_failure.callback(raw.abort)
-                if isinstance(first, TlsTransport):
-                    await asyncio.shield(first.ready)
-                transport = await upgrade.done
+            sock = await self._connect(parts.hostname, parts.port)
+            raw, _ = await asyncio.get_running_loop().create_connection(lambda: first, sock=sock)
+            on_failure.callback(raw.abort)
+            if isinstance(first, TlsTransport):
+                await asyncio.shield(first.ready)
+            transport = await upgrade.done
             now_s = self._clock.monotonic()
             if transport is None:
                 self._without_link_until_s[url] = now_s + WITHOUT_LINK_S
@@ -292,8 +309,7 @@ class Links:
                 self._use(url, Link(transport, lambda link: self._lost(url, link)), now_s)
 
     def _use(self, url: str, link: Link, now_s: float) -> None:
-        if stalled := self._open.get(url):
-            stalled.link.transport.abort()
+        self.drop(url)  # a stalled one
         self._open[url] = _Open(link, now_s, now_s, now_s)
         self.pacer.links_changed(now_s)
         self.on_change()

@@ -15,7 +15,8 @@ also used at the address of another member. From then on the agent ignores the r
 uses an address of `join` only after it has asked who is there.
 
 Each agent has the members in a random order of its own. It uses the first one, its home, keeps a
-link to a second one in reserve, and returns home within minutes after a failure.
+link to a second one in reserve, and returns home within minutes after a failure. Behind a load
+balancer both links go through its address (`reserve.py`).
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ import structlog
 
 from raftreg.background import finish_in_thread
 from raftreg.client.api import RegistryClient
-from raftreg.client.retry import ADDRESSES_MAX, Backoff, base_url
+from raftreg.client.retry import ADDRESSES_MAX, Backoff, base_url, first_url
 from raftreg.client.tls import ClientTls
 from raftreg.clock import Clock
 from raftreg.config import join_host_port
@@ -42,6 +43,7 @@ from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
 from raftreg_agent.links import Links, spread_s
+from raftreg_agent.reserve import Reserve
 from raftreg_agent.view import CatalogView
 
 FILE_NAME: Final = "servers.json"
@@ -90,6 +92,7 @@ class KnownServers:
         confirmed: Members that have answered at their URL.
         reached: Addresses behind the seeds at which the last search found a leader's cluster.
         replaced: Ids of the clusters and servers that a recovery has replaced.
+        pair: Behind a load balancer, the URLs whose links have led to two members.
     """
 
     def __init__(self, seeds: Sequence[str]) -> None:
@@ -98,6 +101,7 @@ class KnownServers:
         self.confirmed: set[Member] = set()
         self.reached: list[str] = []
         self.replaced: frozenset[str] = frozenset()
+        self.pair: list[str] = []
 
     def is_successor(self, identity: Identity, epoch: str) -> bool:
         """Return whether a server is of a working recovery of the cluster with this identity."""
@@ -130,7 +134,22 @@ class KnownServers:
         """Return the URLs to call, the most promising ones first."""
         confirmed = [member.url for member in self.members if member in self.confirmed]
         seeds = () if self.is_complete or self.replaced else self.seeds
-        return list(dict.fromkeys((*self.reached, *confirmed, *seeds)))[:ADDRESSES_MAX]
+        urls = (*self.reached, *confirmed, *seeds)
+        if pair := [url for url in self.pair if first_url(url) in urls]:
+            # `join` may also have addresses of members to which this host has no route.
+            unreached = {member.url for member in self.unconfirmed}
+            urls = (*confirmed, *pair, *(url for url in urls if url not in unreached))
+        return list(dict.fromkeys(urls))[:ADDRESSES_MAX]
+
+    def shared_urls(self) -> list[str]:
+        """Return the URLs that may lead to several servers; none if no reserve depends on them."""
+        if (
+            len(self.members) < LINKS_KEPT
+            or len({each.url for each in self.confirmed}) >= LINKS_KEPT
+        ):
+            return []
+        listed = [member.url for member in self.members]
+        return [url for url in self.urls() if listed.count(url) != 1]
 
 
 class ServerFinder:
@@ -180,6 +199,7 @@ class ServerFinder:
         self._save_failed = False
         self._was_in_contact = False
         self._epoch = ""  # of the view, when a member with a leader last answered
+        self._asked: tuple[Member, ...] = ()  # the list at the end of the last round of questions
         self._rounds = 0  # of questions since the last change
         self.due_s = clock.monotonic() + ASK_S  # the requests to `join` get their time first
         self._return_s = self._next_return_s()
@@ -266,6 +286,7 @@ class ServerFinder:
             await self._learn_during(
                 self._confirm(self._to_ask()) if in_contact else self._search()
             )
+            self._asked = self._known.members
             await self._save()
             backoff = CONFIRM_BACKOFF if in_contact else SEARCH_BACKOFF
             self.due_s = self._clock.monotonic() + backoff.delay_s(self._rounds, self._rng)
@@ -273,6 +294,18 @@ class ServerFinder:
         elif in_contact and self._clock.monotonic() >= self._return_s:
             self._return_s = self._next_return_s()
             await self._return_home()
+
+    async def keep_reserve(self) -> None:
+        """Keep links to two servers behind a load balancer, until cancelled."""
+        known, reserve = self._known, Reserve(self._links, self._ask, self._clock, self._rng)
+        while True:
+            await asyncio.sleep(LOOK_EVERY_S)
+            shared = known.shared_urls() if self._asked == known.members else []
+            found = await reserve.look(known.urls(), shared) if shared else {}
+            ids = {member.id for member in known.members}
+            if found and all(server.id in ids for server in found.values()):
+                known.pair = list(found)
+                self._apply()
 
     def _postpone_search(self) -> None:
         self._search_s = self._clock.monotonic() + self._rng.random() * self._links.pacer.spread_s

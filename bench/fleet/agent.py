@@ -27,7 +27,7 @@ from raftreg.model import Node
 from raftreg_agent.app import ATTEMPT_S
 from raftreg_agent.coordinates import YOUNG_ROUNDS, CoordinateKeeper, HttpProber, pace_s, scale_of
 from raftreg_agent.host_rights import DENIALS_PATH, REPORT_EVERY_S
-from raftreg_agent.lease import LeaseKeeper
+from raftreg_agent.lease import HEDGES, LeaseKeeper
 from raftreg_agent.links import spread_s
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.registrar import Registrar
@@ -88,8 +88,10 @@ class Agent:
         tls, rng, join = shared.tls, shared.rng, [member.url for member in shared.members]
         network = self._network = Network(rows.node.address, tls, rng)
         feeds = FeedTransport(network, shared.chunks)
-        self.client = FeedClient(join, feeds, tls, rng, ATTEMPT_S)
-        self._renewals = RenewalClient(join, WireTransport(network), tls, rng, renewals.ATTEMPT_S)
+        self.client = FeedClient(join, feeds, tls, rng, ATTEMPT_S, hedges=1)
+        self._renewals = RenewalClient(
+            join, WireTransport(network), tls, rng, renewals.ATTEMPT_S, HEDGES
+        )
         self.watch_client = WireClient(join, WireTransport(network), tls, rng)
         self._clients = (self.client, self._renewals, self.watch_client)
         headers = {AGENT_HEADER: rows.node.name, TOKEN_FROM_HEADER: "agent", TOKEN_HEADER: token}

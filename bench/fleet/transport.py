@@ -114,7 +114,7 @@ class WireClient(RegistryClient):
         wires: Its connections.
         tls: TLS of the agent.
         rng: Source of jitter and ids.
-        attempt_s: See `attempt_timeout_s` of `RegistryClient`.
+        attempt_s, hedges: See `attempt_timeout_s` and `hedges` of `RegistryClient`.
     """
 
     def __init__(
@@ -124,7 +124,16 @@ class WireClient(RegistryClient):
         tls: ClientTls,
         rng: Random,
         attempt_s: float | None = None,
+        hedges: int = 0,
     ) -> None:
-        super().__init__(urls, token="", tls=tls, clock=CLOCK, rng=rng, attempt_timeout_s=attempt_s)
+        super().__init__(
+            urls,
+            token="",
+            tls=tls,
+            clock=CLOCK,
+            rng=rng,
+            attempt_timeout_s=attempt_s,
+            hedges=hedges,
+        )
         self._wires = wires
         self._transport = cast(HttpTransport, wires)

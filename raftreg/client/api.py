@@ -45,6 +45,8 @@ class RegistryClient(Requester):
         attempt_timeout_s: Time limit of one attempt before the next server is tried, in seconds.
             It holds for calls that may be repeated, and only when there is another server. None: 3
             for reads, 5 for writes.
+        hedges: Above 0, an attempt goes on after that limit, beside the next one, and the first
+            response counts. A call has up to this many attempts at a server, even the only one.
         connect_timeout_s: Time limit for a connection, in seconds.
         connections_max: Connections in total; each watch occupies one.
         backoff: Waits between rounds over all servers.
@@ -69,6 +71,7 @@ class RegistryClient(Requester):
         token: str | None = None,
         timeout_s: float = 10.0,
         attempt_timeout_s: float | None = None,
+        hedges: int = 0,
         connect_timeout_s: float = 1.0,
         connections_max: int = 1024,
         backoff: Backoff | None = None,
@@ -107,6 +110,7 @@ class RegistryClient(Requester):
             backoff=backoff or Backoff(),
             timeout_s=timeout_s,
             attempt_timeout_s=attempt_timeout_s,
+            hedges=hedges,
         )
         self.kv = KVAPI(self)
         self.catalog = CatalogAPI(self)

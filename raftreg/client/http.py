@@ -28,7 +28,7 @@ from raftreg.client.connection import Answer, Connection, MalformedHead
 from raftreg.client.connector import Connector, Dial, Tunnel, keepalive_socket
 from raftreg.client.failures import BadAnswer, repeatable
 from raftreg.client.forks import forks
-from raftreg.client.retry import socket_path
+from raftreg.client.retry import first_url, socket_path
 from raftreg.client.tls import ClientTls, TlsOptions, tls_failure
 from raftreg.errors import ConnectionLost, InvalidRequest, RaftregError, TooLarge, Unreachable
 
@@ -149,7 +149,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             InvalidRequest: They are not valid in HTTP.
         """
-        host = "localhost" if socket_path(base) else base.partition("://")[2]
+        host = "localhost" if socket_path(base) else first_url(base).partition("://")[2]
         usual = {"Host": host, "Accept": "*/*", "Accept-Encoding": "gzip", "User-Agent": "raftreg"}
         if not self.idempotent:
             usual["Connection"] = "close"

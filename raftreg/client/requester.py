@@ -31,6 +31,7 @@ import msgspec
 
 from raftreg.client.failures import classify, transient
 from raftreg.client.forks import forks
+from raftreg.client.hedge import Hedge, Late
 from raftreg.client.http import (
     FILTERED_HEADER,
     SAFE_METHODS,
@@ -55,6 +56,7 @@ from raftreg.errors import (
 )
 
 T = TypeVar("T")
+_Answer = TypeVar("_Answer", Response, Stream)
 REQUEST_ID_HEADER = "X-Raftreg-Request-Id"
 _SUCCESS = range(200, 300)
 _ERROR_BODY_BYTES_MAX = 64 * 1024
@@ -205,13 +207,14 @@ class Requester:
         backoff: Waits between rounds over all servers.
         timeout_s: Deadline of a request that names none, in seconds.
         attempt_timeout_s: Time limit of one attempt, in seconds; None: 3 for reads, 5 for writes.
+        hedges: See `RegistryClient`.
 
     Attributes:
         was_filtered: True once a response has lacked rows that the token may not read.
         age_s: Greatest `Response.age_s` so far.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 (named arguments)
         self,
         *,
         transport: HttpTransport,
@@ -222,12 +225,14 @@ class Requester:
         backoff: Backoff,
         timeout_s: float,
         attempt_timeout_s: float | None,
+        hedges: int = 0,
     ) -> None:
         self.clock = clock
         self.rng = rng
         self.backoff = backoff
         self.timeout_s = timeout_s
         self._attempt_timeout_s = attempt_timeout_s
+        self._hedges = hedges
         self._transport = transport
         self._pool = pool
         self._headers = headers
@@ -347,7 +352,7 @@ class Requester:
         """Send a request until a server returns one of the accepted statuses."""
 
         async def send(server: str) -> Response:
-            limited = request.idempotent and len(self._pool) > 1
+            limited = request.idempotent and len(self._pool) > 1 and not self._hedges
             sent = self._transport.send(server, request)
             response = await _within(attempts.attempt_s if limited else None, server, sent)
             self.was_filtered |= FILTERED_HEADER in response.headers
@@ -362,9 +367,32 @@ class Requester:
 
         return await self._try_servers(send, request, attempts)
 
-    async def _try_servers(
-        self, send: Callable[[str], Awaitable[T]], request: Request, attempts: _Attempts
-    ) -> T:
+    def _try_servers(
+        self, send: Callable[[str], Awaitable[_Answer]], request: Request, attempts: _Attempts
+    ) -> Awaitable[_Answer]:
+        """Call `send` with servers until it returns a result."""
+        if self._hedges and request.idempotent:
+            return self._try_hedged(send, request, attempts)
+        return self._try_in_turn(send, request, attempts)
+
+    async def _try_hedged(
+        self, send: Callable[[str], Awaitable[_Answer]], request: Request, attempts: _Attempts
+    ) -> _Answer:
+        """Do as `_try_in_turn`, but let each late attempt go on beside the next ones."""
+
+        async def add(server: str) -> _Answer:
+            try:
+                return await hedge.add(server, attempts.attempt_s)
+            except Late:
+                late = f"{server}: no answer within {attempts.attempt_s:g} s"
+                raise DeadlineExceeded(late) from None
+
+        async with Hedge(send, _is_final, self._hedges) as hedge:
+            return await self._try_in_turn(add, request, attempts)
+
+    async def _try_in_turn(
+        self, send: Callable[[str], Awaitable[_Answer]], request: Request, attempts: _Attempts
+    ) -> _Answer:
         """Call `send` with one server after the other, in rounds, until it returns a result."""
         try:
             async with asyncio.timeout(attempts.limit_s):
@@ -378,7 +406,7 @@ class Requester:
                         except RaftregError as error:
                             self._failed(error, request, attempts)
                         else:
-                            self._pool.succeeded(server)
+                            self._pool.succeeded(result.address)
                             return result
                     await self.pause(round_number)
         except TimeoutError as error:
@@ -521,21 +549,25 @@ class Requester:
         )
 
         async def connect(server: str) -> Stream:
-            await stack.aclose()  # the response of a failed attempt
-            try:
-                async with asyncio.timeout(silence_s):
-                    answer = await stack.enter_async_context(self._transport.open(server, request))
-            except TimeoutError as error:
-                raise failure_of(error, server) from error
-            stream = Stream(answer, server, silence_s)
-            if stream.status not in _SUCCESS:
-                body = await stream.head(_ERROR_BODY_BYTES_MAX)
-                raise classify(stream.status, body, stream.headers)
+            async with AsyncExitStack() as own:
+                try:
+                    async with asyncio.timeout(silence_s):
+                        answer = await own.enter_async_context(
+                            self._transport.open(server, request)
+                        )
+                except TimeoutError as error:
+                    raise failure_of(error, server) from error
+                stream = Stream(answer, server, silence_s)
+                if stream.status not in _SUCCESS:
+                    body = await stream.head(_ERROR_BODY_BYTES_MAX)
+                    raise classify(stream.status, body, stream.headers)
+                stack.push_async_exit(own.pop_all())
             return stream
 
+        limit_s = None if self._hedges else attempts.attempt_s
         async with AsyncExitStack() as stack:
             stream = await self._try_servers(
-                lambda server: _within(attempts.attempt_s, server, connect(server)),
+                lambda server: _within(limit_s, server, connect(server)),
                 request,
                 attempts,
             )
@@ -560,6 +592,10 @@ async def _within(limit_s: float | None, server: str, result: Awaitable[T]) -> T
         if not scope.expired():
             raise  # the deadline of the whole request
         raise DeadlineExceeded(f"{server}: no answer within {limit_s:g} s") from error
+
+
+def _is_final(error: Exception) -> bool:
+    return not (isinstance(error, RaftregError) and transient(error))
 
 
 def _body(data: object) -> Body:

@@ -7,7 +7,6 @@ Architecture Blog, 2015), so that clients that lost the same leader do not all r
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from random import Random
 from urllib.parse import urlsplit
 
@@ -19,6 +18,7 @@ DEFAULT_PORT = 8500
 DEFAULT_HTTPS_PORT = 8501
 UNIX_SCHEME = "unix://"
 ADDRESSES_MAX = 64
+_SECOND = "#2"
 
 
 class Backoff(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,6 +79,19 @@ def base_url(address: str, *, tls: bool = False, https_port: int = DEFAULT_HTTPS
     return f"{parts.scheme}://{shown}:{port}"
 
 
+def second_url(url: str) -> str:
+    """Return a URL with the same address, which clients treat as another server.
+
+    Behind a load balancer, a `Tunnel` can carry the connections of the two to different servers.
+    """
+    return first_url(url) + _SECOND
+
+
+def first_url(url: str) -> str:
+    """Return a URL without the mark of `second_url`."""
+    return url.removesuffix(_SECOND)
+
+
 def _bracketed(address: str) -> str:
     """Put brackets around an IPv6 address that has none, and so no port."""
     return f"[{address}]" if address.count(":") > 1 and "[" not in address else address
@@ -120,7 +133,8 @@ class AddressPool:
     ) -> None:
         if isinstance(addresses, str):
             raise ConfigurationError("addresses is a list of texts, not one text")
-        self._url = partial(base_url, tls=tls, https_port=https_port)
+        self._tls = tls
+        self._https_port = https_port
         urls = list(dict.fromkeys(map(self._url, addresses)))
         if not (urls or may_be_empty) or len(urls) > ADDRESSES_MAX:
             raise ConfigurationError(f"a client takes 1 to {ADDRESSES_MAX} server addresses")
@@ -130,6 +144,10 @@ class AddressPool:
         self._failed_at: dict[str, float] = {}
         self._silent: set[str] = set()
         self._good: str | None = None
+
+    def _url(self, address: str) -> str:
+        url = base_url(first_url(address), tls=self._tls, https_port=self._https_port)
+        return second_url(url) if address.endswith(_SECOND) else url
 
     def __len__(self) -> int:
         return len(self._urls)

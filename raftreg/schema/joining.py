@@ -28,7 +28,7 @@ _Service = Annotated[str, msgspec.Meta(pattern=r"^([A-Za-z0-9_.-]{1,256}\*?|\*)$
 _Secret = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f-]{32,36}$")]
 
 
-class Word(msgspec.Struct, frozen=True, array_like=True):
+class Word(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """An invitation as a host gets it.
 
     Attributes:
@@ -37,6 +37,7 @@ class Word(msgspec.Struct, frozen=True, array_like=True):
         server_name: Name in their certificates.
         ca_sha256: Hash of the certificate of their CA, in DER.
         secret: Sent only to a server that has a certificate of this CA.
+        is_exclusive: An operator has named the addresses; the host may have no route to others.
     """
 
     server: bool
@@ -44,6 +45,7 @@ class Word(msgspec.Struct, frozen=True, array_like=True):
     server_name: Address
     ca_sha256: bytes
     secret: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
+    is_exclusive: bool = False
 
     def __repr__(self) -> str:
         return "Word(…)"

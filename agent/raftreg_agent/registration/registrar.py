@@ -31,7 +31,7 @@ from raftreg_agent.tokens import lacks_permission
 SYNC_PATH = "/v1/internal/node-sync"
 MSGPACK = {"Content-Type": "application/msgpack"}
 ROWS_MAX = 4096
-DEADLINE_S = 5.0
+DEADLINE_S = 12.0  #: more than a server waits for a commit
 GATHER_S = 0.005
 #: Wait for further outputs before a sync: one sync for each output would load the registry.
 SOON_S = 1.0

@@ -31,6 +31,7 @@ from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.ending import RESTART_SIGNAL, Ending, ending_of
 from raftreg_agent.fastpath import local_endpoints
 from raftreg_agent.host_problems import host_problems
+from raftreg_agent.lease import ATTEMPT_SHARE, HEDGES
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.metrics import AgentCollector, ExternalCollector
@@ -124,14 +125,17 @@ async def run_server_process(parts: ServerParts) -> None:
     """
     settings, clock, rng = parts.settings, parts.clock, parts.rng
     own, own_token = _OwnServer(), new_id(rng)
+    own_client = partial(
+        RegistryClient, [_OWN_ADDRESS], token=own_token, dial=own.connect, clock=clock, rng=rng
+    )
+    host = settings.agent()
     async with (
-        RegistryClient(
-            [_OWN_ADDRESS], token=own_token, dial=own.connect, clock=clock, rng=rng
-        ) as client,
+        own_client() as client,
+        own_client(attempt_timeout_s=host.lease_ttl_s * ATTEMPT_SHARE, hedges=HEDGES) as renewing,
         asyncio.TaskGroup() as tasks,
         AsyncExitStack() as stack,
     ):
-        agent = LocalAgent(settings.agent(), client, clock, rng, catalog=parts.catalog)
+        agent = LocalAgent(host, client, clock, rng, lease_client=renewing, catalog=parts.catalog)
         keep_sockets(agent.settings)
         hangup = asyncio.Event()
         with stop_on_signals(hangup.set, also=(RESTART_SIGNAL,)) as stop:

@@ -66,8 +66,8 @@ class Inviter:
         body = JoinBody(secret=word.secret.hex(), node=node, token=secret, dry_run=dry_run)
         async with self._client(word.addresses, tls) as client:
             welcome: Welcome = (await client.request("PUT", JOIN_PATH, json=body)).json(Welcome)
-        # An operator may have named addresses that outlast the present servers.
-        https = tuple(dict.fromkeys((*word.addresses, *welcome.https)))
+        further = () if word.is_exclusive else welcome.https
+        https = tuple(dict.fromkeys((*word.addresses, *further)))
         return msgspec.structs.replace(welcome, https=https)
 
     async def _find_server(self) -> ClientTls:

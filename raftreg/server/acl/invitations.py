@@ -67,6 +67,7 @@ class Invitations(AclEndpoints):
         secret = bytes.fromhex(self._context.new_id().replace("-", ""))
         addresses = body.addresses or https_addresses(self._context)
         word = new_word(settings, addresses, secret, server=body.server)
+        word = msgspec.structs.replace(word, is_exclusive=bool(body.addresses))
         row = new_invitation(body, secret, self._now_ms())
         await self._context.writes.propose(InvitationCreate(invitation=row))
         return Reply(msgspec.json.encode(invitation_json(row, row.created_ms, word.text())))

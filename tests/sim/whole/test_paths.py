@@ -1,0 +1,178 @@
+"""A slow or broken path costs no live host its lease."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing, suppress
+from itertools import combinations, product
+from random import Random
+
+import pytest
+
+TOKEN = "11111111-2222-3333-4444-555555555555"
+BALANCER_PORT = 30501
+
+
+def lost_leases(world):
+    """Return the hosts whose lease has ended at any time."""
+    lines = [line.partition("says lease_lost")[2] for line in world.notes]
+    return {name for name in world.addresses() for line in lines if name in line}
+
+
+def assert_reports_a_check(world, host, within_s):
+    """Register a check at a host, and let it fail; the registry must get both in time."""
+    check = {"Name": "job", "TTL": "1h", "Status": "passing"}
+    for status, request in (("passing", ("register", check)), ("critical", ("fail/job",))):
+        world.send(host, "PUT", f"agent/check/{request[0]}", *request[1:])
+        world.run(within_s)
+        assert world.leader().registry.state.catalog.check(host.name, "job").status.value == status
+
+
+def assert_is_served(agent):
+    local = agent.app.local
+    assert local.lease.held
+    assert not local.lease.failing
+    assert not local.registrar.outage.lasts
+    assert agent.app.view.address
+
+
+# --- one address for all servers
+
+
+def behind_a_balancer(world, choose=None):
+    """Restart the agents with one address, of a TCP proxy without health checks.
+
+    Args:
+        world: The cluster. Its agents lose their routes to the servers.
+        choose: Returns the server of the next connection; None: a random one.
+    """
+    rng, servers = Random(world.seed), list(world.servers.values())
+
+    async def pump(reader, writer):
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(65536):
+                writer.write(data)
+
+    async def relay(reader, writer):
+        server = choose() if choose else rng.choice(servers)
+        with closing(writer), suppress(OSError):
+            far = await asyncio.open_connection(server.machine.address, 8500)
+            await asyncio.gather(pump(reader, far[1]), pump(far[0], writer))
+
+    address = world.clients.machine.address
+    world.spawn(lambda: asyncio.start_server(relay, address, BALANCER_PORT))
+    for agent in world.agents.values():
+        agent.kill()
+        agent.settings["join"] = (f"{address}:{BALANCER_PORT}",)
+        for server in servers:
+            world.network.cut(agent.name, server.name)
+    world.start()
+
+
+@pytest.mark.parametrize("fault", ["lose_power", "kill", "cut_from_peers"])
+def test_behind_a_balancer_each_server_can_be_lost_in_turn(make_world, fault):
+    world = make_world(agents=3)
+    behind_a_balancer(world)
+    world.run(10)
+    for server in (*world.followers(), world.leader()):
+        if fault == "cut_from_peers":
+            world.network.cut_off(server.name, clients=(world.clients.name,))
+        else:
+            getattr(server, fault)()
+        world.run(10)
+        for agent in world.agents.values():
+            assert_is_served(agent)
+        for other in world.servers:
+            world.network.path(server.name, other).open()
+            world.network.path(other, server.name).open()
+        world.start()
+        world.run(10)
+    assert not lost_leases(world) & world.agents.keys()
+
+
+def test_a_dial_that_the_balancer_passes_to_a_lost_server_holds_up_no_other(make_world):
+    world = make_world(agents=1)
+    lost = world.followers()[0]
+    world.network.cut_off(lost.name)
+    first = iter([lost])
+    behind_a_balancer(world, lambda: next(first, world.leader()))
+    world.run(3)
+    assert_is_served(world.agents["a1"])
+
+
+def test_an_address_of_only_one_server_is_dialled_ever_more_rarely(make_world):
+    world = make_world(agents=1)
+    dials = []
+    behind_a_balancer(world, lambda: dials.append(1) or world.leader())
+    world.run(60)
+    assert len(dials) < 15
+    assert world.agents["a1"].app.local.lease.failures_total == 0
+
+
+# --- slow lines and disks
+
+
+@pytest.mark.parametrize("also_between_servers", [False, True])
+def test_hosts_are_served_with_round_trips_of_600_ms(make_world, also_between_servers):
+    world = make_world(agents=2, operator=TOKEN)
+    stays, restarts = world.agents.values()
+    pairs = list(product(world.agents, world.servers))
+    for pair in pairs + list(combinations(world.servers, 2)) * also_between_servers:
+        world.network.slow(*pair, round_trip_s=0.6)
+    restarts.kill()
+    world.run(5)
+    restarts.start()
+    world.run(20)
+    dials = stays.app.links.dials_total
+
+    assert_reports_a_check(world, restarts, within_s=6)
+    assert_is_served(stays)
+    assert_is_served(restarts)
+    assert stays.app.links.dials_total == dials
+    assert lost_leases(world) == {restarts.name}
+    assert world.json(world.leader(), "GET", "health/state/critical")[0]["CheckID"] == "job"
+
+
+def test_a_far_agent_outlasts_the_loss_of_its_server(make_world):
+    world = make_world(agents=4, operator=TOKEN)
+    for pair in product(world.agents, world.servers):
+        world.network.slow(*pair, round_trip_s=0.6)
+    for server in (*world.followers(), world.leader()):
+        world.settle()
+        world.run(5)
+        server.lose_power()
+        world.run(8)
+    assert not lost_leases(world) & world.agents.keys()
+
+
+@pytest.mark.parametrize("fault", ["all slow", "follower hangs", "leader hangs"])
+def test_hosts_are_served_while_disks_are_slow(make_world, fault):
+    world = make_world(agents=3, operator=TOKEN)
+    if fault == "all slow":
+        for server in world.servers.values():
+            server.disk.stall(2)
+    else:
+        (world.leader() if fault == "leader hangs" else world.followers()[0]).disk.hang()
+    for _ in range(10):
+        world.send(world.agents["a2"], "PUT", "kv/k")
+        world.run(1)
+
+    assert_reports_a_check(world, world.agents["a1"], within_s=12)
+    for agent in world.agents.values():
+        assert_is_served(agent)
+    assert not lost_leases(world)
+
+
+def test_8_mb_in_each_direction_of_a_slow_line_cost_no_renewal(make_world):
+    world = make_world(agents=1)
+    agent = world.agents["a1"]
+    for server in world.servers:
+        world.network.slow(agent.name, server, bits_per_s=10e6)
+    dials, failures = agent.app.links.dials_total, agent.app.local.lease.failures_total
+
+    for number in range(16):
+        assert world.json(agent, "PUT", f"kv/big/{number}", bytes(500_000))
+    world.request(agent, "GET", "kv/big", recurse="")
+
+    assert (agent.app.links.dials_total, agent.app.local.lease.failures_total) == (dials, failures)
+    assert not lost_leases(world)
