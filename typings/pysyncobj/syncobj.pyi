@@ -10,6 +10,7 @@ createJournal: Callable[[Any], Journal]
 monotonicTime: Callable[[], float]
 
 class SyncObjConf:
+    leaderFallbackTimeout: float
     def __init__(self, **kwargs: Any) -> None: ...
 
 class SyncObj:
