@@ -18,6 +18,9 @@ import msgspec
 
 KV_VALUE_BYTES_MAX = 512 * 1024
 KV_KEY_BYTES_MAX = 8 * 1024
+#: Marks the keys of a semaphore (Consul's value).
+SEMAPHORE_FLAGS = 0xE0F69A2BAA414DE0
+LOCK_DELAY_S_MAX = 60.0
 KV_TTL_MS_MIN = 1_000
 KV_TTL_MS_MAX = 366 * 86_400 * 1_000
 META_PAIRS_MAX = 64

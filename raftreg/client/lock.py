@@ -1,8 +1,12 @@
 """A distributed lock as an async context manager, and the session handling shared with semaphores.
 
-The layout is Consul's ("Leader Election" guide; `consul lock`): a session acquires a key. The
-session's TTL is renewed at half time. Two tasks guard the lock: the renewal, and a blocking query
-on the key. If either fails, the body is cancelled and `LockLost` is raised in its place.
+The layout is Consul's ("Leader Election" guide; `consul lock`): a session acquires a key. Two
+tasks guard the lock: the renewal of the session, and a blocking query on the key. If either fails,
+the body is cancelled and `LockLost` is raised in its place.
+
+A session can end right after a renewal, by a check, a request or a restore, and a holder that is
+cut off does not see that. So the session's lock delay covers the whole time for which the holder
+trusts a renewal, and its time to stop (`Timing`).
 
 No lock service can stop a paused holder in time (M. Kleppmann, "How to do distributed locking",
 2016). The resource that the lock protects can check `fencing_token` instead.
@@ -26,7 +30,7 @@ from raftreg.client.requester import Requester
 from raftreg.client.retry import Backoff
 from raftreg.client.sessions import SessionAPI
 from raftreg.errors import Conflict, RaftregError
-from raftreg.model import SessionBehavior
+from raftreg.model import LOCK_DELAY_S_MAX, SessionBehavior
 
 #: Marks keys that are locks, so that a lock does not overwrite data (Consul's value).
 LOCK_FLAGS = 0x2DDCCBC058A50C18
@@ -35,6 +39,10 @@ _RELEASE_TIMEOUT_S = 5.0
 _LOST_TIMEOUT_S = 0.5
 #: For a free key that can't be acquired: the registry does not tell when its lock delay ends.
 _LOCK_DELAY_BACKOFF = Backoff(first_s=0.2, max_s=1.0)
+#: Lock delay for each second that a holder counts: clocks drift, and timers fire late.
+_MARGIN = 1.1
+#: A long grace shortens the trust in a renewal to no less than this, the shortest usual TTL.
+_TRUST_S_MIN = 10.0
 
 
 class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,9 +50,11 @@ class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         value: Value of the key while it is locked.
-        ttl_s: TTL of the session (10 s to 24 h). The lock of a dead holder is free after two TTLs,
-            unless the servers' `session_ttl_multiplier` says otherwise.
-        lock_delay_s: Seconds for which the key can't be locked after its holder was lost.
+        ttl_s: TTL of the session (10 s to 24 h). The lock counts as lost after this time without a
+            renewal, or after 54 s less `grace_s` if that is shorter.
+        lock_delay_s: Least time for which nobody gets the lock after its session has ended. It is
+            raised to cover the holder's time to notice a loss, and `grace_s`.
+        grace_s: Seconds that the holder needs to stop after a loss; at most 44 are granted.
         behavior: Effect on the key when its holder is lost.
         wait_s: Longest wait for the lock, in seconds; None: no limit; 0: one attempt.
         session_name: Description of the session, for people.
@@ -58,6 +68,7 @@ class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
     value: bytes = b""
     ttl_s: float = 15.0
     lock_delay_s: float = 15.0
+    grace_s: float = 5.0
     behavior: SessionBehavior = SessionBehavior.RELEASE
     wait_s: float | None = None
     session_name: str = ""
@@ -65,6 +76,28 @@ class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
     checks: tuple[str, ...] | None = None
     flags: int = LOCK_FLAGS
     monitor_patience_s: float | None = None
+
+
+class Timing(msgspec.Struct, frozen=True):
+    """The times of a lock, chosen so that a holder has stopped before the next one starts.
+
+    Attributes:
+        trust_s: Time from the sending of the last successful renewal until the lock counts as lost.
+        grace_s: Time that the holder then has to stop.
+        lock_delay_s: Lock delay of the session; longer than both together.
+    """
+
+    trust_s: float
+    grace_s: float
+    lock_delay_s: float
+
+    @classmethod
+    def of(cls, options: LockOptions) -> Timing:
+        """Return the times of the options, shortened if the longest lock delay can't cover them."""
+        both_s = LOCK_DELAY_S_MAX // _MARGIN
+        grace_s = min(max(options.grace_s, 0.0), both_s - _TRUST_S_MIN)
+        trust_s = min(options.ttl_s, both_s - grace_s)
+        return cls(trust_s, grace_s, max(options.lock_delay_s, (trust_s + grace_s) * _MARGIN))
 
 
 class BaseLock(ABC):
@@ -81,6 +114,7 @@ class BaseLock(ABC):
         session: Id of the session that holds the lock; "" before.
         fencing_token: Registry index at which the lock was acquired; grows from holder to holder.
         lost: True once the lock or its session was lost.
+        timing: The times that follow from the options.
     """
 
     def __init__(self, client: Requester, description: str, options: LockOptions) -> None:
@@ -91,6 +125,7 @@ class BaseLock(ABC):
         self._options = options
         self._group = asyncio.TaskGroup()
         self._guards: list[asyncio.Task[None]] = []
+        self.timing = Timing.of(options)
         self.lost = False
         self.session = ""
         self.fencing_token = 0
@@ -125,7 +160,7 @@ class BaseLock(ABC):
             name=options.session_name or self._description,
             ttl_s=options.ttl_s,
             behavior=options.behavior,
-            lock_delay_s=options.lock_delay_s,
+            lock_delay_s=self.timing.lock_delay_s,
             node=options.node,
             checks=options.checks,
         )
@@ -194,10 +229,7 @@ class BaseLock(ABC):
             return False  # `_keep_session` ends the wait when no server can be reached
 
     async def _keep_session(self, renewed_at: float) -> None:
-        """Renew the session at half its TTL until it is lost.
-
-        The session counts as lost once a whole TTL has passed since the *sending* of the last
-        successful renewal: from then on the registry may give its locks to others.
+        """Renew the session three times in `timing.trust_s`, until it is lost.
 
         Args:
             renewed_at: Monotonic time at which the session's creation was sent.
@@ -205,23 +237,22 @@ class BaseLock(ABC):
         Raises:
             LockLost: The session has ended, or could not be renewed in time.
         """
-        ttl_s = self._options.ttl_s
-        pause_s = ttl_s / 2
+        trust_s, now = self.timing.trust_s, self._client.clock.monotonic
+        due_at = renewed_at + trust_s / 3
         while True:
-            await asyncio.sleep(pause_s)
-            sent_at = self._client.clock.monotonic()
-            left_s = renewed_at + ttl_s - sent_at
+            await asyncio.sleep(min(due_at, renewed_at + trust_s) - now())
+            sent_at = now()
+            left_s = renewed_at + trust_s - sent_at
             if left_s <= 0:
-                raise self._loss(f"session {self.session} could not be renewed for {ttl_s:g} s")
+                raise self._loss(f"session {self.session} could not be renewed for {trust_s:g} s")
             try:
                 found = await self._sessions.renew(self.session, deadline_s=left_s)
             except RaftregError:
-                left_s = renewed_at + ttl_s - self._client.clock.monotonic()
-                pause_s = max(0.0, min(left_s, ttl_s / 20))
+                due_at = now() + trust_s / 20
                 continue
             if found is None:
                 raise self._loss(f"session {self.session} has ended")
-            renewed_at, pause_s = sent_at, ttl_s / 2
+            renewed_at, due_at = sent_at, sent_at + trust_s / 3
 
     async def _raise_when_lost(self) -> None:
         """Watch the lock while the body runs. Always ends with `LockLost`."""

@@ -3,7 +3,7 @@
 The layout is that of Consul's semaphores (`api/semaphore.go`, "Semaphore" guide, `consul lock -n`):
 each contender locks a key of its own, PREFIX/SESSION. The key PREFIX/.lock holds the limit and the
 sessions of the holders, and is only changed by check-and-set. A holder that no longer locks its own
-key is dead, and its permit is free. There is no lock delay.
+key is dead. The servers refuse its permit to others during its lock delay (`raftreg.core.permits`).
 """
 
 from __future__ import annotations
@@ -19,10 +19,8 @@ from raftreg.client.lock import BaseLock, LockOptions
 from raftreg.client.requester import Requester
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict, InvalidRequest
-from raftreg.model import KVEntry, SessionBehavior
+from raftreg.model import SEMAPHORE_FLAGS, KVEntry, SessionBehavior
 
-#: Marks the keys of a semaphore (Consul's value).
-SEMAPHORE_FLAGS = 0xE0F69A2BAA414DE0
 HOLDERS_MAX = 10_000
 #: Attempts to release a permit while other clients change the same key.
 _RELEASE_ATTEMPTS_MAX = 20
@@ -132,8 +130,10 @@ class Semaphore(BaseLock):
             self._contending = await self._kv.acquire(
                 self._own_key, options.value, self.session, flags=SEMAPHORE_FLAGS
             )
-            if not self._contending:
-                raise Conflict(f"key {self._own_key!r} is locked by another session")
+        if not self._contending:  # after a recovery, a lock delay holds for all keys
+            if options.wait_s == 0:
+                raise Conflict(f"{self._description} is not free")
+            return False
         async with aclosing(self._kv.watch_tree(f"{self.prefix}/")) as changes:
             async for change in changes:
                 if await self._take(*self._read(change.value)):
@@ -146,7 +146,7 @@ class Semaphore(BaseLock):
         """Try to become a holder, and set `fencing_token` on success.
 
         Returns:
-            False if no permit is free, or another client was faster.
+            False if all permits are taken or in a lock delay, or another client was faster.
         """
         wanted = permits.acquired_by(self.session)
         if wanted is None:
@@ -155,10 +155,11 @@ class Semaphore(BaseLock):
             self.key, wanted.encode(), index, flags=SEMAPHORE_FLAGS
         ):
             return False
-        entry = await self._kv.get(self.key)
-        if entry is None or self.session not in Permits.decode(entry.value).holders:
+        # A session that ended before the check-and-set has no lock delay to protect its permit.
+        permits, index = self._read(await self._kv.list(f"{self.prefix}/"))
+        if self.session not in permits.holders:
             return False
-        self.fencing_token = entry.modify_index
+        self.fencing_token = index
         return True
 
     def _read(self, entries: Sequence[KVEntry]) -> tuple[Permits, int]:

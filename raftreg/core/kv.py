@@ -19,7 +19,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from raftreg.core import levels
+from raftreg.core import levels, permits
 from raftreg.core.changes import Changes
 from raftreg.core.commands import KVExpire, KVOp, KVVerb
 from raftreg.core.kvstore import EXPIRED_TOGETHER_MAX
@@ -156,9 +156,12 @@ def _set(state: State, op: KVOp, changes: Changes) -> WriteResult:
 
 
 def _cas(state: State, op: KVOp, changes: Changes) -> WriteResult:
-    """Write a value if the ModifyIndex matches; 0: only if the key does not exist."""
+    """Write a value if the ModifyIndex matches; 0: only if the key does not exist.
+
+    Also False if the write would take a semaphore's permit during its lock delay.
+    """
     old = state.kv.rows.get(op.key)
-    if (0 if old is None else old.modify_index) != op.index:
+    if (0 if old is None else old.modify_index) != op.index or permits.takes_delayed(state, op):
         return False
     return _set(state, op, changes)
 

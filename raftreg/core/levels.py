@@ -31,7 +31,7 @@ NEWEST: Final = 3
 FEATURES: Final = {
     1: "access control",
     2: "invitations, limits of rows, request ids by token",
-    3: "lock delays after a restore",
+    3: "lock delays for semaphores and after a restore",
 }
 #: What a cluster lacks at the level before `NEWEST`.
 NEWEST_FEATURES: Final = FEATURES[NEWEST]
@@ -61,3 +61,5 @@ LENIENT_RULES: Final = 2
 INVITATIONS: Final = 2
 #: A restore keeps lock delays, and starts one for each key that it takes from its holder.
 RESTORE_DELAYS: Final = 3
+#: The permit of a semaphore stays taken for the lock delay of its lost holder.
+PERMIT_DELAYS: Final = 3

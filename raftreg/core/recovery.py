@@ -16,9 +16,8 @@ from raftreg.core.commands import SessionDestroy
 from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.kv import ALL_KEYS
 from raftreg.core.lineage import LINEAGE, lineage_of
-from raftreg.core.sessions import LOCK_DELAY_S_MAX
 from raftreg.core.state import State
-from raftreg.model import ConfigEntry, Lineage
+from raftreg.model import LOCK_DELAY_S_MAX, ConfigEntry, Lineage
 
 #: More than any cluster applies. An index made of the wall time with this factor is above those of
 #: all earlier clusters, also of other recoveries, and stays below 2**53 for 2,800 years.

@@ -11,13 +11,14 @@ from typing import Final
 
 import msgspec
 
+from raftreg.core import permits
 from raftreg.core.changes import ALL, Changes
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.identity import IDENTITY, identity_entry
-from raftreg.core.levels import RECOVERY, RESTORE_DELAYS
+from raftreg.core.levels import PERMIT_DELAYS, RECOVERY, RESTORE_DELAYS
 from raftreg.core.lineage import LINEAGE
 from raftreg.core.results import Refused
-from raftreg.core.sessions import LOCK_DELAY_S_MAX
+from raftreg.core.sessions import lock_delay_ms
 from raftreg.core.shared_keys import ENTRY, entry_of, owners_after_restore, shared_keys
 from raftreg.core.snapshot import SnapshotError, restoring
 from raftreg.core.staging import Decoding, Staging
@@ -84,8 +85,11 @@ def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes
     if state.level >= RECOVERY:
         _keep_lineage(state, restored)
     delays = _delays_of_holders(state, restored) if state.level >= RESTORE_DELAYS else {}
+    lost_permits = _delays_of_permits(state, restored) if state.level >= PERMIT_DELAYS else {}
     state.replace_content(restored, keep_acl=last.keep_acl)
     _delay_locks(state, delays)
+    for key, delay_ms in sorted(lost_permits.items()):
+        permits.start_delay(state, key, delay_ms, changes)
     if owners is not None:
         state.config[ENTRY] = entry_of(owners, state.index)
     # The id of the restore is unique, and all servers have it.
@@ -109,10 +113,20 @@ def _delays_of_holders(state: State, restored: State) -> dict[str, int]:
     """Return until which cluster time a holder that a restore forgets may still use each key."""
     delays = dict(state.lock_delays)
     for session_id, keys in state.kv.held.items():
-        delay_ms = int(min(state.sessions[session_id].lock_delay_s, LOCK_DELAY_S_MAX) * 1000)
+        delay_ms = lock_delay_ms(state.sessions[session_id])
         lost = set(keys).difference(restored.kv.held.get(session_id, ()))
         delays.update(dict.fromkeys(lost, state.time_ms + delay_ms))
     return {key: until_ms for key, until_ms in delays.items() if until_ms > state.time_ms}
+
+
+def _delays_of_permits(state: State, restored: State) -> dict[str, int]:
+    """Return the delay key and its milliseconds for each permit that a restore forgets."""
+    delays = dict(permits.running_delays(state))
+    for session_id, keys in state.kv.held.items():
+        for key in keys:
+            if (lost := permits.delay_key(state, key)) and not permits.delay_key(restored, key):
+                delays[lost] = lock_delay_ms(state.sessions[session_id])
+    return delays
 
 
 def _delay_locks(state: State, delays: dict[str, int]) -> None:

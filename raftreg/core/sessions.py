@@ -7,15 +7,15 @@ from functools import partial
 
 import msgspec
 
+from raftreg.core import permits
 from raftreg.core.changes import Changes, fold
 from raftreg.core.commands import SessionCreate, SessionDestroy
 from raftreg.core.delta import CatalogDelta
 from raftreg.core.results import Refused, quoted
 from raftreg.core.shared_keys import MOVED, shared_keys
 from raftreg.core.state import State
-from raftreg.model import Session, SessionBehavior, Status
+from raftreg.model import LOCK_DELAY_S_MAX, Session, SessionBehavior, Status
 
-LOCK_DELAY_S_MAX = 60.0
 TTL_S_MAX = 86_400.0
 #: Lock delays that have passed are removed when there are this many more than twice those kept.
 _LOCK_DELAYS_SWEPT_ABOVE = 1_024
@@ -147,16 +147,22 @@ def _publish(session: Session, changes: Changes) -> None:
     topics["sessions", ""] = None
 
 
+def lock_delay_ms(session: Session) -> int:
+    """Return the time for which nobody gets a lock or permit that the session has lost."""
+    return int(min(session.lock_delay_s, LOCK_DELAY_S_MAX) * 1000)
+
+
 def _free_key(state: State, session: Session, key: str, changes: Changes) -> None:
     """Release or delete a key that an ended session has locked, and start its lock delay."""
-    entry = state.kv.rows[key]
+    entry, delay_ms = state.kv.rows[key], lock_delay_ms(session)
+    if delay_key := permits.delay_key(state, key):
+        permits.start_delay(state, delay_key, delay_ms, changes)
     if session.behavior is SessionBehavior.DELETE:
         state.kv.delete(entry, state.index, changes.undo)
     else:
         freed = msgspec.structs.replace(entry, session=None, modify_index=state.index)
         state.kv.put(freed, changes.undo)
     changes.topics["kv", key] = None
-    delay_ms = int(min(session.lock_delay_s, LOCK_DELAY_S_MAX) * 1000)
     if delay_ms:
         _start_lock_delay(state, key, state.time_ms + delay_ms, changes)
 

@@ -9,8 +9,9 @@ import pytest
 from aiohttp import web
 
 from raftreg.client import LockLost, LockOptions, RegistryClient
+from raftreg.client.lock import Timing
 from raftreg.errors import Conflict, DeadlineExceeded, InvalidRequest
-from raftreg.model import Status
+from raftreg.model import LOCK_DELAY_S_MAX, Status
 from tests.client.rigs import Registry, client_of, hangs, listening
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -46,6 +47,15 @@ async def test_a_lock_is_held_renewed_and_released(
         await registry.until(lambda: registry.renewals >= 2)
     assert "Session" not in registry.kv[KEY]
     assert not registry.sessions
+
+
+@pytest.mark.parametrize("ttl_s", [2, 15, 60, 86_400])
+@pytest.mark.parametrize("grace_s", [0, 5, 44, 600])
+def test_the_longest_lock_delay_covers_any_options(ttl_s: float, grace_s: float) -> None:
+    timing = Timing.of(LockOptions(ttl_s=ttl_s, grace_s=grace_s, lock_delay_s=0))
+    assert timing.trust_s + timing.grace_s < timing.lock_delay_s <= LOCK_DELAY_S_MAX
+    assert min(ttl_s, 10) <= timing.trust_s <= ttl_s
+    assert timing.grace_s == min(grace_s, 44)
 
 
 async def test_one_holder_at_a_time(registry: Registry, client: RegistryClient) -> None:

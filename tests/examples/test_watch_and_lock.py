@@ -101,7 +101,7 @@ async def test_a_job_runs_on_one_host_at_a_time_and_the_standby_takes_over(
     assert "is held by session" in tried.text()
     assert not second.exists()
     holder.kill()
-    await until("the standby took over", lambda: running(second))
+    await until("the standby took over", lambda: running(second), limit_s=60)
 
 
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.stem)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+import sys
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any
 
 import click
@@ -16,7 +17,7 @@ from raftreg.client.semaphore import HOLDERS_MAX, remove_unused
 from raftreg.errors import RaftregError
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
-from raftreg_cli.supervise import child
+from raftreg_cli.supervise import child, lock_guard
 
 CLEAN_UP_TIMEOUT_S = 3.0
 _TERMINATED = 128 + signal.SIGTERM
@@ -50,7 +51,8 @@ _TERMINATED = 128 + signal.SIGTERM
     type=Duration(10, 86_400, bare=True),
     default="15s",
     show_default=True,
-    help="Session TTL. The lock of a dead holder is released after twice this time.",
+    help="Session TTL. Without a renewal the lock counts as lost after this time (at most 54s "
+    "less --grace), and is released after twice this time.",
 )
 @click.option(
     "--lock-delay",
@@ -58,7 +60,8 @@ _TERMINATED = 128 + signal.SIGTERM
     type=Duration(0, 60, bare=True),
     default="15s",
     show_default=True,
-    help="Time after that release before the lock can be acquired.",
+    help="Least time from the end of the session to the next holder. It is raised to cover --ttl "
+    "and --grace.",
 )
 @click.option(
     "--grace",
@@ -66,7 +69,7 @@ _TERMINATED = 128 + signal.SIGTERM
     type=Duration(bare=True),
     default="5s",
     show_default=True,
-    help="Time between SIGTERM and SIGKILL when the lock is lost.",
+    help="Time between SIGTERM and SIGKILL when the lock is lost; at most 44s are granted.",
 )
 @click.option(
     "--monitor-retry",
@@ -90,7 +93,6 @@ async def lock(
     call: Call,
     /,
     limit: int,
-    grace_s: float,
     pass_code: bool,
     prefix: str,
     command: tuple[str, ...],
@@ -104,15 +106,15 @@ async def lock(
     raftreg lock service/report -- sh -c 'collect | mail ops'    # no shell unless you name one
 
     Waits for the lock, holds it while the program runs, and exits with the program's code. If the
-    lock is lost, the program gets SIGTERM, then SIGKILL, and the exit code is 5. The program also
-    ends when this process dies. `consul lock` uses the same keys, so both exclude each other. The
-    program's environment contains CONSUL_LOCK_HELD=true and RAFTREG_FENCING_TOKEN, a number that
-    grows with each holder.
+    lock is lost, the program and the processes that it started get SIGTERM, then SIGKILL, before
+    the next holder starts; the exit code is 5. They also end when this process dies. `consul lock`
+    uses the same keys, so both exclude each other. The program's environment contains
+    CONSUL_LOCK_HELD=true and RAFTREG_FENCING_TOKEN, a number that grows with each holder.
     """  # noqa: D301  # click reads the \b
     held = _lock(call.client, prefix, limit, _options(prefix, **given))
     with _cancelled_by_sigterm() as terminated:
         try:
-            code = await _run(held, command, grace_s)
+            code = await _run(held, command)
         except asyncio.CancelledError:
             if not terminated.is_set():
                 raise
@@ -129,6 +131,7 @@ def _options(
     try_s: float | None,
     ttl_s: float,
     lock_delay_s: float,
+    grace_s: float,
     retries: int | None,
 ) -> LockOptions:
     """Convert the command's options. `--try` is another name of `--wait`."""
@@ -139,6 +142,7 @@ def _options(
     return LockOptions(
         ttl_s=ttl_s,
         lock_delay_s=lock_delay_s,
+        grace_s=grace_s,
         wait_s=wait_s,
         session_name=name or f"lock {prefix}",
         monitor_patience_s=None if retries is None else float(retries),
@@ -156,15 +160,45 @@ def _lock(client: RegistryClient, prefix: str, limit: int, options: LockOptions)
     return client.semaphore(prefix, limit, options)
 
 
-async def _run(lock: BaseLock, command: tuple[str, ...], grace_s: float) -> int:
+async def _run(lock: BaseLock, command: tuple[str, ...]) -> int:
     """Acquire the lock, run the program, and release the lock. Return the program's exit code."""
     async with lock as held:
+        mark, grace_s = f"RAFTREG_LOCK_{held.session.replace('-', '')}", held.timing.grace_s
         environment = {
             "CONSUL_LOCK_HELD": "true",
             "RAFTREG_FENCING_TOKEN": str(held.fencing_token),
+            mark: "1",
         }
-        async with child.started(command, extra_env=environment, grace_s=grace_s) as program:
-            return await program.wait()
+        async with (
+            _guard(mark, grace_s) as guard,
+            child.started(command, extra_env=environment, grace_s=grace_s) as program,
+        ):
+            guard.write(b"%d\n" % program.pid)
+            family = lock_guard.Family(program.pid, mark)
+            try:
+                return await program.wait()
+            finally:
+                # A program that ends by itself may have started a daemon on purpose.
+                if program.running or program.ending:
+                    await asyncio.to_thread(family.end, grace_s)
+
+
+@asynccontextmanager
+async def _guard(mark: str, grace_s: float) -> AsyncIterator[asyncio.StreamWriter]:
+    """Run the process that ends the program if this process is killed; give its stdin."""
+    guard = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-P", lock_guard.__file__, mark, str(grace_s)),
+        stdin=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.DEVNULL,
+        start_new_session=True,  # signals from the terminal are not for it
+    )
+    assert guard.stdin is not None
+    try:
+        yield guard.stdin
+    finally:
+        with suppress(ProcessLookupError):
+            guard.kill()
+        await guard.wait()
 
 
 @contextmanager

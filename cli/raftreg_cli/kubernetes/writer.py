@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from raftreg.client.api import RegistryClient
 from raftreg.client.cluster import kv_op
 from raftreg.client.failures import LockLost
@@ -51,9 +53,10 @@ class Writer:
         # On the own node and without checks, the session outlives any server. `run` fences
         # writes, so a lock delay would only cost time.
         options = LockOptions(
-            value=replica.encode(), ttl_s=_SESSION_TTL_S, lock_delay_s=0, node=self.node, checks=()
+            value=replica.encode(), ttl_s=_SESSION_TTL_S, node=self.node, checks=()
         )
         self._lock = Lock(self.client, LOCKS + self.node, options)
+        self._lock.timing = replace(self._lock.timing, lock_delay_s=0)
         async with self._lock:
             yield
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Hashable, Iterator
 from functools import partial
 from urllib.parse import unquote_to_bytes
@@ -9,7 +10,7 @@ from urllib.parse import unquote_to_bytes
 from aiohttp import web
 from msgspec.structs import replace
 
-from raftreg.core import reads
+from raftreg.core import permits, reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.reads import Found
@@ -49,6 +50,8 @@ ROUTE = "/v1/kv/{key}"  #: name of the route in metrics
 EXPIRES_IN_HEADER = "X-Raftreg-Expires-In"
 #: Keys and values of a prefix up to which its watchers share one response.
 SHARED_BYTES_MAX = 4 * 1024 * 1024
+#: Pause before the refusal of a delayed permit: Consul's Go client retries without one.
+DELAYED_PERMIT_PAUSE_S = 1.0
 NOSNIFF = b"X-Content-Type-Options: nosniff\r\n"
 
 
@@ -222,7 +225,10 @@ class KV(Endpoints):
             # No index header: a renewal does not change the key's ModifyIndex.
             return Reply(TRUE if outcome.result is True else FALSE)
         op = _put_op(key, params, value)
-        return _write_reply(await self._context.shared_keys.run(request, op))
+        outcome = await self._context.shared_keys.run(request, op)
+        if outcome.result is False and permits.takes_delayed(self._context.machine.state, op):
+            await asyncio.sleep(DELAYED_PERMIT_PAUSE_S)
+        return _write_reply(outcome)
 
     @operation(
         "Deletes a key, or all keys with a prefix",

@@ -158,12 +158,15 @@ async def test_a_dead_holder_makes_room(dev: Dev) -> None:
     await _held(first)
     second = await _start(dev, prefix, "-n", "2")
     await _held(second)
-    third = await _start(dev, prefix, "-n", "2")
     async with RegistryClient([dev.http]) as client:
-        for entry in await client.kv.list(f"{prefix}/"):
-            if entry.session is not None:
-                await client.session.destroy(entry.session)
-                break
+        session = next(
+            entry.session for entry in await client.kv.list(f"{prefix}/") if entry.session
+        )
+        third = await _start(dev, prefix, "-n", "2")
+        await client.session.destroy(session)
+        delay = await client.kv.get(f"{prefix}/.lock-delay/{session}")
+        assert delay is not None
+        await client.kv.delete(delay.key)  # the simulator waits for its expiry
     await _held(third)
     programs = (first, second, third)
     async with asyncio.TaskGroup() as group:
@@ -185,3 +188,24 @@ async def test_the_programs_exit_code_can_be_ignored(dev: Dev) -> None:
             env=dev.environment(),
         )
         assert await process.wait() == code
+
+
+@pytest.mark.parametrize("end", ["loss", signal.SIGTERM, signal.SIGKILL])
+async def test_the_commands_of_a_shell_end_with_it(dev: Dev, end: str | signal.Signals) -> None:
+    """A command and an orphan ignore SIGTERM. Their output is closed only when both have ended."""
+    prefix, stubborn = f"cli/lock/shell-{end}", "(trap '' TERM; echo true 1; exec sleep 90)"
+    script = f"({stubborn} &); {stubborn}; echo next"
+    process = await asyncio.create_subprocess_exec(
+        *command_line("lock", "--grace", "100ms", prefix, "--", "sh", "-c", script),
+        env=dev.environment(),
+        stdout=asyncio.subprocess.PIPE,
+    )
+    for _ in range(2):
+        await _held(process)
+    if isinstance(end, signal.Signals):
+        process.send_signal(end)
+    else:
+        async with RegistryClient([dev.http]) as client:
+            await client.kv.delete(f"{prefix}/.lock")
+    async with asyncio.timeout(_WAIT_S_MAX):
+        assert await process.communicate() == (b"", None)
