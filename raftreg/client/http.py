@@ -28,6 +28,7 @@ from raftreg.client.connection import Answer, Connection, MalformedHead
 from raftreg.client.connector import Connector, Dial, Tunnel, keepalive_socket
 from raftreg.client.failures import BadAnswer, repeatable
 from raftreg.client.forks import forks
+from raftreg.client.progress import Progress
 from raftreg.client.retry import first_url, socket_path
 from raftreg.client.tls import ClientTls, TlsOptions, tls_failure
 from raftreg.errors import ConnectionLost, InvalidRequest, RaftregError, TooLarge, Unreachable
@@ -119,6 +120,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         body: A `Body`.
         idempotent: May be sent again after an attempt that may have taken effect.
         body_bytes_max: Size limit of the response's body.
+        progress: Learns of each transferred part of a long body.
     """
 
     method: str
@@ -128,6 +130,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     body: Any = None  # Body; msgspec knows no AsyncIterable
     idempotent: bool = False
     body_bytes_max: int = 64 * 1024 * 1024
+    progress: Progress = msgspec.field(default_factory=Progress)
 
     def may_repeat(self, error: RaftregError) -> bool:
         """Return whether the request may be sent again after this failure."""
@@ -296,7 +299,7 @@ class HttpTransport:
         """
         async with self.open(base, request) as answer:
             try:
-                body = await _read(answer, request.body_bytes_max)
+                body = await _read(answer, request.body_bytes_max, request.progress)
             except OSError as error:
                 raise failure_of(error, base, self._tls) from error
             return Response(status=answer.status, headers=answer.headers, body=body, address=base)
@@ -341,7 +344,7 @@ class HttpTransport:
             except (OSError, UnicodeError) as error:  # UnicodeError: not a host name
                 raise failure_of(error, base, self._tls, connected=False) from error
             try:
-                await connection.ask(head, request.body or b"")
+                await connection.ask(head, request.progress.sending(request.body or b""))
                 return connection
             except BaseException as error:
                 pool.release(base, connection)
@@ -352,13 +355,15 @@ class HttpTransport:
             idle = None
 
 
-async def _read(answer: Answer, bytes_max: int) -> bytes:
+async def _read(answer: Answer, bytes_max: int, progress: Progress) -> bytes:
     """Read a whole body. Raises `TooLarge` if it is over the limit."""
     length = answer.headers.get("Content-Length", "")
     if length.isdecimal() and int(length[:30]) > bytes_max:
         raise TooLarge(f"the response has {length[:30]} bytes, the limit is {bytes_max}")
     body = io.BytesIO()  # returns its bytes without a copy
     while chunk := await answer.content.readany():
+        if body.tell():
+            progress.advance()
         body.write(chunk)
         if body.tell() > bytes_max:
             raise TooLarge(f"the response is over the limit of {bytes_max} bytes")

@@ -42,6 +42,7 @@ from raftreg.client.http import (
     failure_of,
 )
 from raftreg.client.options import Params, encode_params
+from raftreg.client.progress import Progress
 from raftreg.client.records import duration_text
 from raftreg.client.retry import AddressPool, Backoff
 from raftreg.client.stream import Stream
@@ -130,6 +131,10 @@ class _Attempts:
         attempt_s: Time limit of each attempt while there is another server to try, in seconds.
         repeat_s: Seconds after which no further attempt begins; None: `limit_s`.
         reads: The request changes nothing.
+
+    Attributes:
+        wait_s: The part of both limits for which a server may hold the response back.
+        is_extended: Progress postpones `limit_s`. It always postpones `attempt_s`.
     """
 
     def __init__(
@@ -138,6 +143,8 @@ class _Attempts:
         now = _now()
         self.limit_s = limit_s
         self.attempt_s = attempt_s
+        self.wait_s = 0.0
+        self.is_extended = False
         self.server = ""  # URL of the server whose response is awaited
         self._repeats_until = now + (limit_s if repeat_s is None else repeat_s)
         self._reads = reads
@@ -146,6 +153,13 @@ class _Attempts:
         self._longest_s = 0.0
         self._last: RaftregError | None = None
         self._indefinite: RaftregError | None = None
+
+    def deadline(self, progress: Progress) -> asyncio.Timeout:
+        """Return the time limit of all attempts."""
+        limit = asyncio.timeout(self.limit_s)
+        if self.is_extended:
+            progress.limits = {limit: self.limit_s - self.wait_s}
+        return limit
 
     def begin(self, server: str) -> None:
         """Record the start of an attempt.
@@ -296,6 +310,7 @@ class Requester:
         wait_s: float = 0.0,
         accept: Container[int] = _SUCCESS,
         body_bytes_max: int = 64 * 1024 * 1024,
+        progress: Progress | None = None,
     ) -> Response:
         """Send a request and return the response.
 
@@ -315,6 +330,8 @@ class Requester:
             wait_s: Seconds for which the server may hold the response back (a blocking query).
             accept: Statuses to return. All others raise an error.
             body_bytes_max: Size limit of the response's body.
+            progress: Follows the request. With it, the deadline begins anew whenever a part of a
+                long body is transferred.
 
         Raises:
             RaftregError: The error of the response (see `failures.classify`), or of the connection.
@@ -330,6 +347,7 @@ class Requester:
             body=body,
             idempotent=repeat,
             body_bytes_max=body_bytes_max,
+            progress=progress or Progress(),
         )
         longest_wait_s = wait_s * _WAIT_FACTOR
         attempts = _Attempts(
@@ -338,6 +356,7 @@ class Requester:
             repeat_s,
             reads=reads,
         )
+        attempts.wait_s, attempts.is_extended = longest_wait_s, progress is not None
         if reads or not repeat or REQUEST_ID_HEADER in request.headers:
             return await self._send(request, attempts, accept)
         with self._ids.next() as request_id:
@@ -354,7 +373,8 @@ class Requester:
         async def send(server: str) -> Response:
             limited = request.idempotent and len(self._pool) > 1 and not self._hedges
             sent = self._transport.send(server, request)
-            response = await _within(attempts.attempt_s if limited else None, server, sent)
+            request.progress.begin(server)
+            response = await (_within(attempts, request, server, sent) if limited else sent)
             self.was_filtered |= FILTERED_HEADER in response.headers
             self.age_s = max(self.age_s, response.age_s)
             if response.status not in _SUCCESS:
@@ -395,7 +415,7 @@ class Requester:
     ) -> _Answer:
         """Call `send` with one server after the other, in rounds, until it returns a result."""
         try:
-            async with asyncio.timeout(attempts.limit_s):
+            async with attempts.deadline(request.progress):
                 for round_number in itertools.count():
                     if not len(self._pool):
                         attempts.fail(Unreachable("no server is known yet"))
@@ -564,13 +584,12 @@ class Requester:
                 stack.push_async_exit(own.pop_all())
             return stream
 
-        limit_s = None if self._hedges else attempts.attempt_s
+        def attempt(server: str) -> Awaitable[Stream]:
+            opened = connect(server)
+            return opened if self._hedges else _within(attempts, request, server, opened)
+
         async with AsyncExitStack() as stack:
-            stream = await self._try_servers(
-                lambda server: _within(limit_s, server, connect(server)),
-                request,
-                attempts,
-            )
+            stream = await self._try_servers(attempt, request, attempts)
             try:
                 yield stream
             except RaftregError as error:
@@ -579,19 +598,24 @@ class Requester:
                 raise
 
 
-async def _within(limit_s: float | None, server: str, result: Awaitable[T]) -> T:
+async def _within(attempts: _Attempts, request: Request, server: str, result: Awaitable[T]) -> T:
     """Await the result of one attempt.
 
     Raises:
-        DeadlineExceeded: The attempt took longer than its time limit.
+        DeadlineExceeded: The attempt made no progress within its time limit.
     """
+    limit_s, limits = attempts.attempt_s, request.progress.limits
+    scope = asyncio.timeout(limit_s)
+    limits[scope] = limit_s - attempts.wait_s
     try:
-        async with asyncio.timeout(limit_s) as scope:
+        async with scope:
             return await result
     except TimeoutError as error:
         if not scope.expired():
             raise  # the deadline of the whole request
         raise DeadlineExceeded(f"{server}: no answer within {limit_s:g} s") from error
+    finally:
+        del limits[scope]
 
 
 def _is_final(error: Exception) -> bool:
