@@ -38,6 +38,7 @@ from raftreg.http.ui.routes import page_routes
 from raftreg.tls.reloading import CertificateCollector
 from raftreg_agent.access import AgentAuthorizer, DnsIdentity
 from raftreg_agent.api.routes import agent_routes
+from raftreg_agent.current_server import CurrentServer
 from raftreg_agent.discovery import ViewSource, agent_discovery_routes
 from raftreg_agent.dns_backends import IngressGatewayClient, PreparedQueryClient, ViewFreshness
 from raftreg_agent.fastpath import agent_router
@@ -113,6 +114,7 @@ class AgentApp:
             self._lease_client,
             self._request_client,
             self._watch_client,
+            probe_client := client(attempt_timeout_s=ATTEMPT_S / 2, hedges=1),
         )
         self.view = CatalogView(self._sync_client, clock, rng)
         self.local = LocalAgent(
@@ -163,10 +165,14 @@ class AgentApp:
             now_ms=clock_ms,
             enforce=settings.acl.enabled and settings.acl.enforce,
         )
+        self._current = CurrentServer(
+            self.view, probe_client, clock.monotonic, settings.http.read_timeout_s
+        )
         # The clients for forwarded requests have no token: those carry that of their callers.
         self.proxy = ServerProxy(
             self._request_client,
             self._watch_client,
+            self._current,
             settings.http,
             settings.node,
             lambda: self.access.forwarded(tokens.default),
@@ -305,6 +311,7 @@ class AgentApp:
             ("DNS token", partial(self._dns_identity.keep_fresh, self._dns_view)),
             ("denials", partial(self._rights.report, self._sync_client, self._rng)),
             ("view", self._follow_view),
+            ("current server", self._current.run),
             ("servers", self.servers.run),
             ("reserve", self.servers.keep_reserve),
         ):

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from raftreg.clock import Clock
 from raftreg.core.catalog import Catalog
-from raftreg.errors import NoLeader
+from raftreg.errors import DeadlineExceeded, NoLeader
 from raftreg.http.cache_control import NO_CONTROL, read_cache_control
 from raftreg.http.operation import describe, operation_of
 from raftreg.http.params import Consistency, ReadOptions, read_options
@@ -19,6 +19,7 @@ from raftreg.http.reads.delta_streams import DeltaStreams, Followed, wants_event
 from raftreg.http.reads.discovery import LAST_CONTACT_NEVER_MS, ReadHead, discovery_routes
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.service_pages import service_pages_routes
+from raftreg.http.reads.source_age import LOST_S
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.request_options import query_of
 from raftreg_agent.view import CatalogView
@@ -54,11 +55,14 @@ class ViewSource:
         """Check that the view has content; its age is in the response.
 
         Raises:
-            NoLeader: The agent has not received the catalog yet.
+            NoLeader: The agent has not received the catalog yet. Or the view is too old for a
+                stream that is neither stale nor cached.
         """
-        del options
         if not self._view.ready.is_set():
             raise NoLeader("this agent has not seen the catalog yet")
+        is_old_accepted = options.cached or options.consistency is Consistency.STALE
+        if not is_old_accepted and self._view.known_age_s > LOST_S:
+            raise NoLeader("this agent's copy of the catalog is not current")
 
     def catalog(self) -> Catalog:
         """Return the view's catalog. Clear the rendered rows if it was replaced."""
@@ -169,7 +173,7 @@ def _view_or_server(
         if not usable or options.near:
             try:
                 return await ask_server(request)
-            except NoLeader:
+            except (NoLeader, DeadlineExceeded):
                 if not usable and not (view.ready.is_set() and control.accepts_if_error(age_s)):
                     raise
         return await from_view(request)  # type: ignore[no-any-return, operator]

@@ -36,7 +36,7 @@ from raftreg_agent.api.permissions import may_change_check, require_registration
 from raftreg_agent.discovery import ViewSource, allows
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.shared_reads import ServerReader, SharedReads
-from raftreg_agent.view import SILENCE_S, CatalogView
+from raftreg_agent.view import CatalogView
 
 _PREFIX: Final = "/v1/agent/check/"
 _STATUS_ROUTE: Final = "/v1/agent/check/{verb}/{id}"  #: label in metrics, as for the ordinary route
@@ -76,7 +76,9 @@ def agent_router(
     authorizer = FastAuthorizer(access)
     view.on_access(authorizer.forget)
     context = ReadContext(source.hub, meter, source.now, source.jitter, authorizer)
-    shared = SharedReads(context, source, servers, spawn, lambda: _is_current(view))
+    shared = SharedReads(
+        context, source, servers, spawn, lambda: view.ready.is_set() and view.is_current
+    )
     reads = catalog_endpoints(
         context,
         source,
@@ -85,12 +87,6 @@ def agent_router(
         shared.route,
     )
     return FastRouter((*local_endpoints(local, context, spawn), *reads), access.lacks_tables)
-
-
-def _is_current(view: CatalogView) -> bool:
-    """Return whether the view learns of a change at once."""
-    age_s = view.age_s
-    return view.ready.is_set() and age_s is not None and age_s < SILENCE_S
 
 
 def local_endpoints(local: LocalAgent, context: ReadContext, spawn: Spawn) -> list[FastEndpoint]:

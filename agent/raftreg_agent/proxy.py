@@ -1,28 +1,33 @@
 """Forwards requests to a server, and to the next server if one fails.
 
 Reads may be repeated. Writes carry a request id, so that a repeated one takes effect once. A
-blocking query whose server dies is sent to another one. Responses are returned as they are, without
-the headers of the connection.
+blocking query waits at a server that is current (`current_server`). Responses are returned as they
+are, without the headers of the connection.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from http import HTTPStatus
+from typing import NamedTuple
 from urllib.parse import quote
 
 import structlog
 from aiohttp import web
 
 from raftreg.client import ANY_STATUS, REQUEST_ID_HEADER, RegistryClient
+from raftreg.client.failures import transient
 from raftreg.client.http import TOKEN_HEADER, Response
 from raftreg.client.options import ParamValue
+from raftreg.client.progress import Progress
+from raftreg.client.records import duration_text
 from raftreg.config import HttpLimits
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.errors import (
     ConnectionLost,
+    DeadlineExceeded,
     InvalidRequest,
     NoLeader,
     NotProposed,
@@ -35,9 +40,10 @@ from raftreg.http.access import PUBLIC
 from raftreg.http.authorizer import TOKEN_FROM_HEADER, token_of
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
-from raftreg.http.params import read_options
+from raftreg.http.params import Consistency, read_options
 from raftreg.http.problems import TooManyWatches
 from raftreg.http.reads.delta_streams import BEAT_S, relay, wants_events
+from raftreg.http.reads.source_age import CURRENT_S, Wait
 from raftreg.http.reply import (
     AGENT_HEADER,
     GZIP_HEAD,
@@ -52,6 +58,7 @@ from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import FORWARDED_HEADER, address_of
 from raftreg.schema import json
 from raftreg.schema.author import AUTHOR_HEADER, MESSAGE_HEADER
+from raftreg_agent.current_server import CurrentServer, ForwardedRead, Moved, NoCurrentServer
 
 KV_PREFIX = "/v1/kv/"
 SNAPSHOT_PATH = "/v1/snapshot"
@@ -62,6 +69,8 @@ OPERATOR_DEADLINE_S = 90.0  #: adding a server takes until it has all data
 SNAPSHOT_SILENCE_S = 60.0
 WATCHES_MAX = 4096
 ANSWER_BYTES_MAX = 256 << 20
+#: A blocking query that fails later than this is sent anew, with the rest of its wait.
+_SAME_WAIT_S = 1.0
 _CHUNK_BYTES = 64 * 1024
 #: For a `?cached` read whose client set no limit of age (RFC 9111, section 5.2.1.2).
 _ANY_AGE = "max-stale"
@@ -98,12 +107,36 @@ _HOP_BY_HOP = frozenset(
 log = structlog.get_logger(__name__)
 
 
+class _Read(NamedTuple):
+    """A read for a server; `wait_s` is 0 unless it is a blocking query."""
+
+    path: str
+    params: Mapping[str, ParamValue]
+    headers: Mapping[str, str]
+    wait_s: float
+    needs_current: bool
+
+    def is_repeated(self, error: RaftregError) -> bool:
+        """Return whether the read is sent again after the client has raised this error."""
+        if isinstance(error, Moved):
+            return True
+        return self.wait_s > 0 and transient(error) and not isinstance(error, NoCurrentServer)
+
+    def with_wait(self, wait_s: float) -> _Read:
+        """Return a blocking query with another wait, and any other read unchanged."""
+        if not self.wait_s:
+            return self
+        wait_s = max(wait_s, 0.001)  # 0 would mean the default
+        return self._replace(params={**self.params, "wait": duration_text(wait_s)}, wait_s=wait_s)
+
+
 class ServerProxy:
     """Forwards requests to servers.
 
     Args:
         client: For requests that are answered at once.
         watch_client: For blocking queries, with connections of their own.
+        current: Moves waiting reads to a server that is current, or ends them.
         limits: Time limits of reads and writes, and the largest size of a snapshot.
         node: Name of this host. Sessions that name no node are bound to it.
         default_token: Returns the secret for requests without a token; "" for none. It is never the
@@ -117,6 +150,7 @@ class ServerProxy:
         self,
         client: RegistryClient,
         watch_client: RegistryClient,
+        current: CurrentServer,
         limits: HttpLimits,
         node: str,
         default_token: Callable[[], str] = lambda: "",
@@ -125,19 +159,20 @@ class ServerProxy:
         self._node = node
         self._client = client
         self._watch_client = watch_client
+        self._current = current
         self._limits = limits
         # Each one uses two file descriptors: the client's connection and one to a server. Half of
         # all descriptors stay free.
         self._watches_max = min(WATCHES_MAX, descriptor_limit() // 4)
         self.watches = 0
-        self._waits: set[asyncio.Timeout] = set()
+        self._waits: dict[Wait, None] = {}
         self._is_stopping = False
 
     def end_watches(self) -> None:
         """End all blocking queries and streams, also later ones: they would delay the stop."""
         self._is_stopping = True
-        while self._waits:
-            self._waits.pop().reschedule(0)
+        for wait in self._waits:
+            wait.end(NotProposed("the agent is stopping"))
 
     @undocumented(needs=PUBLIC)  # a server checks it
     async def handle(self, request: web.Request) -> web.StreamResponse:
@@ -150,16 +185,17 @@ class ServerProxy:
             try:
                 return await self._snapshot(request)
             except (ConnectionLost, Unreachable) as error:
-                raise _client_error(error, reads=request.method == "GET") from error
+                raise self._client_error(error, reads=request.method == "GET") from error
         options = read_options(query_of(request))
         follows = wants_events(request) and _is_tree(request)
+        is_stale = options.consistency is Consistency.STALE
         if not options.index and not follows:
-            return await self._ask(request, self._client, 0.0)
+            return await self._ask(request, 0.0, is_stale=is_stale)
         async with self._watch():
             request[UNTIMED] = True
             if follows:
-                return await self._follow(request)
-            return await self._ask(request, self._watch_client, options.wait_s)
+                return await self._follow(request, is_stale=is_stale)
+            return await self._ask(request, options.wait_s, is_stale=is_stale)
 
     @asynccontextmanager
     async def _watch(self) -> AsyncIterator[None]:
@@ -171,21 +207,14 @@ class ServerProxy:
         """
         if self.watches >= self._watches_max:
             raise TooManyWatches(f"{self.watches} blocking queries wait at this agent already")
+        if self._is_stopping:
+            raise NotProposed("the agent is stopping")
         self.watches += 1
-        wait = asyncio.timeout(None)
         try:
-            if not self._is_stopping:
-                async with wait:
-                    self._waits.add(wait)
-                    yield
-                    return
-        except TimeoutError:
-            if not wait.expired():
-                raise
+            async with Wait(self._waits):
+                yield
         finally:
-            self._waits.discard(wait)
             self.watches -= 1
-        raise NotProposed("the agent is stopping")
 
     async def read(
         self, path: str, params: Mapping[str, ParamValue], secret: str, wait_s: float = 0.0
@@ -199,83 +228,130 @@ class ServerProxy:
             RaftregError: No server could answer; the text is meant for clients.
             TooManyWatches: `wait_s` is set, and too many blocking queries wait already.
         """
-        if not wait_s:
-            return await self._read(self._client, path, params, secret, 0.0)
-        async with self._watch():
-            return await self._read(self._watch_client, path, params, secret, wait_s)
-
-    async def _read(
-        self,
-        client: RegistryClient,
-        path: str,
-        params: Mapping[str, ParamValue],
-        secret: str,
-        wait_s: float,
-    ) -> Response:
-        """Send a read. A blocking query may take a sixteenth longer, as servers add jitter."""
         token = {TOKEN_HEADER: secret} if secret else {}
         if not secret and (default := self._default_token()):
             token = {TOKEN_HEADER: default, TOKEN_FROM_HEADER: "default"}
-        try:
-            return await client.request(
-                "GET",
-                path,
-                params=params,
-                headers={"Accept-Encoding": "identity"} | token,
-                deadline_s=self._limits.read_timeout_s + wait_s * 17 / 16,
-                wait_s=wait_s,
-                accept=ANY_STATUS,
-                body_bytes_max=ANSWER_BYTES_MAX,
-            )
-        except RaftregError as error:
-            raise _client_error(error, reads=True) from error
+        headers = {"Accept-Encoding": "identity"} | token
+        async with self._watch() if wait_s else nullcontext():
+            try:
+                return await self._read(_Read(path, params, headers, wait_s, needs_current=True))
+            except RaftregError as error:
+                raise self._client_error(error, reads=True) from error
 
     async def _ask(
-        self, request: web.Request, client: RegistryClient, wait_s: float
+        self, request: web.Request, wait_s: float, *, is_stale: bool
     ) -> web.StreamResponse:
         reads = request.method in {"GET", "HEAD"}
-        limit_s = self._limits.read_timeout_s if reads else self._limits.write_timeout_s
         try:
-            answer = await self._answer(request, client, limit_s, wait_s)
+            if reads:
+                # Servers answer some other reads without a leader, such as those of their status.
+                is_data = wait_s > 0 or request.path.startswith(KV_PREFIX)
+                path, params, headers = (
+                    _raw_path(request),
+                    _params(request),
+                    self._forwarded(request),
+                )
+                read = _Read(path, params, headers, wait_s, is_data and not is_stale)
+                answer = await self._read(read)
+            else:
+                answer = await self._write(request)
         except RaftregError as error:
-            raise _client_error(error, reads=reads) from error
+            raise self._client_error(error, reads=reads) from error
         return _reply(request, answer.status, answer.headers, answer.body)
 
-    async def _answer(
-        self, request: web.Request, client: RegistryClient, limit_s: float, wait_s: float
-    ) -> Response:
-        steers = request.method not in {"GET", "HEAD"} and request.path.startswith(OPERATOR_PREFIX)
-        return await client.request(
-            # `Content-Length` of a response to HEAD is computed from the body.
-            "GET" if request.method == "HEAD" else request.method,
+    async def _read(self, read: _Read) -> Response:
+        """Send a read. Repeat it after a move, and once if another server has newer data."""
+        client = self._watch_client if read.wait_s else self._client
+        now = asyncio.get_running_loop().time
+        until_s, may_be_old = now() + read.wait_s, False
+        if read.wait_s:
+            self._current.steer(client)
+        while True:
+            try:
+                answer = await self._send(client, read)
+                is_good = may_be_old or answer.age_s <= CURRENT_S
+                if is_good or self._current.address in {"", answer.address}:
+                    return answer
+                may_be_old = True
+                self._current.steer(client)
+            except RaftregError as error:
+                if not read.is_repeated(error) or now() >= until_s + self._limits.read_timeout_s:
+                    raise
+                if isinstance(error, Moved):
+                    self._current.steer(client)
+            read = read.with_wait(until_s - now())
+
+    async def _send(self, client: RegistryClient, read: _Read) -> Response:
+        async with ForwardedRead(
+            self._current, needs_current=read.needs_current, blocks=read.wait_s > 0
+        ) as forwarded:
+            return await client.request(
+                "GET",  # `Content-Length` of a response to HEAD is computed from the body
+                read.path,
+                params=read.params,
+                headers=read.headers,
+                # The server adds up to a sixteenth of the wait as jitter.
+                deadline_s=self._limits.read_timeout_s + read.wait_s * 17 / 16,
+                repeat_s=_SAME_WAIT_S if read.wait_s else None,
+                wait_s=read.wait_s,
+                accept=ANY_STATUS,
+                body_bytes_max=ANSWER_BYTES_MAX,
+                progress=forwarded.progress,
+            )
+
+    async def _write(self, request: web.Request) -> Response:
+        steers, limit_s = request.path.startswith(OPERATOR_PREFIX), self._limits.write_timeout_s
+        return await self._client.request(
+            request.method,
             _raw_path(request),
             params=_params(request),
             data=await self._body(request),
             headers=self._forwarded(request),
             # These are not log entries, so a request id does not make them safe to repeat.
             idempotent=False if steers else None,
-            # The server adds up to a sixteenth of the wait as jitter.
-            deadline_s=OPERATOR_DEADLINE_S if steers else limit_s + wait_s * 17 / 16,
-            repeat_s=limit_s if steers else None,
-            wait_s=wait_s,
+            deadline_s=OPERATOR_DEADLINE_S if steers else limit_s,
+            repeat_s=limit_s,
             accept=ANY_STATUS,
             body_bytes_max=ANSWER_BYTES_MAX,
+            progress=Progress(),
         )
 
-    async def _follow(self, request: web.Request) -> web.StreamResponse:
-        """Forward an event stream. The client reconnects when it ends."""
+    async def _follow(self, request: web.Request, *, is_stale: bool) -> web.StreamResponse:
+        """Forward an event stream. The client reconnects when it ends, as it does to move."""
+        self._current.steer(self._watch_client)
         try:
-            async with self._watch_client.stream(
-                _raw_path(request),
-                params=_params(request),
-                headers=self._forwarded(request),
-                silence_s=3 * BEAT_S,
-                deadline_s=self._limits.read_timeout_s,
-            ) as stream:
-                head = _end_to_end(stream.headers)
-                return await relay(request, head, aiter(stream))
+            async with (
+                self._watch_client.stream(
+                    _raw_path(request),
+                    params=_params(request),
+                    headers=self._forwarded(request),
+                    silence_s=3 * BEAT_S,
+                    deadline_s=self._limits.read_timeout_s,
+                ) as stream,
+                ForwardedRead(self._current, needs_current=not is_stale, blocks=True) as forwarded,
+            ):
+                forwarded.progress.begin(stream.address)
+                return await relay(request, _end_to_end(stream.headers), aiter(stream))
         except RaftregError as error:
-            raise _client_error(error, reads=True) from error
+            raise self._client_error(error, reads=True) from error
+
+    def _client_error(self, error: RaftregError, *, reads: bool) -> RaftregError:
+        """Convert an error of the servers into the one for the client, without their addresses.
+
+        Args:
+            error: Error of the last server.
+            reads: True if the request changes nothing, so that its outcome can't be unknown.
+        """
+        log.info("request_not_answered", reason=error.message)
+        if isinstance(error, Unreachable):
+            return NoLeader()
+        if error.definite:
+            return error
+        if not reads:
+            return UnknownOutcome(error.message)
+        if self._current.address:
+            return DeadlineExceeded("the cluster has a leader, but no server has answered in time")
+        return NoLeader()
 
     async def _body(self, request: web.Request) -> bytes:
         """Return the body; a new session without a node is bound to this host."""
@@ -316,6 +392,7 @@ class ServerProxy:
             headers=self._forwarded(request),
             deadline_s=SNAPSHOT_DEADLINE_S,
             accept=ANY_STATUS,
+            progress=Progress(),
         )
         return _reply(request, answer.status, answer.headers, answer.body)
 
@@ -355,21 +432,6 @@ class ServerProxy:
             yield chunk
         if request.content.exception() is not None:
             raise ConnectionLost("the snapshot was cut short")
-
-
-def _client_error(error: RaftregError, *, reads: bool) -> RaftregError:
-    """Convert an error of the servers into the one for the client, without their addresses.
-
-    Args:
-        error: Error of the last server.
-        reads: True if the request changes nothing, so that its outcome can't be unknown.
-    """
-    log.info("request_not_answered", reason=error.message)
-    if isinstance(error, Unreachable) or (reads and not error.definite):
-        return NoLeader()
-    if not error.definite:
-        return UnknownOutcome(error.message)
-    return error
 
 
 def bound_session(body: bytes, node: str) -> bytes:

@@ -5,7 +5,8 @@ has to confirm it. Identical reads that arrive while a request to the server is 
 next request. A blocking query is answered by a server in the same way; if the response is not newer
 than the client's index, the query waits until the agent's *view* of the catalog changes, and then
 reads from the server again. The view only decides when to ask the server, never what the response
-contains. So waiting clients cost the servers nothing.
+contains. So waiting clients cost the servers nothing. While the view is not current, they read
+from a server every `POLL_S`, and fail if none is current.
 
 Clients share a read only if they send the same token: the server answers by the rights of that
 token, and tokens with equal rights today may differ tomorrow.
@@ -33,11 +34,13 @@ from raftreg.http.fastpath.router import Caller, FastRoute
 from raftreg.http.params import ReadOptions, query_from
 from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.reads.discovery import CatalogSource
-from raftreg.http.reads.watch import ALL
+from raftreg.http.reads.watch import ALL, NEEDS_CURRENT
 from raftreg.http.reply import GZIP_HEAD, gzip_bytes, is_worth_packing
 from raftreg_agent.proxy import forwarded_head
 
 READS_MAX: Final = 4096
+POLL_S: Final = 2.0
+_LOOK_S: Final = 0.5
 #: Parameters that say how long to wait, not what to read.
 _WAITING: Final = frozenset({"index", "wait"})
 
@@ -156,6 +159,24 @@ class SharedReads:
         self.spawn = spawn
         self.ready = ready
         self._reads: OrderedDict[tuple[ReadKey, str], SharedRead] = OrderedDict()
+        self._polls = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def watch_view(self, delay_s: float = _LOOK_S) -> None:
+        """Look at the view's age for as long as queries wait for its changes."""
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._look)
+
+    def _look(self) -> None:
+        self._timer = None
+        if not self.context.hub.waiters(NEEDS_CURRENT, 1):
+            return
+        if self.ready():
+            self.watch_view()
+        else:
+            self._polls += 1
+            self.context.hub.publish((NEEDS_CURRENT,))
+            self.watch_view(POLL_S)
 
     def route(
         self, label: str, path: str, query_string: str, options: ReadOptions, query: CatalogQuery
@@ -182,7 +203,11 @@ class SharedReads:
 
     def _view_version(self, query: CatalogQuery) -> ViewVersion:
         source, topics = self.source, query.topics
-        return lambda: (source.catalog().last_change(topics), source.rendered.clearings)
+        return lambda: (
+            source.catalog().last_change(topics),
+            source.rendered.clearings,
+            self._polls,
+        )
 
 
 class SharedReadRoute:
@@ -208,7 +233,7 @@ class SharedReadRoute:
         self.label = label
         self.options = options
         self.query = query
-        self.topics = (*query.topics, (ALL, ""))
+        self.topics = (*query.topics, (ALL, ""), NEEDS_CURRENT)
         self.target = target
         path, params = target
         self.content = {name: params[name] for name in params if name not in _WAITING}
@@ -323,6 +348,7 @@ class _PendingRead:
         except RaftregError as error:
             send_error(context, route.label, caller, error, timed=False)
             return
+        route.shared.watch_view()
         self._is_over = False
         self._caller = caller
         self._timer = asyncio.get_running_loop().call_later(wait_s, self._read_again)

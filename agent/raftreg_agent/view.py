@@ -8,14 +8,14 @@ can be reached, the last content stays, and `age_s` grows.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Hashable, Iterable
 from random import Random
-from typing import Any
 
 import msgspec
 import structlog
 
-from raftreg.client import ANY_STATUS, RegistryClient
+from raftreg.client import RegistryClient
 from raftreg.client.failures import BadAnswer
 from raftreg.client.options import ParamValue
 from raftreg.client.retry import Backoff
@@ -30,20 +30,19 @@ from raftreg.core.delta import decode_config, decode_deltas
 from raftreg.core.hold import SMALL_FLEET
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import ConnectionLost, RaftregError
+from raftreg.http.reads.source_age import AGING_S, CURRENT_S
 from raftreg.http.reads.watch import WatchHub
-from raftreg.schema.servers import ListedServer
+from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
 from raftreg.schema.view_frames import DECIDES, acl_rows
 from raftreg_agent.tokens import lacks_permission
 
 VIEW_PATH = "/v1/internal/view"
-#: Answered without any permission, with the age of the server's state.
-PROBE_PATH = "/v1/health/service/raftreg-probe"
 #: Topics of which one is published with every change of the catalog.
 CATALOG: tuple[Topic, ...] = (("nodes", ""), ("instances", ""), ("check-state", ""))
 SILENCE_S = 3.0
 OPEN_DEADLINE_S = 5.0
-LAG_MAX_MS = 3000
-PROBE_EVERY_S = 10.0
+PROBE_S = 1.5  #: time limit of a probe: two round trips of a slow network
+PROBE_EVERY_S = 1.5  #: more in a large fleet, see `PROBES_PER_S`
 #: Time for a server to send the present content before a restored one is used.
 RESTORED_AFTER_S = 1.0
 #: A server behind this view is refused for this time, as others may be newer. If all servers stay
@@ -79,6 +78,11 @@ class Frame(msgspec.Struct):
     leader: bool = True
     last_contact_ms: int | None = None
     servers: tuple[ListedServer, ...] = ()
+
+    @property
+    def is_old(self) -> bool:
+        """True for the beat of a server that is not current."""
+        return self.last_contact_ms is None or self.last_contact_ms > CURRENT_S * 1000
 
 
 _frames = MsgpackDecoder[Frame](Frame)
@@ -143,6 +147,8 @@ class CatalogView:
         self._is_complete = False
         #: New content until it is complete. Clients still read the old one.
         self._building: _Content | None = None
+        #: The frames of one log entry, until a later frame shows that they are complete.
+        self._entry: list[Frame] = []
         #: Monotonic time at which the content was last known to be current.
         self._fresh_at_s: float | None = None
         #: False while all content is from servers that have had no leader since they started. Then
@@ -194,10 +200,20 @@ class CatalogView:
         return max(0.0, self._clock.monotonic() - self._fresh_at_s)
 
     @property
-    def leader_known(self) -> bool:
-        """True if the server that feeds the view knows a leader, and is not silent."""
+    def known_age_s(self) -> float:
+        """Like `age_s`, but infinite if the view was never known to be current."""
         age_s = self.age_s
-        return self._leader_known and age_s is not None and age_s < SILENCE_S
+        return age_s if age_s is not None and self.is_age_known else math.inf
+
+    @property
+    def is_current(self) -> bool:
+        """True if the view has all changes but those of the last `CURRENT_S`."""
+        return self.known_age_s <= CURRENT_S
+
+    @property
+    def leader_known(self) -> bool:
+        """True if the server that feeds the view knows a leader, and the view is current."""
+        return self._leader_known and self.is_current
 
     async def run(self) -> None:
         """Follow the registry until cancelled."""
@@ -295,15 +311,13 @@ class CatalogView:
             case "reset":
                 self._refuse_older(frame, address)
                 self._building = _Content(frame)
+                self._entry.clear()
             case "resume":
                 self.address = address
                 self._behind_since_s = None
-            case "deltas":
-                self._take_deltas(frame)
-            case "config":
-                self._take_config(frame)
-            case "acl":
-                self._take_acl(frame)
+                self._entry.clear()
+            case "deltas" | "config" | "acl":
+                self._take_rows(frame)
             case "beat":
                 self._take_beat(frame, address)
             case "wait":
@@ -311,17 +325,39 @@ class CatalogView:
             case _:
                 log.debug("unknown_frame_ignored", kind=frame.kind)
 
+    def _take_rows(self, frame: Frame) -> None:
+        """Collect the frames of a log entry, which take effect together.
+
+        With a part of them applied, a stream that breaks would be resumed behind the others.
+        """
+        if self._entry and self._entry[0].index != frame.index:
+            self._apply_entry()
+        self._entry.append(frame)
+        if self._building is not None:
+            self._apply_entry()
+
+    def _apply_entry(self) -> None:
+        frames, self._entry = self._entry, []
+        for frame in frames:
+            if frame.kind == "deltas":
+                self._take_deltas(frame)
+            elif frame.kind == "config":
+                self._take_config(frame)
+            else:
+                self._take_acl(frame)
+        if frames:
+            catalog = (self._building or self).catalog
+            catalog.index = max(catalog.index, frames[0].index)
+
     def _take_deltas(self, frame: Frame) -> None:
         catalog = (self._building or self).catalog
         topics = catalog.apply_deltas(decode_deltas(frame.deltas))
-        catalog.index = max(catalog.index, frame.index)
         if catalog is self.catalog:
             self.hub.publish(topics)
 
     def _take_config(self, frame: Frame) -> None:
         content = self._building or self
         topics = [content.config.apply_delta(delta) for delta in decode_config(frame.entries)]
-        content.catalog.index = max(content.catalog.index, frame.index)
         if content is self:
             self.hub.publish(dict.fromkeys(topics))
 
@@ -332,7 +368,6 @@ class CatalogView:
             acl_feed.apply_delta(content.acl, delta, frame.index)
             # The settings decide about every caller.
             topics.append(ALL if delta.kind == "settings" else delta.topic)
-        content.catalog.index = max(content.catalog.index, frame.index)
         if content is self:
             self._access_changed()
             self.hub.publish(topics)
@@ -342,6 +377,7 @@ class CatalogView:
 
         The server sends it after all frames before it, so content being received is complete now.
         """
+        self._apply_entry()
         self._replace_content()
         self._set_refusal("")
         self.address = address
@@ -415,47 +451,41 @@ class CatalogView:
         log.warning("registry_index_went_back", index=frame.index, before=self.catalog.index)
 
     async def _leave_if_lagging(self, frame: Frame, stream: Stream) -> None:
-        """Leave a server that has lost the leader if another server has not.
+        """Leave a server that is not current, or has lost the leader, for one that is current.
 
         The other server is asked at most every `PROBE_EVERY_S`, and in a large fleet only after a
         random wait, within which an election usually ends. If it does not answer, or is no better,
         the view stays at its server.
 
         Raises:
-            ConnectionLost: Another server has newer contact with the leader. `run` then connects to
-                another server, as the client tries this one last for a while.
+            ConnectionLost: Another server is current. `run` then connects to it, as
+                the client tries this one last for a while.
         """
-        lag_ms = _lag_ms(frame.last_contact_ms if frame.leader else None)
         now_s = self._clock.monotonic()
-        lagged, self._lags = self._lags, lag_ms > LAG_MAX_MS
+        lagged, self._lags = self._lags, not frame.leader or frame.is_old
         if self._lags and not lagged:
             self._probe_at_s = max(self._probe_at_s, now_s + self._spread_s(PROBES_PER_S))
         if not self._lags or now_s < self._probe_at_s:
             return
-        self._probe_at_s = now_s + PROBE_EVERY_S
+        self._probe_at_s = now_s + max(PROBE_EVERY_S, len(self.catalog.nodes) / PROBES_PER_S)
         self._client.distrust(stream.address)
-        try:
-            response = await self._client.request(
-                "GET", PROBE_PATH, params={"stale": ""}, accept=ANY_STATUS, deadline_s=1.0
-            )
-        except RaftregError:
-            return
-        other = _contact_ms(response.headers)
-        if response.address != stream.address and other is not None and other < lag_ms:
-            raise ConnectionLost(f"{stream.address}: no contact with a leader for {lag_ms} ms")
+        other, age_s = await probe(self._client)
+        if other != stream.address and age_s <= CURRENT_S:
+            raise ConnectionLost(f"{stream.address}: it is not current, but {other} is")
 
 
-def _lag_ms(last_contact_ms: int | None) -> int:
-    return 1 << 31 if last_contact_ms is None else last_contact_ms
-
-
-def _contact_ms(headers: Any) -> int | None:
-    """Return the milliseconds since a server's last contact with the leader.
+async def probe(client: RegistryClient) -> tuple[str, float]:
+    """Ask the client's first server for its age. If it is high, the next call asks another one.
 
     Returns:
-        None if the server knows no leader.
+        The server's URL, and its age: infinite without an answer, or without a leader.
     """
-    text = headers.get("X-Consul-LastContact", "")
-    if headers.get("X-Consul-KnownLeader") != "true" or not text.isdecimal():
-        return None
-    return int(text[:12])
+    try:
+        response = await client.request("GET", IDENTITY_PATH, deadline_s=PROBE_S)
+        found: Identity = response.json(Identity)
+    except RaftregError:
+        return "", math.inf
+    age_s = found.age_s if found.knows_leader and found.age_s is not None else math.inf
+    if age_s > AGING_S:
+        client.distrust(response.address)
+    return response.address, age_s

@@ -14,7 +14,7 @@ import msgspec
 
 from bench.fleet.hosts import CHANGED_AT
 from bench.fleet.orders import DELAY_STEP_S
-from raftreg_agent.view import LAG_MAX_MS, Frame
+from raftreg_agent.view import Frame
 
 _KEPT_BYTES_MAX: Final = 128 * 1024 * 1024
 _ENTRY_BYTES: Final = 512  #: memory of an entry without its key, about
@@ -50,8 +50,7 @@ class Chunk(msgspec.Struct):
         self.control += data
         if frame.kind == "beat":
             self.index, self.has_beat, self.is_copy = max(self.index, frame.index), True, False
-            lags = frame.last_contact_ms is None or frame.last_contact_ms > LAG_MAX_MS
-            self.is_routine &= not (lags or frame.servers)
+            self.is_routine &= not (frame.is_old or frame.servers)
         else:
             self.is_routine = False
             self.is_copy = True if frame.kind == "reset" else self.is_copy

@@ -39,12 +39,14 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
         knows_leader: It is a member of a cluster that has a leader.
         cluster: Id of its cluster's lineage (`raftreg.core.lineage`).
         replaces: Ids of the clusters and servers that a recovery of its cluster has replaced.
+        age_s: Age of its state; None if unknown. Version 0.3 does not send it.
     """
 
     id: str
     knows_leader: bool
     cluster: str = ""
     replaces: frozenset[str] = frozenset()
+    age_s: float | None = 0.0
 
     def is_among(self, replaced: frozenset[str]) -> bool:
         """Return whether another server's `replaces` means this server, as `Lineage.marks` does."""

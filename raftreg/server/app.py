@@ -226,9 +226,7 @@ class RegistryServer:
             datacenter=settings.datacenter,
             timeout_s=settings.http.read_timeout_s,
         )
-        tables = FirstTables(
-            settings.acl, machine, lambda: replica.read_index(settings.http.read_timeout_s)
-        )
+        tables = FirstTables(settings.acl, machine, self.reads.read_index)
         self.authorizer = Authorizer(
             lambda: machine.state.acl,
             settings.datacenter,
@@ -320,6 +318,7 @@ class RegistryServer:
         Raises:
             ConfigurationError: The address can't be listened on.
         """
+        self.reads.start()
         self._work = tasks.create_task(self._run(), name="registry server")
         settings = self.settings
         admission = Admission(self._clock.monotonic, self.overload, self.meter)
@@ -369,6 +368,7 @@ class RegistryServer:
     async def _run(self) -> None:
         """Run the background tasks; see `raftreg.background` for their errors."""
         optional = {
+            "waiting reads": self.reads.run,
             "maintenance": self._maintenance.run,
             "call records": self.records.run,
             "service history": self.history.run,

@@ -76,7 +76,7 @@ def server_router(
     def confirm() -> Awaitable[int]:
         return context.replica.read_index(timeout_s)
 
-    gate = ReadGate(confirm, spawn, steps=admission.steps)
+    gate = ReadGate(reads.read_index, spawn, steps=admission.steps)
 
     authorizer = FastAuthorizer(context.authorizer)
     shared = ReadContext(reads.hub, meter, reads.now, reads.jitter, authorizer, gate)
@@ -90,7 +90,7 @@ def server_router(
             *catalog_endpoints(shared, reads, lambda _: True),
             *(endpoint for more in extra for endpoint in more(shared, spawn)),
         ),
-        context.authorizer.awaits_tables,
+        lambda: context.authorizer.awaits_tables() or not reads.has_data(),
     )
     context.machine.on_change(partial(_forget, router, authorizer))
     return router

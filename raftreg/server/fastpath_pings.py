@@ -69,9 +69,10 @@ def ping_body(context: Context, client: str, *, sees_client: bool) -> bytes:
 
 
 def identity_body(context: Context) -> bytes:
-    """Return this server's id, whether it knows a leader, and the lineage of its cluster."""
+    """Return this server's `Identity`."""
     status, lineage = context.replica.status(), lineage_of(context.machine.state)
-    identity = Identity(status.id, knows_leader(status), lineage.id, frozenset(lineage.replaces))
+    replaces, age_s = frozenset(lineage.replaces), status.leader_contact_age_s
+    identity = Identity(status.id, knows_leader(status), lineage.id, replaces, age_s)
     return msgspec.json.encode(identity, order="deterministic")
 
 

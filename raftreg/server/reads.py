@@ -2,12 +2,14 @@
 
 `default` and `consistent` are both linearizable here: a majority confirms a read index, then this
 server's own state answers (Raft dissertation, section 6.4). `stale` answers from this server's
-state at once.
+state at once, if it has any. Other reads wait only while the state is current (ADR 37).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
 from random import Random
 from typing import TypeVar
 
@@ -17,12 +19,14 @@ from raftreg.clock import Clock
 from raftreg.core.access.records import row_topic
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import ALL, Topic
+from raftreg.core.identity import identity_of
 from raftreg.core.state import State
 from raftreg.errors import NoLeader
 from raftreg.http.params import Consistency, ReadOptions
-from raftreg.http.reads.discovery import LAST_CONTACT_NEVER_MS, ReadHead
+from raftreg.http.reads.discovery import LAST_CONTACT_NEVER_MS, ReadHead, source_topics
 from raftreg.http.reads.rendered import RenderedCache
-from raftreg.http.reads.watch import Indexed, WatchHub, block
+from raftreg.http.reads.source_age import LOST_S, LossDetector, Wait, next_look_s
+from raftreg.http.reads.watch import NEEDS_CURRENT, Indexed, WatchHub, block
 from raftreg.raft.api import ReplicaAPI
 from raftreg.server.machine import RegistryMachine
 
@@ -33,6 +37,12 @@ _CONFIRMED_HEADS = {
     Consistency.CONSISTENT: ReadHead(effective="consistent"),
 }
 STALE_HEAD_S = 0.005
+#: A smaller age is the time between heartbeats. Confirmed reads report it as 0, as in Consul.
+USUAL_AGE_S = 0.5
+#: A server without data waits this long for it, before it refuses a stale read.
+FIRST_DATA_S = 0.2
+#: Waiting queries that fail in one turn of the event loop, which an election needs too.
+FAILS_PER_TURN_MAX = 128
 #: Topic of the settings of access control.
 ACCESS_SETTINGS = row_topic("settings", "")
 
@@ -71,7 +81,49 @@ class Reads:
         self._timeout_s = timeout_s
         self._stale: tuple[float, ReadHead] = (float("-inf"), ReadHead())
         self._cached_head = ReadHead()  # the same for `?cached`, made together with `_stale`
+        self._loss = LossDetector(clock.monotonic, timeout_s)
+        self._confirming: dict[Wait, None] = {}
+        self._has_data = False
         machine.on_change(self._changed)
+
+    def start(self) -> None:
+        """Note whether the state from the disk may be served. Call it before peers are heard.
+
+        A server gets its vote when it has caught up, so the state of a voter was once complete.
+        """
+        status = self._replica.status()
+        votes = any(server.voter and server.id == status.id for server in status.servers)
+        self._has_data = votes and bool(identity_of(self.state))
+
+    def has_data(self) -> bool:
+        """Return whether this server has caught up once, if only before its restart."""
+        if not self._has_data:
+            self._has_data = self._replica.state_age_s() < math.inf
+        return self._has_data
+
+    async def run(self) -> None:
+        """End the waiting reads, except stale ones, whenever the state is too old."""
+        while True:
+            age_s = self._replica.state_age_s()
+            has_more = self._loss.observe(age_s) and self._end_waits()
+            await asyncio.sleep(0 if has_more else next_look_s(age_s))
+
+    def _end_waits(self) -> bool:
+        """End a part of the waiting reads; return whether there may be more."""
+        reason = self._why_lost()
+        for wait in self._confirming:
+            if wait.waited_s >= self._loss.grace_s:
+                wait.end(NoLeader(reason))
+        waiters = self.hub.waiters(NEEDS_CURRENT, FAILS_PER_TURN_MAX)
+        for waiter in waiters:
+            waiter.fail(NoLeader(reason))
+        return len(waiters) == FAILS_PER_TURN_MAX
+
+    def _why_lost(self) -> str:
+        status = self._replica.status()
+        if status.leader_id is None:
+            return status.why_no_leader
+        return f"this server is more than {LOST_S:g} s behind the cluster"
 
     @property
     def state(self) -> State:
@@ -86,16 +138,37 @@ class Reads:
         """Wait until the state is new enough. With `?cached`, any age up to `max-age` is.
 
         Raises:
-            NoLeader: No majority confirmed the state in time, or the cluster has removed this
-                server.
+            NoLeader: No majority confirmed the state in time, this server has no data yet, or the
+                cluster has removed it.
         """
+        if options.cached and not self.has_data():
+            await self._await_data()
         if not self._accepts_cached(options):
             await self._confirm(options)
 
     async def _confirm(self, options: ReadOptions) -> None:
-        """Wait for a read index, unless the read is stale."""
+        """Wait for a read index, unless the read is stale and there is data."""
         if options.consistency is not Consistency.STALE:
-            await self._replica.read_index(self._timeout_s)
+            await self.read_index()
+        elif not self.has_data():
+            await self._await_data()
+
+    async def _await_data(self) -> None:
+        try:
+            await self._replica.read_index(FIRST_DATA_S)
+        except NoLeader:
+            reason = self._replica.status().why_no_leader
+            raise NoLeader(f"this server has no data yet{reason and f'; {reason}'}") from None
+
+    def read_index(self) -> Awaitable[int]:
+        """Confirm the state as `ReplicaAPI.read_index` does, but fail once it is too old."""
+        if self._replica.state_age_s() <= USUAL_AGE_S:  # the timeout comes soon enough
+            return self._replica.read_index(self._timeout_s)
+        return self._read_index_unless_lost()
+
+    async def _read_index_unless_lost(self) -> int:
+        async with Wait(self._confirming):
+            return await self._replica.read_index(self._timeout_s)
 
     def _accepts_cached(self, options: ReadOptions) -> bool:
         """Report whether the client accepts an answer as old as this server's state may be."""
@@ -108,11 +181,19 @@ class Reads:
         """Return the consistency headers of a response that is made now.
 
         Raises:
-            NoLeader: The read is stale or cached, and the cluster has removed this server.
+            NoLeader: The read is stale or cached, and the cluster has removed this server. Or it
+                is neither, and the state became too old while it waited.
         """
         if options.cached and self._accepts_cached(options):
             return self._cached_head
-        return _CONFIRMED_HEADS.get(options.consistency) or self._stale_head()
+        head = _CONFIRMED_HEADS.get(options.consistency)
+        if head is None:
+            return self._stale_head()
+        if not options.index or (age_s := self._replica.state_age_s()) <= USUAL_AGE_S:
+            return head
+        if age_s > LOST_S:
+            raise NoLeader(self._why_lost())
+        return replace(self._stale_head(), effective=head.effective)
 
     async def find(
         self,
@@ -123,7 +204,7 @@ class Reads:
         """Run a query over the state, as a blocking query if the options ask for it.
 
         Raises:
-            NoLeader: No majority confirmed the state in time.
+            NoLeader: No majority confirmed the state in time, or it became too old meanwhile.
             TooManyWatches: Too many blocking queries wait.
         """
         await self._confirm(options)
@@ -135,7 +216,7 @@ class Reads:
         return await block(
             self.hub,
             lambda: query(self._machine.state),
-            topics,
+            (*topics, *source_topics(options)),
             index=index,
             wait_s=options.wait_s * (1 + self.jitter() / 16),
             now=self.now,

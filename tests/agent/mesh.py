@@ -140,6 +140,7 @@ class Server:
         app.router.add_put("/v1/internal/node-sync", self._node_sync)
         app.router.add_put("/v1/internal/renew", self._renew)
         app.router.add_get("/v1/internal/view", self._view)
+        app.router.add_get("/v1/internal/identity", self._identity)
         app.router.add_put("/v1/catalog/deregister", self._deregister)
         app.router.add_put("/v1/agent/force-leave/{node}", self._force_leave)
         app.router.add_put("/v1/kv/{key:.*}", self._put)
@@ -227,6 +228,10 @@ class Server:
                 "X-Consul-Index": "7",
             },
         )
+
+    async def _identity(self, _: web.Request) -> web.Response:
+        known, age_s = self.last_contact_ms is not None, (self.last_contact_ms or 0) / 1000
+        return web.json_response({"id": str(self.port), "knows_leader": known, "age_s": age_s})
 
     async def _view(self, request: web.Request) -> web.StreamResponse:
         self.views += 1

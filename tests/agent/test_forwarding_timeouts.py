@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
 from aiohttp import web
 
 from raftreg.config import HttpLimits
+from raftreg.http.middleware import answer_errors
 from raftreg.listening import AppRunner
 from raftreg_agent.proxy import ServerProxy
 from tests.client.rigs import Handler, Server, client_of, drops, running, says
@@ -24,8 +26,10 @@ async def _agent(*script: Handler) -> AsyncIterator[tuple[str, Server, Server]]:
         running(*script) as two,
         client_of(one.address, two.address, attempt_timeout_s=0.05) as client,
     ):
-        proxy = ServerProxy(client, client, HttpLimits(), "host-1")
-        app = web.Application()
+        proxy = ServerProxy(
+            client, client, Mock(address=one.address, reads={}), HttpLimits(), "host-1"
+        )
+        app = web.Application(middlewares=[answer_errors(Mock(), lambda: 0.0)])
         app.router.add_route("*", "/{path:.*}", proxy.handle)
         runner = AppRunner(app)
         await runner.setup()
@@ -48,6 +52,21 @@ async def test_a_snapshot_that_takes_long_to_pack_is_asked_for_once() -> None:
         async with session.get(f"{url}/v1/snapshot") as answer:
             assert (answer.status, await answer.read()) == (200, b'"packed"')
         assert len(one.requests) + len(two.requests) == 1
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_a_timeout_is_not_called_a_missing_leader() -> None:
+    async def is_silent(_: web.Request) -> web.StreamResponse:
+        await asyncio.sleep(1)
+        return web.Response()
+
+    async with (
+        _agent(is_silent) as (url, _, _),
+        aiohttp.ClientSession() as session,
+        session.get(f"{url}/v1/kv/k") as answer,
+    ):
+        assert answer.status == 500
+        assert "no server has answered in time" in await answer.text()
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ import asyncio
 import io
 import socket
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
@@ -177,7 +178,7 @@ async def test_bad_options_and_large_bodies_are_refused_here(session: Any) -> No
 async def test_long_reads_for_many_are_bounded_too() -> None:
     """Requests on behalf of waiting clients count like theirs."""
     client = RegistryClient(["127.0.0.1:1"])
-    proxy = ServerProxy(client, client, HttpLimits(), "h1")
+    proxy = ServerProxy(client, client, Mock(address="", reads={}), HttpLimits(), "h1")
     proxy.watches = WATCHES_MAX
     with pytest.raises(TooManyWatches):
         await proxy.read("/v1/health/service/web", {"index": "9"}, "", 60.0)

@@ -146,7 +146,7 @@ async def test_a_lagging_server_is_kept_when_there_is_no_better_one(eventually: 
         address = app.view.address
         first = next(server for server in mesh if address.endswith(str(server.port)))
         await eventually(
-            lambda: any("probe" in asked for server in mesh for asked in server.requests)
+            lambda: any("identity" in asked for server in mesh for asked in server.requests)
         )
         put(first, "new")
         await eventually(lambda: ids(app) == {"new"})

@@ -11,10 +11,11 @@ import pytest
 
 from raftreg.client.api import RegistryClient
 from raftreg.clock import ManualClock
-from raftreg.core.delta import CatalogDelta, encode_deltas
+from raftreg.core.delta import CatalogDelta, ConfigDelta, encode_deltas
 from raftreg.core.hold import SMALL_FLEET
 from raftreg.errors import ConnectionLost
-from raftreg.model import Node
+from raftreg.model import ConfigEntry, Node
+from raftreg.schema.view_frames import config_frames, deltas_frame
 from raftreg_agent.view import AT_ONCE_S, BACKOFF, BEHIND_MAX_S, CatalogView, Frame
 
 
@@ -58,6 +59,26 @@ def test_a_server_without_a_history_is_never_followed(
             view._take(empty, "restoring")
         clock.advance(10 * BEHIND_MAX_S)
     assert set(view.catalog.nodes) == {"far"}
+
+
+@pytest.mark.parametrize("later", [Frame("beat", index=6), Frame("deltas", index=7)])
+def test_a_log_entry_takes_effect_whole_or_not_at_all(view: CatalogView, later: Frame) -> None:
+    """The stream breaks between a registration and an intention of the same entry."""
+    node = CatalogDelta(kind="node", node="new", row=Node(name="new", address="10.1.1.2"), index=6)
+    entry = ConfigEntry(kind="service-intentions", name="db", body={"Sources": []})
+    encoded = (deltas_frame(6, [node]), *config_frames(6, [ConfigDelta(entry.kind, "db", entry)]))
+    frames = [msgspec.msgpack.decode(data[4:], type=Frame) for data in encoded]
+
+    view._take(frames[0], "first")
+    assert view.catalog.index == 5
+    view._take(Frame(kind="resume", index=5, epoch="e1"), "behind")
+    view._take(Frame(kind="beat", index=5), "behind")
+    assert (view.catalog.index, set(view.catalog.nodes)) == (5, {"far"})
+
+    for frame in (*frames, later):
+        view._take(frame, "behind")
+    assert (view.catalog.index, set(view.catalog.nodes)) == (6, {"far", "new"})
+    assert view.config.get((entry.kind, "db")) == entry
 
 
 @pytest.mark.parametrize("hosts", [SMALL_FLEET, 10_000])

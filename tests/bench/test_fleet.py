@@ -30,7 +30,7 @@ from raftreg_agent import host_rights
 from raftreg_agent.coordinates import PING_PATH, UPDATE_PATH
 from raftreg_agent.lease import RENEW_PATH
 from raftreg_agent.registration.registrar import SYNC_PATH
-from raftreg_agent.view import PROBE_PATH, VIEW_PATH
+from raftreg_agent.view import VIEW_PATH
 from tests.agent.mesh import running
 from tests.support.waiting import eventually
 
@@ -61,7 +61,7 @@ class Requests:
     def forms(self) -> set[tuple[str, ...]]:
         """Return path, method, names in query and headers, and fields of a renewal's claim."""
         forms = {form for data in self._sent.values() for form in self._parse(data)}
-        return {form for form in forms if form[0] != PROBE_PATH}  # only sent without a leader
+        return set(forms)
 
     def has(self, paths: set[str]) -> bool:
         """Return whether there was a request for each of some paths."""

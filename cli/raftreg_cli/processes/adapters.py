@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib.util
+import math
 from collections.abc import Callable
 from copy import copy
 from random import Random
@@ -19,7 +20,6 @@ from raftreg.core.mesh_reads import ingress_instances
 from raftreg.core.results import TxnResult
 from raftreg.dns.backends import QueryAnswer, QueryLookup, QueryRow
 from raftreg.dns.visible_view import VisibleView
-from raftreg.errors import NoLeader
 from raftreg.http.reads.watch import WatchHub
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.raft.api import ReplicaAPI
@@ -35,9 +35,15 @@ from raftreg_agent.tokens import ProcessTokens
 #: Time without a leader after which a server runs no external checks. The other servers then run
 #: them: they see this server's lease end after about the same time.
 _CUT_OFF_S: Final = 3.0
-_CONFIRM_S: Final = 1.0
+_POLL_S: Final = 0.05
 #: Published with every change of access control.
 ACCESS: Final[Topic] = ("acl", "")
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    """Wait until a condition holds."""
+    while not condition():  # noqa: ASYNC110 - the replica has no event for its age
+        await asyncio.sleep(_POLL_S)
 
 
 def mesh_registry(replica: ReplicaAPI, machine: RegistryMachine) -> Registry:
@@ -48,15 +54,9 @@ def mesh_registry(replica: ReplicaAPI, machine: RegistryMachine) -> Registry:
     """
     hub = WatchHub()
     machine.on_change(lambda topics, deltas, index: hub.publish(topics))
-    confirmed = asyncio.Event()
 
     async def ready() -> None:
-        while not confirmed.is_set():
-            try:
-                await replica.read_index(_CONFIRM_S)
-                confirmed.set()
-            except NoLeader:
-                await asyncio.sleep(_CONFIRM_S / 10)
+        await until(lambda: replica.state_age_s() < math.inf)
 
     return Registry(
         catalog=lambda: machine.state.catalog,
@@ -117,8 +117,8 @@ class StateFreshness:
         self._timeout_s = timeout_s
 
     def age_s(self) -> float | None:
-        """Seconds since the last message of the leader; None: there was none yet."""
-        return self._replica.status().leader_contact_age_s
+        """Return `ReplicaAPI.state_age_s`, which may be infinite."""
+        return self._replica.state_age_s()
 
     async def confirm(self) -> None:
         """Return when the state holds all that was committed before the call.

@@ -46,6 +46,7 @@ from raftreg_cli.processes.adapters import (
     ingress_lookup,
     mesh_registry,
     raft_stats,
+    until,
 )
 from raftreg_cli.processes.process import stop_on_signals
 
@@ -222,7 +223,7 @@ async def _start(
         stack.callback(tasks.create_task(refreshing).cancel)
         server.queries.dns_token = lambda: tokens.dns
         caught_up = asyncio.Event()
-        stack.callback(tasks.create_task(_catch_up(replica, caught_up)).cancel)
+        stack.callback(tasks.create_task(_catch_up(replica, server, caught_up)).cancel)
         dns = DnsServer(
             view.catalog,
             settings.dns,
@@ -244,10 +245,11 @@ async def _start(
     return server
 
 
-async def _catch_up(replica: ReplicaAPI, done: asyncio.Event) -> None:
-    """Set an event when the state has all committed writes, or after `_CATCH_UP_S`."""
+async def _catch_up(replica: ReplicaAPI, server: RegistryServer, done: asyncio.Event) -> None:
+    """Set an event when the state has all committed writes; after `_CATCH_UP_S` old data do."""
     with suppress(RaftregError):
         await replica.read_index(_CATCH_UP_S)
+    await until(server.reads.has_data)
     done.set()
 
 

@@ -15,6 +15,7 @@ import msgspec
 from aiohttp import web
 
 from raftreg.core.catalog import Catalog
+from raftreg.core.changes import Topic
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import (
     BY_HANDLER,
@@ -43,7 +44,7 @@ from raftreg.http.reads.catalog_queries import (
 )
 from raftreg.http.reads.delta_streams import wants_events
 from raftreg.http.reads.rendered import Body, RenderedCache
-from raftreg.http.reads.watch import WatchHub, block
+from raftreg.http.reads.watch import NEEDS_CURRENT, WatchHub, block
 from raftreg.http.reply import (
     Reply,
     header,
@@ -73,7 +74,7 @@ class ReadHead(msgspec.Struct, frozen=True):
 
     Attributes:
         known_leader: A leader was known.
-        last_contact_ms: Milliseconds since the last contact with the leader.
+        last_contact_ms: Milliseconds since the source was known to be complete.
         effective: Consistency of the response; "" leaves the field out.
         cache_age_s: Age of the agent's view; None for a response that is not from a view.
     """
@@ -215,7 +216,7 @@ async def _wait(
     return await block(
         source.hub,
         find,
-        (*query.topics, *query.signals, *caller.topics),
+        (*query.topics, *query.signals, *caller.topics, *source_topics(options)),
         index=index,
         wait_s=options.wait_s * (1 + source.jitter() / 16),
         now=source.now,
@@ -275,6 +276,12 @@ def _without_rows(query: CatalogQuery) -> CatalogQuery:
     return msgspec.structs.replace(
         query, key=("nothing", query.key), json=lambda _: query.json(Catalog())
     )
+
+
+def source_topics(options: ReadOptions) -> tuple[Topic, ...]:
+    """Return the topic by which a lost source ends a query; none if any age is accepted."""
+    is_any_age = options.cached and options.max_age_s is None
+    return () if is_any_age or options.consistency is Consistency.STALE else (NEEDS_CURRENT,)
 
 
 def blocking_index(index: int, newest: int, options: ReadOptions) -> int:

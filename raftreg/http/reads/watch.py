@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
+from itertools import islice
 from typing import Protocol, TypeVar
 
 from raftreg.core.changes import Topic
@@ -21,6 +22,8 @@ WATCHERS_MAX = 100_000
 #: respond, and a new root certificate wakes a query of every host.
 WAKES_PER_TURN_MAX = 128
 KV, KV_TREE, KV_PREFIX, ALL = "kv", "kv-tree", "kv-prefix", "all"
+#: Topic of the queries that may wait only while their source is current (`source_age`).
+NEEDS_CURRENT: Topic = ("needs-current", "")
 
 
 class Waiter(Protocol):
@@ -40,7 +43,7 @@ class Waiter(Protocol):
         ...
 
     def fail(self, reason: RaftregError) -> None:
-        """Called when the hub is closed. The waiter may leave the hub now."""
+        """Called when the hub is closed or the source is lost. The waiter may leave the hub now."""
         ...
 
 
@@ -179,6 +182,10 @@ class WatchHub:
                 self._wake(topic)
         if trees:
             self._wake_below(tuple(trees))
+
+    def waiters(self, topic: Topic, count_max: int) -> list[Waiter]:
+        """Return some of the waiters of a topic."""
+        return list(islice(self._waiters.get(topic, ()), count_max))
 
     def close(self, reason: RaftregError) -> None:
         """End all waits with an error, and refuse new ones: the server stops."""

@@ -17,6 +17,7 @@ from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.operation import BYTES, DATACENTER, Param, operation
 from raftreg.http.params import ReadOptions
+from raftreg.http.reads.discovery import source_topics
 from raftreg.http.reply import AGENT_HEADER, Reply
 from raftreg.http.request_options import options_of, query_of
 from raftreg.schema.json import dumps
@@ -136,7 +137,7 @@ class Events(Endpoints):
         That is until its index is not the client's, or the time limit is reached.
         """
         reads, caller = self._context.reads, WaitingCaller(request)
-        topics = (*core_reads.topics_events(), *caller.topics)
+        topics = (*core_reads.topics_events(), *caller.topics, *source_topics(options))
         events = await self._shown(request, name, host)
         until_s = reads.now() + options.wait_s * (1 + reads.jitter() / 16)
         while options.index and list_index(events) == options.index:

@@ -26,6 +26,7 @@ from raftreg.http.authorizer import AUTHORIZER, Authorizer, Token, WaitingCaller
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
 from raftreg.http.params import parse_uint
+from raftreg.http.reads.source_age import CURRENT_S
 from raftreg.http.reply import TRUE, Reply, wants_gzip
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
@@ -160,7 +161,7 @@ class Internal(Endpoints):
     async def view_index(self, request: web.Request) -> Reply:
         """Return the index that a view needs to hold everything written before this request."""
         self._require_agent(request)
-        await self._context.replica.read_index(self._context.settings.http.read_timeout_s)
+        await self._context.reads.read_index()
         return Reply(dumps({"index": self._context.feed.newest}))
 
     @undocumented(needs=PUBLIC)
@@ -190,12 +191,13 @@ class Internal(Endpoints):
         """Make sure that no view is replaced by an older state, as a restarted server has.
 
         Raises:
-            NoLeader: The view has content, and no majority confirmed this server's state.
+            NoLeader: This server has no data, or is not current while the view has content.
         """
         try:
             await self._context.replica.read_index(CONFIRM_S)
         except NoLeader:
-            if has_content:
+            is_old = self._context.replica.state_age_s() > CURRENT_S
+            if not self._context.reads.has_data() or (has_content and is_old):
                 raise
             # An agent without any content gets the present state, even if it is old.
 

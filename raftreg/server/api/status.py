@@ -90,7 +90,8 @@ class Operator(Endpoints):
     async def configuration(self, request: web.Request) -> Reply:
         """Return the members of the cluster. The list is linearizable unless `?stale` is given."""
         options = options_of(request, self._datacenter)
-        await self._context.reads.ready(options)
+        if options.consistency is not Consistency.STALE:  # a server without data has members too
+            await self._context.reads.ready(options)
         status = await leaders_status(self._context, options)
         body = {
             "Servers": [_server_json(server, status) for server in status.servers],
