@@ -34,3 +34,20 @@ def test_as_the_leader_it_sends_no_stub(lacking: int, restarts: bool) -> None:
     lab.flow("BCDE", rounds=12)
     assert [lab.values(name) for name in "BCDE"] == [written] * 4
     assert lab.last("D") == lab.last("E")
+
+
+def test_it_takes_over_the_members_of_the_snapshot() -> None:
+    """With the former members it would count majorities that the others do not know."""
+    lab = EnvelopeLab("ABCDE", compact_after=SNAPSHOT_INDEX - 1)
+    lab.elect("A", "BCDE")
+    lab.flow("ABCDE")
+    lab.cut("A", "B")
+    leader = lab.nodes["A"]
+    leader.change_configuration(leader.configuration.without("E"), print)
+    for number in range(SNAPSHOT_INDEX):
+        lab.write("A", f"k{number}")
+        lab.flow("ACD", rounds=3)
+    lab.connect("A", "B")
+    lab.flow("ABCD", rounds=12)
+    assert lab.nodes["B"].metrics.snapshots_installed_total == 1
+    assert lab.nodes["B"].configuration.voters() == set("ABCD")

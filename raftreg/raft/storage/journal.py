@@ -345,7 +345,7 @@ class DurableJournal(Journal):
 
     @property
     def config_version(self) -> int:
-        """Incremented whenever `config_entries` changes."""
+        """Incremented whenever `config_entries` changes, or a snapshot replaces the log."""
         return self._log.config_version
 
     def config_entries(self) -> list[ConfigEntry]:

@@ -102,7 +102,8 @@ class RetainedLog:
         self.entries.clear()
         self._lsns.clear()
         self.size_bytes = 0
-        self._keep_config([])
+        self.config_entries = []
+        self.config_version += 1  # the snapshot that replaces the log has its own configuration
 
     def _keep_config(self, kept: list[ConfigEntry]) -> None:
         if len(kept) != len(self.config_entries):
