@@ -73,6 +73,8 @@ _ENGINE_TYPES = frozenset(
 NOTE_COMMIT_S = 0.2
 #: Entries that a server may lack when it is promoted, or is to take over.
 CAUGHT_UP_ENTRIES = 100
+#: A lower age of the state is not worth the work in each tick.
+_FRESH_S = 0.01
 
 
 class Network(Protocol):
@@ -639,14 +641,16 @@ class RaftNode:
 
     def _note_commit(self, now: float) -> None:
         """Store the commit index with the next sync, or by itself if nothing else is written."""
-        journal = self._journal
+        journal, wait_s = self._journal, NOTE_COMMIT_S + self.syncs.usual_s
         if journal.commit_floor <= journal.noted_commit:
             self._committed_at = now
-        elif journal.lsn > journal.durable_lsn or now - self._committed_at > NOTE_COMMIT_S:
+        elif journal.unsynced_bytes or now - self._committed_at > wait_s:
             journal.note_commit()
 
     def _note_age(self, now: float) -> None:
         """Bring `catch_up` up to date. A leader is only as current as the replies of a majority."""
+        if self.catch_up.age_s(now) < _FRESH_S:
+            return
         engine = self._engine
         if self.leads:
             at = self._contacts.majority_followed_at(self.configuration, self.server.id, now)
@@ -731,8 +735,7 @@ class RaftNode:
     def state_age_s(self) -> float:
         """See `ReplicaAPI.state_age_s`."""
         now = self._clock()
-        if self.catch_up.age_s(now) > self.timing.heartbeat_s:
-            self._note_age(now)  # the next tick may be late
+        self._note_age(now)  # the next tick may be late
         age_s = self.catch_up.age_s(now)
         # No other server is elected within a few heartbeats. Consul's leader reports 0, too.
         return 0.0 if age_s < 2 * self.timing.heartbeat_s and self.leads else age_s

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from raftreg.raft import engine
 from raftreg.raft.catch_up import LAG_S_MAX, CatchUp
+from raftreg.raft.errors import ProtocolViolation
 from raftreg.raft.node import Timing
 from raftreg.server.api.status import why_not_ready
 from tests.raft.lab import BY_HAND, EnvelopeLab
@@ -90,3 +91,28 @@ def test_a_server_without_a_vote_is_not_ready() -> None:
     assert "not vote" in why_not_ready(replace(status, servers=(a, replace(b, voter=False), c)))
     assert "not vote" in why_not_ready(replace(status, servers=(a, c)))
     assert "removed" in why_not_ready(replace(status, removed=True, why_no_leader="it was removed"))
+
+
+def test_the_commit_index_of_a_new_leader_counts_only_with_an_entry_of_its_term() -> None:
+    catch_up = CatchUp()
+    catch_up.committed(7, term=2, at_s=10.0)
+    catch_up.applied(8, term=1)
+    assert catch_up.age_s(11.0) == math.inf
+    catch_up.applied(9, term=2)
+    assert catch_up.age_s(11.0) == 1.0
+
+
+def test_messages_that_waited_for_a_paused_server_do_not_make_it_current() -> None:
+    lab = led()
+    lab.tick("a")
+    lab.deliver("a", "b")
+    lab.tick(dt=20.0)
+    assert lab.deliver("a", "c")
+    assert lab.deliver("b", "a")
+    assert all(lab.nodes[name].state_age_s() >= 20 for name in "ac")
+
+
+@pytest.mark.parametrize("times", [None, {}, [1.0], [math.nan, 0, 0], [0, "x", 0], [0, 0, -1]])
+def test_invalid_times_are_refused(times: object) -> None:
+    with pytest.raises(ProtocolViolation, match="times"):
+        led().nodes["a"].receive("b", {"type": "stalled", "times": times})
