@@ -17,11 +17,13 @@ class StoreUsage(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         by_disk: The quota is lower than the setting, since the disks have no room for more.
+        by_memory: It is lower since a server has no memory for more.
     """
 
     size_bytes: int
     quota_bytes: int
     by_disk: bool = False
+    by_memory: bool = False
 
     def __str__(self) -> str:
         return (
@@ -36,6 +38,8 @@ class StoreUsage(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def remedy(self) -> str:
         """The next step if the store is full, as a clause."""
+        if self.by_memory:
+            return "delete keys or services, or give the smallest server more memory"
         if self.by_disk:
             return (
                 "delete keys or services, or make room on the servers' disks, which limit the quota"

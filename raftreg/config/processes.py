@@ -369,7 +369,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
         raft_trailing_logs: Number of log entries kept before a snapshot, for servers that lag
             behind.
         quota_bytes: Size of the store above which writes that grow it are refused, the same on all
-            servers. See docs/operations.md#quota.
+            servers. The default is lower with little memory. See docs/operations.md#quota.
         config_entries_dir: A new cluster starts with them. Use the same files on all servers. See
             docs/guides/mesh-configuration.md#initial-entries.
     """

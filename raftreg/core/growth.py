@@ -7,6 +7,7 @@ the mesh, events, coordinates, the steps of rollouts and experiments, and restor
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
@@ -49,6 +50,16 @@ from raftreg.model import Check, Node, ServiceInstance, Status
 
 _STORES: Final = frozenset({KVVerb.SET, KVVerb.CAS, KVVerb.LOCK, KVVerb.UNLOCK})
 _DELETES: Final = frozenset({KVVerb.DELETE, KVVerb.DELETE_CAS})
+#: A lock with a larger value counts as data.
+_LOCK_VALUE_BYTES: Final = 16 * 1024
+
+
+class Purpose(enum.IntEnum):
+    """What a command stores. A full store refuses the lowest first."""
+
+    DATA = 0
+    LOCK = 1  #: keys of locks and semaphores
+    DISCOVERY = 2  #: nodes, instances, checks and sessions
 
 
 class Growth(NamedTuple):
@@ -76,6 +87,23 @@ def growth(state: State, command: Command) -> Growth:
     find = _CHANGES.get(type(command))
     changes = dict(find(state, command) if find else ()).values()  # the last one of a row counts
     return Growth(sum(each.rows for each in changes), sum(each.outputs for each in changes))
+
+
+def purpose(command: Command | NodeOp | ServiceOp | CheckOp) -> Purpose:
+    """Return the lowest purpose among the rows that a command stores."""
+    match command:
+        case Txn():
+            return min(map(purpose, command.operations), default=Purpose.DATA)
+        case KVOp() if command.verb in _STORES:
+            # A semaphore has its holders in PREFIX/.lock, which no session locks.
+            locks = command.verb in (KVVerb.LOCK, KVVerb.UNLOCK) or command.key.endswith("/.lock")
+            is_small = len(command.value) <= _LOCK_VALUE_BYTES
+            return Purpose.LOCK if locks and is_small else Purpose.DATA
+        case KVOp():  # it stores nothing, so it does not lower the purpose of its transaction
+            return Purpose.DISCOVERY
+        case NodeOp() | ServiceOp() | CheckOp() | Register() | NodeSync() | SessionCreate():
+            return Purpose.DISCOVERY
+    return Purpose.DATA
 
 
 def _key(state: State, key: str, value: bytes | None) -> _Change:

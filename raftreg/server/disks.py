@@ -2,7 +2,7 @@
 
 Each server measures its own disk and reports to the leader, which keeps the latest reports in
 memory. The response to a report has those of all servers, from which each one learns how large a
-store the disks can hold.
+store the disks and the memory can hold.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import math
 import shutil
+import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -47,6 +48,7 @@ class DiskReport(msgspec.Struct, frozen=True, kw_only=True):
         fsync_ms: Time within which 99 of 100 recent log syncs ended, rounded up to the next bucket
             of the metric; None: there were no syncs.
         store_bytes_max: Largest store for which this disk has room; None: unknown.
+        memory_store_bytes_max: The same for the memory of the server.
         store: Size and quota of the store at this server; None: unknown.
         backup: Its scheduled backups; None: they are off, or unknown.
     """
@@ -56,6 +58,7 @@ class DiskReport(msgspec.Struct, frozen=True, kw_only=True):
     total_bytes: int | None = None
     fsync_ms: float | None = None
     store_bytes_max: int | None = None
+    memory_store_bytes_max: int | None = None
     store: StoreUsage | None = None
     backup: BackupReport | None = None
 
@@ -102,6 +105,8 @@ class Disks:
         self._own: DiskReport | None = None
         #: By id of the server, with the time of their arrival.
         self._reports: dict[str, tuple[float, DiskReport]] = {}
+        #: Last `memory_store_bytes_max` of each member: one that is down must be able to return.
+        self._memory_bytes: dict[str, int] = {}
         leader.handle(_REPORT, self._take)
 
     async def known(self, *, stale: bool = False) -> Mapping[str, DiskReport]:
@@ -135,16 +140,25 @@ class Disks:
         """Add what needs no measurement, as it is now."""
         return msgspec.structs.replace(report, store=self._quota.usage(), backup=self._backup())
 
-    def _limit_store(self, reports: Iterable[DiskReport]) -> None:
-        """Lower the quota to what the disks hold. The last report of each server counts."""
+    def _limit_store(self, reports: Sequence[DiskReport]) -> None:
+        """Lower the quota to what disks and memory hold. The last report of each server counts."""
         sizes = {report.server: report.store_bytes_max for report in reports}
         status = self._replica.status()
         voters = [server.id for server in status.servers if server.voter] or [status.id]
         self._quota.disk_bytes = of_majority([sizes.get(voter) for voter in voters])
+        known = self._memory_bytes | {
+            each.server: size for each in reports if (size := each.memory_store_bytes_max)
+        }
+        members = {status.id, *(server.id for server in status.servers)}
+        self._memory_bytes = {server: known[server] for server in members & known.keys()}
+        self._quota.memory_bytes = min(self._memory_bytes.values(), default=sys.maxsize)
 
     async def _measure(self) -> DiskReport:
         """Measure the disk, in a thread: a disk that hangs must not block the server."""
-        report, syncs = DiskReport(server=self._replica.status().id), self._syncs()
+        report = DiskReport(
+            server=self._replica.status().id, memory_store_bytes_max=self._quota.measure_memory()
+        )
+        syncs = self._syncs()
         if syncs is None:
             return report
         report = msgspec.structs.replace(

@@ -8,6 +8,7 @@ import pytest
 
 from raftreg.config import AccessSettings
 from raftreg.model import Status
+from raftreg.server.quota import RESERVE_SHARE
 from raftreg_agent.registration.state import worst
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
@@ -38,7 +39,8 @@ class _Host:
         self.found, self.app = found, app
 
     def leave_room(self, size_bytes):
-        self.found.server.quota._setting_bytes = self.found.machine.state.size_bytes + size_bytes
+        limit_bytes = self.found.machine.state.size_bytes + size_bytes
+        self.found.server.quota._setting_bytes = int(limit_bytes / (1 + RESERVE_SHARE))
 
     async def accepted(self, path, body=None):
         assert await put(self.app.http_address, path, body) == (200, "")

@@ -73,6 +73,22 @@ async def test_a_token_does_not_end_a_server_by_writing(
     assert await _put(api, server, "app/new", token=token) == 200
 
 
+async def test_the_default_quota_fits_the_memory(api: Api, new_cluster: NewCluster) -> None:
+    cluster = new_cluster(servers=1)
+    (server,) = cluster.servers
+    cluster.start()
+    resource.prlimit(server.pid, resource.RLIMIT_AS, (700_000_000, 700_000_000))
+
+    async def knows_its_limit() -> bool:
+        health = (await api.get(server, "/v1/operator/autopilot/health")).json()
+        return bool(health["Servers"][0].get("QuotaByMemory"))
+
+    await until("a lower quota", knows_its_limit)
+    assert {await _put(api, server, f"k/{n}") for n in range(220)} == {200, 507}
+    assert "more memory" in (await _run(server, "status")).stdout
+    assert (await api.request("PUT", server, "/v1/session/create")).status == 200
+
+
 async def test_health_changes_of_a_host_whose_registration_is_refused(
     api: Api, new_cluster: NewCluster, tmp_path: Path
 ) -> None:

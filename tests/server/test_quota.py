@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import base64
+from itertools import count
 
 import pytest
+from msgspec.structs import replace
 
 from raftreg.client import RegistryClient
 from raftreg.clock import SystemClock
@@ -141,6 +143,55 @@ async def test_everything_else_goes_on(full):
     secret = await token(full, 'key_prefix "" { policy = "write" }')
     await full.json("DELETE", "/v1/kv/?recurse", **by(secret))
     await full.json("PUT", "/v1/kv/new", data=VALUE, **by(secret))
+
+
+async def fill(api, path):
+    """Write rows that get smaller and smaller, until the smallest one is refused."""
+    numbers = count()
+    for size in (100_000, 4_000, 0):
+        while (await api.ask("PUT", path.format(next(numbers)), data=bytes(size)))[0] == 200:
+            pass
+
+
+async def test_keys_leave_room_for_locks_and_these_for_sessions_and_instances(small):
+    await small.json("PUT", "/v1/internal/node-sync", json=sync())
+    await fill(small, "/v1/kv/plain/{}")
+    session = (await small.json("PUT", "/v1/session/create", json={"Node": "n1"}))["ID"]
+    for path in (f"leader?acquire={session}", "pool/.lock?cas=0"):
+        assert await small.json("PUT", f"/v1/kv/{path}", data=bytes(500)) is True
+    lock = {"KV": {"Verb": "lock", "Key": "other", "Session": session}}
+    assert (await small.ask("PUT", "/v1/txn", json=[lock, kv("set", "plain")]))[0] == 507
+    await small.json("PUT", "/v1/txn", json=[lock])
+    assert (await small.ask("PUT", f"/v1/kv/big?acquire={session}", data=bytes(20_000)))[0] == 507
+    await fill(small, "/v1/kv/locked/{}?acquire=" + session)
+    await small.json("PUT", "/v1/session/create", json={"Node": "n1"})
+    await small.json("PUT", "/v1/internal/node-sync", json=sync(checks=[check("passing", "")]))
+
+
+async def test_keys_above_a_lowered_quota_leave_a_limited_room_for_instances(small):
+    await fill(small, "/v1/kv/plain/{}")
+    small.server.quota.disk_bytes = 80_000
+    for number in count():
+        body = NODE | {"Service": {"Service": f"s{number}"}}
+        if (await small.ask("PUT", "/v1/catalog/register", json=body))[0] != 200:
+            break
+    assert 8_000 < small.machine.state.catalog.size_bytes <= 10_000
+
+
+async def test_the_server_with_the_least_memory_limits_the_quota(small, monkeypatch):
+    """Also while it is down, or its reports lack the field, but not after its removal."""
+    status, disks = small.replica.status(), small.server._disks
+    other = replace(status.servers[0], id="other")
+    with monkeypatch.context() as patch:
+        larger = replace(status, servers=(*status.servers, other))
+        patch.setattr(small.replica, "status", lambda: larger)
+        disks._limit_store([DiskReport(server="other", memory_store_bytes_max=50_000)])
+        disks._limit_store([DiskReport(server="other")])
+        disks._limit_store([])
+    code, text, _ = await small.ask("PUT", "/v1/kv/k", data=VALUE)
+    assert (code, "more memory" in text) == (507, True)
+    disks._limit_store([])
+    await small.json("PUT", "/v1/kv/k", data=VALUE)
 
 
 async def test_a_restore_without_the_permission_is_refused_before_its_body(small):

@@ -22,6 +22,7 @@ STOP_S = 20.0
 #: Time limit for the stop of a sidecar and its program, in addition to its `drain_s`.
 AFTER_DRAIN_S = 13.0
 
+_M_ARENA_MAX = -8
 _T = TypeVar("_T")
 
 
@@ -55,6 +56,18 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | N
 
     with contextlib.closing(deadline), runner:
         return runner.run(watched())
+
+
+def share_one_heap() -> None:
+    """Let all later threads use the main heap, if the C library is glibc (mallopt(3)).
+
+    Each thread would reserve 64 MiB of address space, so that a limit on it is reached with an
+    empty store. Threads gain nothing from heaps of their own: they share the interpreter's lock.
+    """
+    with contextlib.suppress(ImportError, OSError, AttributeError):
+        import ctypes  # noqa: PLC0415  # not for commands
+
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

@@ -67,10 +67,11 @@ def dev(settings: DevSettings, read_settings: Callable[[], DevSettings]) -> None
 
 
 def _prepare(settings: ProcessSettings, read: Callable[[], ProcessSettings]) -> SettingsReloader:
-    """Configure the log, and return a reloader that applies a new level of the log."""
+    """Configure heap and log, and return a reloader that applies a new level of the log."""
     from raftreg_agent.reloading import SettingsReloader  # noqa: PLC0415  # heavy; not for --help
     from raftreg_cli.processes import logs  # noqa: PLC0415
 
+    process.share_one_heap()
     logs.configure(settings.log_format, settings.log_level)
     reloader = SettingsReloader(settings, read)
     reloader.on(("log_level",), lambda new: logs.use_level(new.log_level))

@@ -249,6 +249,7 @@ def _store(server: Mapping[str, Any]) -> StoreUsage | None:
         size_bytes=server["StoreBytes"],
         quota_bytes=server["QuotaBytes"],
         by_disk=server["QuotaByDisk"],
+        by_memory=server.get("QuotaByMemory", False),
     )
 
 

@@ -409,6 +409,7 @@ def _add_disk(server: ServerHealthJson, disk: DiskReport | None) -> None:
         server["StoreBytes"] = disk.store.size_bytes
         server["QuotaBytes"] = disk.store.quota_bytes
         server["QuotaByDisk"] = disk.store.by_disk
+        server["QuotaByMemory"] = disk.store.by_memory
     if disk.backup is not None:
         age_s = None if disk.backup.age_s is None else int(disk.backup.age_s)
         server["Backup"] = {"AgeSeconds": age_s, "Problem": disk.backup.problem}

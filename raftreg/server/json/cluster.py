@@ -48,13 +48,14 @@ class ServerHealthJson(TypedDict):
     The fields after `Voter` are not in Consul. Those about disk and store are missing if they are
     unknown: with a server of an earlier version, or with a log in memory. 99 of 100 log syncs
     (fsync) of the last minute took at most `FsyncP99Ms`. With `QuotaByDisk` the quota is below the
-    setting, since the disks have no room for more. `CopiesAt` has the addresses of refused
-    processes that run on a copy of this server's data. At `ReplacementAt` a new, empty server waits
-    to take the place of this missing one. `Overload` is the last sign of a server that has been
-    overloaded for some seconds. `Backup` is missing if the server has no scheduled backups.
-    `FeatureLevelHeld` is the level at which its `feature_level_max` holds the cluster. `SyncMs` is
-    the time that its log syncs take now, and `RoundTripMs` that of a message from the leader and
-    back. `ReachedThrough` names the server that passes these on while the direct path is cut.
+    setting, since the disks have no room for more, and with `QuotaByMemory` since a server has no
+    memory for more. `CopiesAt` has the addresses of refused processes that run on a copy of this
+    server's data. At `ReplacementAt` a new, empty server waits to take the place of this missing
+    one. `Overload` is the last sign of a server that has been overloaded for some seconds. `Backup`
+    is missing if the server has no scheduled backups. `FeatureLevelHeld` is the level at which its
+    `feature_level_max` holds the cluster. `SyncMs` is the time that its log syncs take now, and
+    `RoundTripMs` that of a message from the leader and back. `ReachedThrough` names the server that
+    passes these on while the direct path is cut.
     """
 
     ID: str
@@ -74,6 +75,7 @@ class ServerHealthJson(TypedDict):
     StoreBytes: NotRequired[int]
     QuotaBytes: NotRequired[int]
     QuotaByDisk: NotRequired[bool]
+    QuotaByMemory: NotRequired[bool]
     CopiesAt: NotRequired[list[str]]
     ReplacementAt: NotRequired[str]
     SyncMs: NotRequired[int]
