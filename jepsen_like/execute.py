@@ -39,6 +39,7 @@ from jepsen_like.nemeses.combination import (
     fault_selector,
     unknown,
 )
+from jepsen_like.nemeses.lasting import Lasting
 from jepsen_like.progress import Progress, busy
 from jepsen_like.runner import Plan, Runner
 from jepsen_like.workloads import WORKLOADS
@@ -178,6 +179,8 @@ def prepare(order: Order, lacks: Mapping[Need, str]) -> Job:
         agents=_agents(order),
         mesh=workload.mesh,
     )
+    if order.nodes < 3 and any(isinstance(fault, Lasting) for fault in kinds.faults):
+        raise Unable(f"{order.nemesis} has lasting faults, which need 3 servers or more")
     wanted = [workload.agents, *(fault.agents for fault in kinds.faults)]
     agents = order.agents if order.agents is not None else max(wanted)
     if agents < max(wanted):

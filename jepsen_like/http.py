@@ -85,6 +85,10 @@ class HttpClient:
     ) -> None:
         await self.close()
 
+    def endpoint(self, node: str) -> Endpoint:
+        """Return the present endpoint of a server or agent."""
+        return self._endpoints[node]
+
     async def close(self) -> None:
         """Close the HTTP session."""
         session, self._opened = self._opened, None

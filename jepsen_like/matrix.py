@@ -32,7 +32,7 @@ from jepsen_like.environment.api import Need
 from jepsen_like.execute import EXIT_ANOMALY, EXIT_SIGNAL, EXIT_VALID, Order
 from jepsen_like.folder import Folder, NoRun
 from jepsen_like.matrix_table import Outcome, fill_in
-from jepsen_like.nemeses import FAULTS
+from jepsen_like.nemeses import FAULTS, lasting
 from jepsen_like.nemeses.combination import MIXED, NONE, UnknownName, missing, unknown
 from jepsen_like.workloads import WORKLOADS
 
@@ -60,6 +60,8 @@ _AFFINITY: Final = {
     "partition-flapping": "watch",
     "kill-agent": "mesh",
     "pause-agent": "mesh",
+    "cut-agent": "lock-programs",
+    "dead-agent": "lock-programs",
     **{name: "mesh" for name, kind in FAULTS.items() if kind.mesh},
 }
 
@@ -193,12 +195,13 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
 
     def order(self, cell: Cell) -> Order:
         """Return the order for the run of a cell."""
+        least_s = lasting.LOAD_S_MIN if FAULTS.get(cell.nemesis) in lasting.FAULTS else 0.0
         return Order(
             workload=cell.workload,
             nemesis=cell.nemesis,
             out=self.out / cell.name,
             seed=Random(f"{self.seed}/{cell.name}").randrange(2**32),
-            time_limit_s=self.time_limit or (FULL_S if self.full else SHORT_S),
+            time_limit_s=max(least_s, self.time_limit or (FULL_S if self.full else SHORT_S)),
             nodes=self.nodes or (FULL_NODES if self.full else SHORT_NODES),
             rate=self.rate or (FULL_RATE if self.full else SHORT_RATE),
             quiet=True,

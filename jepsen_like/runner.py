@@ -22,7 +22,9 @@ from jepsen_like.interrupt import Interrupt
 from jepsen_like.liveness import LivenessWatch
 from jepsen_like.load import Load
 from jepsen_like.nemeses.combination import FaultSelector
+from jepsen_like.nemeses.lasting import Lasting
 from jepsen_like.nemeses.schedule import Nemesis
+from jepsen_like.probes import Probes
 from jepsen_like.progress import Progress
 from jepsen_like.recorder import Recorder
 from jepsen_like.recovery import trouble
@@ -85,6 +87,8 @@ class Runner:
         servers = tuple(host.name for host in environment.servers)
         agents = tuple(host.name for host in environment.agents)
         self._liveness = LivenessWatch(client, servers, agents, self._recorder)
+        lasts = any(isinstance(fault, Lasting) for fault in plan.selector.faults)
+        self._probes = Probes(client, (*servers, *agents) if lasts else (), self._recorder)
         self._load = Load(
             workload=plan.workload,
             client=client,
@@ -132,7 +136,7 @@ class Runner:
         start_s, over = loop.time(), asyncio.Event()
         self._progress.since = lambda: loop.time() - start_s
         self._phase("load")
-        async with self._beside(self._nemesis.watch(), self._follow_leader()):
+        async with self._beside(self._nemesis.watch(), self._follow_leader(), self._probes.run()):
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._load.run(over), name="load")
                 tasks.create_task(self._nemesis.run(self._plan.time_limit_s, over), name="nemesis")

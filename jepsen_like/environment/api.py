@@ -77,6 +77,7 @@ class DiskControl(Protocol):
         fsync_error: bool = False,
         write_error: bool = False,
         delay_s: float = 0.0,
+        sync_delay_s: float = 0.0,
     ) -> None:
         """Replace the faults: ENOSPC on writes, EIO on fsync or write, slower fsync and write."""
         ...

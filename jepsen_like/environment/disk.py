@@ -82,6 +82,7 @@ class MountedDisk:
         fsync_error: bool = False,
         write_error: bool = False,
         delay_s: float = 0.0,
+        sync_delay_s: float = 0.0,
     ) -> None:
         """Replace the faults of the disk; see `DiskControl.set_faults`."""
         await self._do(
@@ -90,6 +91,7 @@ class MountedDisk:
             fsync_error=fsync_error,
             write_error=write_error,
             delay_s=delay_s,
+            sync_delay_s=sync_delay_s,
         )
 
     async def counts(self) -> dict[str, int]:

@@ -34,12 +34,18 @@ class Faults(msgspec.Struct, frozen=True):
         fsync_error: Syncs fail with EIO and make nothing durable.
         write_error: Writes fail with EIO and change nothing.
         delay_s: Additional time of writes and syncs.
+        sync_delay_s: Additional time of syncs alone.
     """
 
     full: bool = False
     fsync_error: bool = False
     write_error: bool = False
     delay_s: float = 0.0
+    sync_delay_s: float = 0.0
+
+    def delay_of_s(self, call: Call) -> float:
+        """Return the additional time of a call."""
+        return self.delay_s * (call in _CHANGES) + self.sync_delay_s * (call in _SYNCS)
 
 
 _CHANGES = frozenset({Call.WRITE, Call.SYNC, Call.NAME, Call.SYNC_NAMES})
@@ -74,8 +80,8 @@ class FaultInjector:
         """
         self.counts[call.value] += 1
         epoch = self.epoch
-        if self._faults.delay_s and call in _CHANGES:
-            self._delay(epoch)
+        if self._faults.delay_of_s(call):
+            self._delay(call, epoch)
         if self._frozen:
             self.counts["frozen_calls"] += 1
             self.lock.wait_for(lambda: not self._frozen or self.epoch != epoch)
@@ -98,11 +104,11 @@ class FaultInjector:
         self.epoch += power_lost
         self.lock.notify_all()
 
-    def _delay(self, epoch: int) -> None:
-        delay_s = self._faults.delay_s
+    def _delay(self, call: Call, epoch: int) -> None:
+        delay_s = self._faults.delay_of_s(call)
         self.counts["delayed_calls"] += 1
         self.lock.wait_for(
-            lambda: self.epoch != epoch or self._faults.delay_s < delay_s, timeout=delay_s
+            lambda: self.epoch != epoch or self._faults.delay_of_s(call) < delay_s, timeout=delay_s
         )
 
     def _fail(self, call: Call, *, grows: bool) -> None:

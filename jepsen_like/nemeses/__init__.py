@@ -9,6 +9,7 @@ from jepsen_like.nemeses import (
     clock,
     clones,
     disk,
+    lasting,
     membership,
     mesh,
     network,
@@ -24,7 +25,7 @@ FAULTS: Final[dict[str, type[Fault]]] = {
     kind.name: kind
     for module in (
         *(network, process, disk, clock, membership, stagger),
-        *(addresses, clones, restarts, services, mesh),
+        *(addresses, clones, restarts, services, mesh, lasting),
     )
     for kind in module.FAULTS
 }

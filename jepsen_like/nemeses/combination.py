@@ -21,7 +21,7 @@ _OF_SERVERS: Final = frozenset({"process", "disk", "membership", "stagger"})
 #: The same for services: a stopped instance can't misbehave.
 _OF_SERVICES: Final = frozenset({"services", "mesh"})
 #: Families whose faults are combinations already, or judge the cluster while they last.
-_ALONE: Final = frozenset({"stagger", "addresses", "clones", "restarts"})
+_ALONE: Final = frozenset({"stagger", "addresses", "clones", "restarts", "lasting"})
 
 
 class UnknownName(Exception):

@@ -10,6 +10,7 @@ from jepsen_like.workloads.bank import Bank
 from jepsen_like.workloads.base import Workload
 from jepsen_like.workloads.catalog import Catalog
 from jepsen_like.workloads.lock import Lock
+from jepsen_like.workloads.lock_programs import LockPrograms
 from jepsen_like.workloads.mesh import Mesh
 from jepsen_like.workloads.once import Once
 from jepsen_like.workloads.register import Register
@@ -26,6 +27,7 @@ _ALL: Final[tuple[type[Workload], ...]] = (
     Unique,
     Bank,
     Lock,
+    LockPrograms,
     Watch,
     Catalog,
     Answers,
@@ -39,5 +41,5 @@ WORKLOADS: Final[dict[str, type[Workload]]] = {kind.name: kind for kind in _ALL}
 
 #: Workloads that need only a registry, so that the simulator can run them.
 SIMULATED: Final[dict[str, type[Workload]]] = {
-    name: kind for name, kind in WORKLOADS.items() if not kind.mesh
+    name: kind for name, kind in WORKLOADS.items() if not (kind.mesh or kind.processes)
 }
