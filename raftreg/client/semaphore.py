@@ -14,13 +14,15 @@ from typing import Annotated
 
 import msgspec
 
+from raftreg import model
 from raftreg.client.kv import KVAPI
 from raftreg.client.lock import BaseLock, LockOptions
 from raftreg.client.requester import Requester
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict, InvalidRequest
-from raftreg.model import SEMAPHORE_FLAGS, KVEntry, SessionBehavior
+from raftreg.model import KVEntry, SessionBehavior
 
+SEMAPHORE_FLAGS = model.SEMAPHORE_FLAGS
 HOLDERS_MAX = 10_000
 #: Attempts to release a permit while other clients change the same key.
 _RELEASE_ATTEMPTS_MAX = 20
