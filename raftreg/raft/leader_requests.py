@@ -11,8 +11,8 @@ from typing import Any
 
 from raftreg.errors import NoLeader, RaftregError, Unreachable
 from raftreg.raft.cluster import Cluster
+from raftreg.raft.detours import Detours
 from raftreg.raft.messages import check_fields
-from raftreg.raft.network.transport import PeerTransport
 from raftreg.raft.network.wire import Message
 from raftreg.raft.node_runner import NodeRunner
 
@@ -152,7 +152,7 @@ class LeaderRequests:
     Args:
         requests: Sends them.
         cluster: Explains why there is no leader.
-        transport: Knows whether the leader is connected.
+        network: Knows whether the leader is connected.
         runner: Runs this server's node.
     """
 
@@ -160,12 +160,12 @@ class LeaderRequests:
         self,
         requests: PeerRequests,
         cluster: Cluster,
-        transport: PeerTransport,
+        network: Detours,
         runner: NodeRunner,
     ) -> None:
         self._requests = requests
         self._cluster = cluster
-        self._transport = transport
+        self._network = network
         self._runner = runner
 
     async def request(self, channel: str, payload: bytes, timeout_s: float) -> bytes:
@@ -207,4 +207,4 @@ class LeaderRequests:
         """Return True if this server leads or is connected to the leader."""
         node = self._runner.node
         leader = node.leader_id
-        return node.leads or (leader is not None and self._transport.connected(leader))
+        return node.leads or (leader is not None and self._network.connected(leader))

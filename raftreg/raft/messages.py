@@ -38,6 +38,10 @@ def _text(value: Any) -> bool:
     return type(value) is str
 
 
+def _message(value: Any) -> bool:
+    return type(value) is dict and _text(value.get("type"))
+
+
 def _entries(value: Any) -> bool:
     return type(value) is list and all(map(_entry, value))
 
@@ -99,6 +103,7 @@ _FIELDS: Mapping[str, Mapping[str, Check]] = {
     "read_echo": {"term": _number, "sequence": _number},
     "read_request": {"id": _number},
     "read_reply": {"id": _number, "index": _maybe_number},
+    "relayed": {"from": _text, "to": _text, "run": _text, "to_run": _text, "message": _message},
     "question": {"id": _number, "channel": _text, "payload": _bytes},
 }
 _ANSWER: Mapping[str, Check] = {"id": _number, "payload": _bytes}

@@ -21,6 +21,7 @@ from raftreg.raft.cluster import Cluster, PinFile
 from raftreg.raft.compaction import STATE_SHARE
 from raftreg.raft.copies import Copies
 from raftreg.raft.dedup import Forgotten
+from raftreg.raft.detours import Detours
 from raftreg.raft.entries import SMALL_COMMAND_BYTES_MAX
 from raftreg.raft.errors import DiskFailure, ProtocolViolation
 from raftreg.raft.hand_over import SLOW_SYNC_S
@@ -159,6 +160,7 @@ class Replica:
             raise
         self._open = True
         self._cluster.connect_seeds()
+        self.runner.spawn(self._detours.run(lambda: self.runner.running))
         if begin:
             self.begin()
         committed = self._journal.getRaftCommitIndex()
@@ -191,6 +193,9 @@ class Replica:
             )
         pin, run = PinFile(self._disk), new_id()
         self.transport = self._make_transport(server.id)
+        self._detours = Detours(
+            self.transport, server.id, run, lambda: self.node.configuration, self._on_rerouted
+        )
         self.node = RaftNode(
             server=server,
             incarnation=run,
@@ -198,7 +203,7 @@ class Replica:
             snapshots=SnapshotStore(self._disk),
             machine=self._machine,
             base=pin.configuration if pin.begun else None,
-            network=self.transport,
+            network=self._detours,
             worker=self._snapshot_thread,
             clock=self._clock.monotonic,
             rng=self._rng,
@@ -222,10 +227,10 @@ class Replica:
             lineage=self._lineage,
         )
         self._peer_requests = PeerRequests(
-            self.transport.send, self.runner.spawn, first_request_id(run)
+            self._detours.send, self.runner.spawn, first_request_id(run)
         )
         self._leader = LeaderRequests(
-            self._peer_requests, self._cluster, self.transport, self.runner
+            self._peer_requests, self._cluster, self._detours, self.runner
         )
         self._changes = MembershipChanges(self._cluster, self.transport, self.runner, self._leader)
         self._changes.hold_level(self.settings.level_max)
@@ -333,8 +338,9 @@ class Replica:
         if not self.runner.running or self._copies.is_copy:
             return
         try:
-            if not self._peer_requests.receive(sender, message):
-                self.node.receive(sender, message)
+            received = self._detours.receive(sender, message)
+            if received and not self._peer_requests.receive(*received):
+                self.node.receive(*received)
         except ProtocolViolation as violation:
             self.node.metrics.protocol_violations_total += 1
             log.warning("message_dropped", peer=sender, reason=violation.message)
@@ -342,6 +348,7 @@ class Replica:
 
     def _on_progress(self, sender: str) -> None:
         if self.runner.running and not self._copies.is_copy:
+            self._detours.heard(sender)
             self.node.receiving(sender)
 
     def _on_hello(self, peer: str, hello: dict[str, Any], address: Address) -> None:
@@ -353,9 +360,18 @@ class Replica:
         self._review()
 
     def _on_disconnected(self, peer: str) -> None:
+        if peer not in self._detours.relays:
+            self.node.peer_disconnected(peer)
+            self._peer_requests.peer_disconnected(peer)
+        self._cluster.announce()
+        self.runner.wake()
+
+    def _on_rerouted(self, peer: str) -> None:
+        """Treat a new route as a new connection, so that lost messages are repeated at once."""
         self.node.peer_disconnected(peer)
         self._peer_requests.peer_disconnected(peer)
-        self._cluster.announce()
+        if self._detours.connected(peer):
+            self.node.peer_connected(peer)
         self.runner.wake()
 
     def _role_changed(self, role: Role, term: int) -> None:
@@ -524,6 +540,7 @@ class Replica:
             copies_at=cluster.copies_at,
             replacements=cluster.replacements,
             level_holds=self._changes.level_holds,
+            detours=self._detours.relays,
             credentials=self.transport.credentials,
         )
 

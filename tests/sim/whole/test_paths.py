@@ -176,3 +176,57 @@ def test_8_mb_in_each_direction_of_a_slow_line_cost_no_renewal(make_world):
 
     assert (agent.app.links.dials_total, agent.app.local.lease.failures_total) == (dials, failures)
     assert not lost_leases(world)
+
+
+# --- one broken path between servers
+
+
+@pytest.mark.parametrize("operator", ["", TOKEN], ids=["open", "access control"])
+def test_a_follower_without_a_path_to_the_leader_serves_its_host(make_world, operator):
+    world = make_world(operator=operator)
+    leader, (follower, third) = world.leader(), world.followers()
+    term = leader.member.term_seen
+    session = world.json(follower, "PUT", "session/create", {"TTL": "10s"})["ID"]
+
+    world.network.cut(leader.name, follower.name)
+    for _ in range(3):
+        assert world.json(follower, "PUT", f"session/renew/{session}")
+        world.run(4)
+    assert_reports_a_check(world, follower, within_s=1)
+    assert world.json(follower, "PUT", "kv/lock", acquire=session)
+    assert world.json(follower, "GET", "kv/lock")[0]["Session"] == session
+    assert leader.replica.status().detours == {follower.server_id: third.server_id}
+
+    world.network.heal()
+    world.run(5)
+    assert not any(server.replica.status().detours for server in world.servers.values())
+    assert (world.leader(), leader.member.term_seen) == (leader, term)
+    assert not lost_leases(world)
+
+
+def test_a_detour_moves_when_its_relay_is_lost(make_world):
+    world = make_world(size=5)
+    leader, follower = world.leader(), world.followers()[0]
+    world.network.block(leader.name, follower.name)
+    world.run(7)
+    via = leader.replica.status().detours[follower.server_id]
+    (relay,) = (server for server in world.followers() if server.server_id == via)
+    relay.lose_power()
+    world.run(5)
+    assert lost_leases(world) == {relay.name}
+
+
+def test_a_follower_that_restarts_gets_a_snapshot_by_the_detour(make_world):
+    world = make_world()
+    leader, follower = world.leader(), world.followers()[0]
+    world.network.cut(leader.name, follower.name)
+    world.run(2)
+    follower.kill()
+    for number in range(200):
+        world.json(leader, "PUT", f"kv/{number}")
+    world.run(6)
+    assert not leader.replica.status().peers[follower.server_id].connected
+    assert leader.member.journal.first_index > follower.member.journal.last_index
+
+    world.settle()
+    assert world.json(follower, "GET", "kv/199")
