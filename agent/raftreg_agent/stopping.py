@@ -19,6 +19,8 @@ from typing import Final
 
 import structlog
 
+from raftreg import stderr
+
 #: Time for the last log line: nobody may be reading standard error.
 _LOG_S: Final = 1.0
 _TASKS_MAX: Final = 20
@@ -114,6 +116,7 @@ class StopDeadline:
                 if not thread.daemon and thread.ident in frames
             ],
         )
+        stderr.drain()
 
 
 def _place_of(task: asyncio.Task[object]) -> str:

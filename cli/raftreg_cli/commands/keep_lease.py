@@ -11,6 +11,7 @@ from typing import Final
 
 import click
 
+from raftreg import stderr
 from raftreg.errors import Conflict, NotFound, RaftregError
 from raftreg.model import SERF_HEALTH, Status
 from raftreg_cli.call import Call, with_client
@@ -48,6 +49,7 @@ async def keep_lease(call: Call, host: str, command: tuple[str, ...]) -> int:
         await _renew(call, lease.node, deadline_s=None)
     except NotFound:
         raise click.UsageError("an agent has answered: name the servers in --http-addr") from None
+    stderr.write_in_background()
     async with child.started(command) as program, asyncio.TaskGroup() as tasks:
         renewing = tasks.create_task(_keep_renewing(call, lease.node))
         code = await program.wait()

@@ -12,6 +12,7 @@ import click
 import structlog
 from structlog.typing import EventDict, Processor
 
+from raftreg import stderr
 from raftreg.http.redaction import HIDDEN, is_secret, without_secrets
 
 _LEVELS = {
@@ -22,6 +23,7 @@ _LEVELS = {
 }
 #: Loggers whose info lines repeat what raftreg logs itself.
 _QUIET = ("aiohttp.access", "asyncio", "pysyncobj")
+_add_time = structlog.processors.TimeStamper(fmt="iso", utc=True, key="time")
 
 
 def configure(log_format: Literal["text", "json"], log_level: str) -> None:
@@ -35,7 +37,7 @@ def configure(log_format: Literal["text", "json"], log_level: str) -> None:
         structlog.contextvars.merge_contextvars,
         structlog.stdlib.add_log_level,
         structlog.stdlib.add_logger_name,
-        structlog.processors.TimeStamper(fmt="iso", utc=True, key="time"),
+        _add_time,
         structlog.processors.format_exc_info,
         structlog.processors.UnicodeDecoder(),
         _hide_secrets,
@@ -51,6 +53,7 @@ def configure(log_format: Literal["text", "json"], log_level: str) -> None:
         wrapper_class=structlog.stdlib.BoundLogger,
         cache_logger_on_first_use=True,
     )
+    stderr.write_in_background(functools.partial(_gap_line, _renderer(log_format)))
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
@@ -100,6 +103,12 @@ def use_level(log_level: str) -> None:
     root.setLevel(_LEVELS[log_level])
     for name in _QUIET:
         logging.getLogger(name).setLevel(max(_LEVELS[log_level], logging.WARNING))
+
+
+def _gap_line(render: Processor, count: int) -> str:
+    """Return the line that stands for dropped ones. It is written at every level."""
+    event = {"level": "warning", "event": "log_lines_dropped", "count": count}
+    return str(render(None, "", _add_time(None, "", event)))
 
 
 def _hide_secrets(logger: object, method: str, event: EventDict) -> EventDict:

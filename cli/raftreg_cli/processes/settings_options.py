@@ -25,7 +25,7 @@ from typing import (
 import click
 import msgspec
 
-from raftreg import config
+from raftreg import config, stderr
 from raftreg.config import Flag
 from raftreg_cli.durations import Duration
 from raftreg_cli.output import printable
@@ -78,6 +78,7 @@ def settings_options(
 
 def _warn(text: str) -> None:
     """Print a warning about the settings. The log is not configured yet at this point."""
+    stderr.write_in_background()
     click.echo(printable(f"Warning: {text}"), err=True)
 
 

@@ -9,6 +9,7 @@ from typing import Any
 import click
 import msgspec
 
+from raftreg import stderr
 from raftreg_cli.call import Call, with_patient_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.processes import process
@@ -69,6 +70,7 @@ async def watch(
     """  # noqa: D301  # click reads the \b
     options = WatchOptions(kind=Kind(kind), **given)
     check(options)
+    stderr.write_in_background()
     watcher = _Watcher(call, options, handler, handler_timeout_s)
     running = asyncio.current_task()
     if running is None:

@@ -27,6 +27,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 from prometheus_client.samples import Sample
 
+from raftreg import stderr
 from raftreg.clock import Clock
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, RaftregError
@@ -108,6 +109,11 @@ class RuntimeCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """Return all families. Must run on the event loop of the process."""
         yield from self._process.collect()
+        yield CounterMetricFamily(
+            "raftreg_log_lines_dropped",
+            "Log lines that could not be written",
+            stderr.dropped_total(),
+        )
         yield GaugeMetricFamily(
             "raftreg_runtime_tasks", "Tasks of the event loop", len(asyncio.all_tasks())
         )
