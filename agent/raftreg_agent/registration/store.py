@@ -50,6 +50,8 @@ LOG_NAME = "registrations.log"
 ASIDE_NAME = "registrations.corrupt"
 RESULTS_NAME = "results.log"
 RESTART_NAME = "restarting"
+#: Longest wait for a write. The disk then counts as not writable.
+WRITE_S = 10.0
 _NOT_WRITABLE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS})
 _T = TypeVar("_T")
 
@@ -252,8 +254,16 @@ class Store:
         """Wait until all changes made before are on disk.
 
         Raises:
-            OSError: They could not be written. The next call tries again.
+            OSError: They could not be written, or not within `WRITE_S`. The next call tries again.
         """
+        try:
+            async with asyncio.timeout(WRITE_S):
+                await self._write_pending()
+        except TimeoutError:
+            self.error = OSError(errno.ETIMEDOUT, "the disk does not answer")
+            raise self.error from None
+
+    async def _write_pending(self) -> None:
         wanted = self._changes
         async with self._writing:
             # The changes were in the group that another caller has just written.
