@@ -32,7 +32,7 @@ from raftreg.core.catalog import Catalog
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import CatalogVerb, CheckOp, Command, Deregister, ServiceOp, Txn
 from raftreg.core.delta import CatalogDelta
-from raftreg.errors import RaftregError
+from raftreg.errors import RaftregError, StoreFull
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.external_checks import (
@@ -42,6 +42,7 @@ from raftreg.schema.external_checks import (
     host_definition,
     is_external,
 )
+from raftreg_agent.checks.change_log import ChangeLog
 from raftreg_agent.checks.machine import CheckMachine, CheckResult, thresholds_of
 from raftreg_agent.checks.runners import Runner
 from raftreg_agent.checks.scheduler import CheckScheduler
@@ -157,6 +158,7 @@ class ExternalChecks:
         self._wake = asyncio.Event()
         self._tasks: asyncio.TaskGroup | None = None
         self._writes = asyncio.Semaphore(WRITES_MAX)
+        self._change_log = ChangeLog("external_check_changed")
         self.edges_total = 0
         registry.on_change(self._on_change)
 
@@ -329,15 +331,12 @@ class ExternalChecks:
         if row is None:
             row = Check(node=check.node, check_id=HOST_CHECK, name=HOST_CHECK_NAME)
         shown = msgspec.structs.replace(row, status=machine.status, output=machine.output)
-        op = CheckOp(verb=CatalogVerb.CAS, check=shown, index=row.modify_index)
-        if await self._write(Txn(operations=(op,)), check):
+        is_new = shown.status is not row.status
+        rows = [shown, msgspec.structs.replace(shown, output="")] if is_new else [shown]
+        ops = (CheckOp(verb=CatalogVerb.CAS, check=each, index=row.modify_index) for each in rows)
+        if await self._write(check, *(Txn(operations=(op,)) for op in ops)):
             self.edges_total += 1
-            _log.info(
-                "external_check_changed",
-                node=check.node,
-                check=row.check_id,
-                status=machine.status.value,
-            )
+            self._change_log.changed(check.node, check.definition, shown.status, shown.output)
 
     def _deregister_due(self) -> None:
         """Deregister instances and hosts that are critical for too long, also in the catalog."""
@@ -353,7 +352,7 @@ class ExternalChecks:
     async def _deregister(self, check: _OwnedCheck, row: Check) -> None:
         """Remove the instance or the host of a check that has been critical for too long."""
         if row.check_id == HOST_CHECK:
-            if await self._write(Deregister(node=check.node), check):
+            if await self._write(check, Deregister(node=check.node)):
                 _log.warning("external_host_forgotten", node=check.node)
             return
         if not row.service_id:
@@ -361,18 +360,23 @@ class ExternalChecks:
         still = CheckOp(verb=CatalogVerb.CAS, check=row, index=row.modify_index)
         instance = ServiceInstance(node=row.node, id=row.service_id, name=row.service_name)
         gone = ServiceOp(verb=CatalogVerb.DELETE, service=instance)
-        if await self._write(Txn(operations=(still, gone)), check):
+        if await self._write(check, Txn(operations=(still, gone))):
             _log.warning("external_service_deregistered", node=row.node, service=row.service_id)
 
-    async def _write(self, command: Command, check: _OwnedCheck) -> bool:
-        """Write a command. Return False if a condition did not hold or the write failed."""
-        async with self._writes:
-            try:
+    async def _write(self, check: _OwnedCheck, command: Command, *smaller: Command) -> bool:
+        """Write a command, or a smaller one if the store is full.
+
+        Return False if a condition did not hold or the write failed.
+        """
+        try:
+            async with self._writes:
                 return await self._registry.write(command)
-            except RaftregError as error:
-                # The next probe compares with the catalog again.
-                _log.info("external_check_not_written", node=check.node, reason=error.message)
-                return False
+        except RaftregError as error:
+            if smaller and isinstance(error, StoreFull):
+                return await self._write(check, *smaller)
+            # The next probe compares with the catalog again.
+            _log.info("external_check_not_written", node=check.node, reason=error.message)
+            return False
 
     def _spawn(self, check: _OwnedCheck, work: Coroutine[Any, Any, None]) -> None:
         """Start a write, unless one of this check is in flight.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from difflib import get_close_matches
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from random import Random
@@ -42,6 +43,7 @@ from raftreg_agent.alias_checks import AliasChecks
 from raftreg_agent.background_tasks import BackgroundTasks
 from raftreg_agent.certificates import MeshCertificates
 from raftreg_agent.chaos import HostChaos
+from raftreg_agent.checks.change_log import ChangeLog
 from raftreg_agent.checks.docker import DockerRunner
 from raftreg_agent.checks.grpc import GrpcRunner
 from raftreg_agent.checks.h2ping import H2PingRunner
@@ -164,6 +166,7 @@ class LocalAgent:
             self.ledger,
             damping=damping,
         )
+        self.state.on_status = partial(ChangeLog("check_changed").changed, settings.node)
         self._persistence = RegistrationPersistence(self._store, self.state)
         self.problems.add_source(self._persistence.problems)
         self.row_tokens = RowTokens(
@@ -571,9 +574,11 @@ class LocalAgent:
                 self.registrations.remove_check(check.check_id)
             self.registrations.put_check(check, Source.API)
             self._persistence.put_check(check.check_id)
-        elif not self.registrations.remove_check(check.check_id):
-            return
-        await self._settle(*[check_key(check.check_id)] if enable else ())
+            self.state.on_status(check, Status.CRITICAL, check.notes)
+            await self._settle(check_key(check.check_id))
+        elif self.registrations.remove_check(check.check_id):
+            self.state.on_status(check, Status.PASSING, "ended")
+            await self._settle()
 
     def _require_running(self) -> None:
         """Refuse a change during a stop. Call this first: the stop stores what has changed."""

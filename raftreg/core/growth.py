@@ -103,7 +103,8 @@ def purpose(command: Command | NodeOp | ServiceOp | CheckOp) -> Purpose:
             return Purpose.DISCOVERY
         case NodeOp() | ServiceOp() | CheckOp() | Register() | NodeSync() | SessionCreate():
             return Purpose.DISCOVERY
-    return Purpose.DATA
+        case _:
+            return Purpose.DATA
 
 
 def _key(state: State, key: str, value: bytes | None) -> _Change:

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from structlog.testing import capture_logs
 
 from raftreg.clock import ManualClock
 from raftreg.config import ExternalCheckSettings
@@ -21,7 +22,7 @@ from raftreg.core.commands import CatalogVerb, CheckOp, Command, Deregister, Reg
 from raftreg.core.delta import CatalogDelta
 from raftreg.core.results import Refused, TxnResult
 from raftreg.core.state import State
-from raftreg.errors import NotProposed
+from raftreg.errors import NotProposed, StoreFull
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.external_checks import HOST_CHECK, external_definition, host_definition
@@ -386,3 +387,22 @@ def test_where_a_host_is_probed(
     world.host("n1", *rows, **meta)
     found = host_definition(world.state.catalog.nodes["n1"], world.state.catalog)
     assert (None if found is None else found.tcp) == address
+
+
+async def test_a_failure_is_stored_and_logged_without_room_for_its_output() -> None:
+    world = World()
+    world.host("n1", _check("n1"))
+    async with serving(world, "s1") as servers:
+        await _ticking(world, lambda: world.status("n1") is Status.PASSING)
+        seat, probes = servers["s1"][0], len(world.probed)
+
+        async def write(command: Txn) -> bool:
+            if command.operations[0].check.output:
+                raise StoreFull("the store is full")
+            return await Seat.write(seat, command)
+
+        seat.write, world.answers["n1"] = write, FAILING
+        with capture_logs() as lines:
+            await _ticking(world, lambda: len(world.probed) > probes + 5)
+    assert world.status("n1") is Status.CRITICAL
+    assert (lines[0]["event"], lines[0]["reason"]) == ("external_check_changed", "no answer")

@@ -104,12 +104,14 @@ class LocalState:
         changes_total: Rises when a check is added or removed, or its definition, its status or its
             instance changes.
         forgot_status: True if a status from before a restart was dropped, as it is too old.
+        on_status: Called with a check whose status has changed, that status, and its output.
     """
 
     def __init__(self, node: Node, ledger: SyncLedger, damping: Damping | None = None) -> None:
         self.node = node
         self.changes_total = 0
         self.forgot_status = False
+        self.on_status: Callable[[CheckDefinition, Status, str], None] = lambda *_: None
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
         self._ledger = ledger
@@ -328,8 +330,7 @@ class LocalState:
         check = self.checks.get(check_id)
         if check is None or not check.machine.expire(now_s):
             return False
-        self._changed(check_id)
-        return True
+        return self._after_result(check, edge=True, now_s=now_s)
 
     def critical_too_long(self, now_s: float) -> list[str]:
         """Return the ids of instances to remove by `DeregisterCriticalServiceAfter`."""
@@ -377,8 +378,9 @@ class LocalState:
         if check.machine.status is Status.CRITICAL:
             at_s = now_s
         check.machine.reconfigure(thresholds_of(definition), definition.ttl_s, at_s)
-        if now_s - at_s > lifetime_s(definition):
-            self.forgot_status |= check.machine.outdate(now_s)
+        if now_s - at_s > lifetime_s(definition) and check.machine.outdate(now_s):
+            self.forgot_status = True
+            self.on_status(definition, Status.CRITICAL, "its result before the restart is too old")
         self._had_result(check, at_s)
         self._of_service.setdefault(definition.service_id, {})[definition.check_id] = None
         self._changed(definition.check_id)
@@ -410,6 +412,7 @@ class LocalState:
         if edge or now_s >= check.store_at_s:
             self._had_result(check, now_s)
         if edge:
+            self.on_status(check.definition, machine.status, machine.output)
             self._changed(check_id)
         elif self._ledger.touch_output(check_id, machine.status, machine.output, now_s):
             for callback in self._on_output:
