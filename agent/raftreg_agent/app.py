@@ -50,7 +50,7 @@ from raftreg_agent.links import Links
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
 from raftreg_agent.metrics import AgentCollector
-from raftreg_agent.proxy import WATCHES_MAX, ServerProxy
+from raftreg_agent.proxy import WATCH_BACKOFF, WATCHES_MAX, ServerProxy
 from raftreg_agent.reloading import DNS, SettingsReloader, reloaded_dns
 from raftreg_agent.replace_consul import ConsulAgent
 from raftreg_agent.saved_view import SavedView
@@ -108,7 +108,7 @@ class AgentApp:
             attempt_timeout_s=settings.lease_ttl_s * ATTEMPT_SHARE, hedges=HEDGES
         )
         self._request_client = client()
-        self._watch_client = client(connections_max=WATCHES_MAX)
+        self._watch_client = client(connections_max=WATCHES_MAX, backoff=WATCH_BACKOFF)
         self._clients = (
             self._sync_client,
             self._lease_client,

@@ -89,6 +89,7 @@ class CurrentServer:
         self._client = client
         self._now = now
         self._loss = LossDetector(now, read_timeout_s)
+        self._steered: dict[RegistryClient, str] = {}
         self._of_view = ""  # the last server of the view
         #: The last result of a probe: when a server was current, and its URL.
         self._probed = (-math.inf, "")
@@ -106,9 +107,16 @@ class CurrentServer:
         """Seconds since any server was known to be current."""
         return min(self._view.known_age_s, self._now() - self._probed[0])
 
-    def steer(self, client: RegistryClient) -> None:
-        """Let a client try the current server first, if there is one."""
-        if address := self.address:
+    def steer(self, client: RegistryClient, *, again: bool = True) -> None:
+        """Let a client try the current server first, if there is one.
+
+        Args:
+            client: The client.
+            again: Also if it has left that server since the last call, after a failure there.
+        """
+        address = self.address
+        if address and (again or self._steered.get(client) != address):
+            self._steered[client] = address
             client.prefer(address)
 
     async def run(self) -> None:

@@ -23,6 +23,7 @@ from raftreg.client.http import TOKEN_HEADER, Response
 from raftreg.client.options import ParamValue
 from raftreg.client.progress import Progress
 from raftreg.client.records import duration_text
+from raftreg.client.retry import Backoff
 from raftreg.config import HttpLimits
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.errors import (
@@ -68,6 +69,8 @@ OPERATOR_PREFIX = "/v1/operator/raft/"
 OPERATOR_DEADLINE_S = 90.0  #: adding a server takes until it has all data
 SNAPSHOT_SILENCE_S = 60.0
 WATCHES_MAX = 4096
+#: After all servers have failed. It starts high, since thousands of queries may retry.
+WATCH_BACKOFF = Backoff(first_s=0.5)
 ANSWER_BYTES_MAX = 256 << 20
 #: A blocking query that fails later than this is sent anew, with the rest of its wait.
 _SAME_WAIT_S = 1.0
@@ -264,8 +267,7 @@ class ServerProxy:
         client = self._watch_client if read.wait_s else self._client
         now = asyncio.get_running_loop().time
         until_s, may_be_old = now() + read.wait_s, False
-        if read.wait_s:
-            self._current.steer(client)
+        self._current.steer(client, again=read.wait_s > 0)
         while True:
             try:
                 answer = await self._send(client, read)

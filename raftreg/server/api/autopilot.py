@@ -254,7 +254,7 @@ class Autopilot(Endpoints):
         body: UsageJson = {
             "Usage": {self._datacenter: usage_json(self._state)},
             "Index": self._state.index,
-            "LastContact": 0,
+            "LastContact": self._context.reads.head(options).last_contact_ms * 10**6,  # in ns
             "KnownLeader": self._context.replica.status().leader_id is not None,
             "ConsistencyLevel": "stale" if stale else "leader",
             "NotModified": False,

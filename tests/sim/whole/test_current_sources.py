@@ -162,8 +162,10 @@ def test_a_hung_disk_keeps_no_dead_instance_in_discovery(make_world):
 
     server.disk.hang()
     dying.lose_power()
-    world.run(9)
-    assert resolve(world, agent) == []
+    world.run_while(lambda: resolve(world, agent) != [], "the end of the instance", 9)
+    read = world.send(agent, "GET", WEB, passing="")
+    world.run(0.5)
+    assert [each.body for each in read] == [b"[]"], "reads have left the server with the view"
     assert int(world.request(server, "GET", WEB, stale="").headers["x-consul-lastcontact"]) > 3000
 
 
