@@ -40,7 +40,8 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
         watchers_max: Limit for blocking queries that wait at the same time. More are refused (429).
         write_timeout_s: Time for which a write may wait for the cluster. Without a leader, a write
             is refused after 4 s, and certainly has no effect.
-        read_timeout_s: Time for which a read may wait for the cluster.
+        read_timeout_s: Time for which a read may wait for the cluster. Once this process has been
+            cut off for 5 s, reads wait 5 s less.
         keepalive_s: Time after which an idle connection is closed.
         connections_max: Limit for open connections. More are refused (429) and closed. 0: half the
             number of files that the process may open; on a server all but 2,048, if that is more.

@@ -59,7 +59,7 @@ _READ_HEADERS: dict[str, tuple[str, dict[str, Any]]] = {
     ),
     "X-Consul-KnownLeader": ("whether a leader was known", {"enum": ["true", "false"]}),
     "X-Consul-LastContact": (
-        "milliseconds since the last contact with a leader; 2147483647: none since the start",
+        "milliseconds since the data was known to be complete; 2147483647: not since the start",
         {"type": "integer"},
     ),
 }

@@ -14,6 +14,9 @@ GET /v1/internal/view?acl=R&index=N&epoch=E returns frames (big-endian u32 lengt
   has all changes, at least every second. It has `servers` too if their list has changed;
 * `{"kind": "wait", "index": i}` instead, while the client waits for its turn.
 
+One log entry may have several frames, which a client applies together. `last_contact_ms` is the age
+of the server's state.
+
 An epoch is the id of the history that indexes belong to, so a client can resume the stream at
 another server. R is the number of the client's rows of access control (`ViewFeed.resumes_at`). The
 stream is compressed for a client that accepts gzip.

@@ -141,7 +141,7 @@ class ViewFeed:
         try:
             frames = [deltas_frame(index, deltas)] if deltas else []
         except TooLarge:
-            # Not several frames: an agent that has the first one would resume behind the others.
+            # Not several frames: an agent of version 0.3 would resume behind the first one.
             self._start_again(index)
             return
         if entries or acl:
