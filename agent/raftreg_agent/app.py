@@ -313,7 +313,6 @@ class AgentApp:
             ("view", self._follow_view),
             ("current server", self._current.run),
             ("servers", self.servers.run),
-            ("reserve", self.servers.keep_reserve),
         ):
             self._keep_running(tasks, name, run)
         self._loops.append(tasks.create_task(self._end_when_refused()))

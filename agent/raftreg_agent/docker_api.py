@@ -10,6 +10,8 @@ from collections.abc import Mapping
 import aiohttp
 import msgspec
 
+from raftreg.client.aiohttp_connector import tcp_connector
+
 HOST_DEFAULT = "unix:///var/run/docker.sock"
 BODY_BYTES_MAX = 65_536
 
@@ -33,7 +35,7 @@ def connector_for(host: str) -> tuple[aiohttp.BaseConnector, str]:
     if kind == "unix":
         return aiohttp.UnixConnector(address, force_close=True), "http://docker"
     if kind in {"tcp", "http"}:
-        return aiohttp.TCPConnector(force_close=True), f"http://{address.rstrip('/')}"
+        return tcp_connector(force_close=True), f"http://{address.rstrip('/')}"
     raise ValueError("DOCKER_HOST must begin with unix:// or tcp://")
 
 

@@ -17,8 +17,7 @@ from random import Random
 from typing import Final, cast
 from urllib.parse import urlsplit
 
-import aiohappyeyeballs
-
+from raftreg import resolver
 from raftreg.client.hedge import Hedge, Late
 from raftreg.client.http import keepalive_socket
 from raftreg.client.tls import ClientTls
@@ -47,7 +46,6 @@ UNUSED_S: Final = 45.0
 DIALS_PER_S: Final = 200
 SPREAD_MAX_S: Final = 60
 _HEAD_BYTES_MAX: Final = 16 * 1024
-_NEXT_ADDRESS_S: Final = 0.25  #: RFC 8305, section 5
 
 #: Returns a socket that is connected to a host and port. Raises `OSError`.
 Connect = Callable[[str, int], Awaitable[socket.socket]]
@@ -272,7 +270,8 @@ class Links:
             async with asyncio.timeout(DIAL_S), hedge:
                 while True:
                     with contextlib.suppress(Late):
-                        return await hedge.add(url, wait_s)
+                        await hedge.add(url, wait_s)
+                        return None
                     wait_s *= 2
         except (OSError, ValueError, RaftregError) as error:
             return error
@@ -361,12 +360,4 @@ class _Upgrade(asyncio.Protocol):
 
 async def connect_tcp(host: str, port: int) -> socket.socket:
     """Connect to the first address of a host that answers; see `Connect`."""
-    try:
-        # An IP address needs no thread, which a look-up that hangs could occupy.
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-    except socket.gaierror:
-        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    async with asyncio.timeout(CONNECT_S):
-        return await aiohappyeyeballs.start_connection(
-            found, happy_eyeballs_delay=_NEXT_ADDRESS_S, socket_factory=keepalive_socket
-        )
+    return await resolver.connect(host, port, CONNECT_S, keepalive_socket)

@@ -23,7 +23,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from pathlib import Path
 from random import Random
@@ -33,6 +32,7 @@ from urllib.parse import urlsplit
 import msgspec
 import structlog
 
+from raftreg import resolver
 from raftreg.background import finish_in_thread
 from raftreg.client.api import RegistryClient
 from raftreg.client.retry import ADDRESSES_MAX, Backoff, base_url, first_url
@@ -197,6 +197,7 @@ class ServerFinder:
         self._known = KnownServers(self._shuffled(self._join))
         self._saved: _Saved | None = None
         self._save_failed = False
+        self._save_due = asyncio.Event()
         self._was_in_contact = False
         self._epoch = ""  # of the view, when a member with a leader last answered
         self._asked: tuple[Member, ...] = ()  # the list at the end of the last round of questions
@@ -204,7 +205,6 @@ class ServerFinder:
         self.due_s = clock.monotonic() + ASK_S  # the requests to `join` get their time first
         self._return_s = self._next_return_s()
         self._search_s = 0.0  # an agent with a link to a member does not search before this time
-        self._lookups: dict[str, asyncio.Future[list[str]]] = {}
 
     @property
     def urls(self) -> list[str]:
@@ -267,10 +267,13 @@ class ServerFinder:
         self._apply()
 
     async def run(self) -> None:
-        """Call `look` every `LOOK_EVERY_S` until cancelled."""
-        while True:
-            await self.look()
-            await asyncio.sleep(LOOK_EVERY_S)
+        """Call `look` every `LOOK_EVERY_S`, keep a reserve, and save the list, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep_reserve())
+            tasks.create_task(self._keep_saved())
+            while True:
+                await self.look()
+                await asyncio.sleep(LOOK_EVERY_S)
 
     async def look(self) -> None:
         """Follow the list and keep the links. Search for servers if there is no contact."""
@@ -282,12 +285,12 @@ class ServerFinder:
             self._rounds, self.due_s, self._was_in_contact = 0, 0.0, in_contact
         self._tend_links()
         if self._clock.monotonic() >= self.due_s and (in_contact or self._may_search()):
-            await self._save()
+            self._save_due.set()
             await self._learn_during(
                 self._confirm(self._to_ask()) if in_contact else self._search()
             )
             self._asked = self._known.members
-            await self._save()
+            self._save_due.set()
             backoff = CONFIRM_BACKOFF if in_contact else SEARCH_BACKOFF
             self.due_s = self._clock.monotonic() + backoff.delay_s(self._rounds, self._rng)
             self._rounds += 1
@@ -295,8 +298,8 @@ class ServerFinder:
             self._return_s = self._next_return_s()
             await self._return_home()
 
-    async def keep_reserve(self) -> None:
-        """Keep links to two servers behind a load balancer, until cancelled."""
+    async def _keep_reserve(self) -> None:
+        """Keep links to two servers behind a load balancer."""
         known, reserve = self._known, Reserve(self._links, self._ask, self._clock, self._rng)
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
@@ -325,7 +328,7 @@ class ServerFinder:
                 await asyncio.wait([asking], timeout=LOOK_EVERY_S)
                 if self._learn():
                     asking.cancel()
-                    await self._save()
+                    self._save_due.set()
                     asking = tasks.create_task(self._confirm(self._to_ask()))
 
     def _next_return_s(self) -> float:
@@ -460,18 +463,18 @@ class ServerFinder:
         return urls
 
     async def _addresses(self, seed: str) -> list[str]:
-        """Return a seed and a URL for each of its addresses; nothing if DNS gives none in time.
-
-        A lookup that is late goes on for the next search: each one occupies a thread.
-        """
-        if seed not in self._lookups:
-            self._lookups[seed] = asyncio.get_running_loop().run_in_executor(None, _resolved, seed)
-        lookup = self._lookups[seed]
-        await asyncio.wait([lookup], timeout=ASK_S)
-        if not lookup.done():
+        """Return a seed and a URL for each of its addresses; nothing if DNS gives none in time."""
+        parts = urlsplit(seed)
+        if parts.hostname is None or parts.port is None:  # a Unix socket
+            return [seed]
+        try:
+            async with asyncio.timeout(ASK_S):
+                found = await resolver.look_up(parts.hostname, parts.port)
+        except (OSError, UnicodeError):
             return []
-        self._lookups.pop(seed, None)
-        return lookup.result()
+        hosts = (join_host_port(*address[:2]) for *_, address in found[:ADDRESSES_MAX])
+        # The name itself, too: a reverse proxy may need it.
+        return list(dict.fromkeys((seed, *(f"{parts.scheme}://{host}" for host in hosts))))
 
     async def _ask(self, url: str) -> Identity | None:
         """Return the server at a URL; None if nothing answers, or an agent, or an older version."""
@@ -498,6 +501,13 @@ class ServerFinder:
         for client in self._clients:
             client.use(urls)
 
+    async def _keep_saved(self) -> None:
+        """Save the list apart from `look`, which a disk that hangs must not stop."""
+        while True:
+            await self._save_due.wait()
+            self._save_due.clear()
+            await self._save()
+
     async def _save(self) -> None:
         """Write the list to disk if it has changed. An error is logged once."""
         known = self._known
@@ -518,17 +528,3 @@ class ServerFinder:
 
     def _shuffled(self, urls: frozenset[str]) -> list[str]:
         return self._rng.sample(sorted(urls), len(urls))
-
-
-def _resolved(url: str) -> list[str]:
-    """Return a URL and one for each address of its host; nothing for an unknown name. Blocks."""
-    parts = urlsplit(url)
-    if parts.hostname is None or parts.port is None:  # a Unix socket
-        return [url]
-    try:
-        found = socket.getaddrinfo(parts.hostname, parts.port, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
-        return []
-    hosts = (join_host_port(str(address[0]), parts.port) for *_, address in found[:ADDRESSES_MAX])
-    # The name itself, too: a reverse proxy may need it.
-    return list(dict.fromkeys((url, *(f"{parts.scheme}://{host}" for host in hosts))))

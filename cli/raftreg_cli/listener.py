@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
+from raftreg import resolver
 from raftreg.client.retry import base_url, socket_path
 from raftreg.client.tls import ClientTls, TlsFailed, client_tls, tls_failure
 from raftreg.config.addresses import DNS_PORT_DEFAULT, HTTPS_PORT_DEFAULT, RAFT_PORT_DEFAULT
@@ -103,10 +104,10 @@ async def _connected(
         return await asyncio.open_unix_connection(path)
     url = urlsplit(base)
     if url.scheme == "http":
-        return await asyncio.open_connection(url.hostname, url.port)
+        return await resolver.open_streams(url.hostname or "", url.port or 0)
     name = tls.server_name or url.hostname
-    return await asyncio.open_connection(
-        url.hostname, url.port, ssl=tls.context(), server_hostname=name
+    return await resolver.open_streams(
+        url.hostname or "", url.port or 0, ssl=tls.context(), server_hostname=name
     )
 
 

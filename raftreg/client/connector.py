@@ -5,18 +5,13 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable
-from functools import partial
-from typing import Any, Final, Protocol, cast
+from typing import Any, Protocol, cast
 from urllib.parse import urlsplit
 
-import aiohappyeyeballs
-
+from raftreg import resolver
 from raftreg.client.connection import Connection
 from raftreg.client.retry import socket_path
 from raftreg.client.tls import ClientTls
-
-_NEXT_ADDRESS_S: Final = 0.25  #: RFC 8305, section 5
-_NAME_TTL_S: Final = 10.0
 
 #: Returns a connected socket, for a server in this process.
 Dial = Callable[[], Awaitable[socket.socket]]
@@ -76,8 +71,6 @@ class Connector:
         self._tls = tls
         self._dial = dial
         self._tunnel = tunnel
-        #: Look-ups of names that run, or have succeeded within `_NAME_TTL_S`.
-        self._lookups: dict[tuple[str, int], asyncio.Future[Any]] = {}
 
     async def connect(self, base: str) -> Connection:
         """Connect to the URL of a server.
@@ -108,32 +101,9 @@ class Connector:
         host = url.hostname or ""
         context = self._tls.context() if url.scheme == "https" else None
         name = (self._tls.server_name or host).rstrip(".") if context else None
-        found = await self._addresses(host, url.port or 0)
-        async with asyncio.timeout(self._limit_s):
-            sock = await aiohappyeyeballs.start_connection(
-                found, happy_eyeballs_delay=_NEXT_ADDRESS_S, socket_factory=keepalive_socket
-            )
+        sock = await resolver.connect(host, url.port or 0, self._limit_s, keepalive_socket)
         async with asyncio.timeout(self._limit_s):
             opening = loop.create_connection(
                 Connection, sock=sock, ssl=context, server_hostname=name
             )
             return (await opening)[1]
-
-    async def _addresses(self, host: str, port: int) -> Any:
-        """Look a host up. Connections share a look-up: one that hangs occupies a thread."""
-        look_up = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
-        try:
-            return look_up(flags=socket.AI_NUMERICHOST)
-        except socket.gaierror:
-            pass
-        if (host, port) not in self._lookups:
-            lookup = asyncio.get_running_loop().run_in_executor(None, look_up)
-            lookup.add_done_callback(partial(self._looked_up, (host, port)))
-            self._lookups[host, port] = lookup
-        return await asyncio.shield(self._lookups[host, port])
-
-    def _looked_up(self, key: tuple[str, int], lookup: asyncio.Future[Any]) -> None:
-        if lookup.cancelled() or lookup.exception():
-            del self._lookups[key]
-        else:
-            lookup.get_loop().call_later(_NAME_TTL_S, self._lookups.pop, key)

@@ -52,14 +52,13 @@ class Hedge(Generic[T]):
             Late: There is no outcome after `wait_s`.
             Exception: A final error, or the error of the last attempt that ran at this server.
         """
-        if self._decided is not None:
-            return self._decided.result()
         tasks = [task for task, at in self._servers.items() if at == server and not task.done()]
-        if len(tasks) < self._per_server_max:
+        if self._decided is None and len(tasks) < self._per_server_max:
             tasks.append(asyncio.get_running_loop().create_task(self._run(server)))
             self._servers[tasks[-1]] = server
-        _, running = await asyncio.wait(tasks, timeout=wait_s)  # an outcome ends them all
-        if running and self._decided is None:
+        if tasks:
+            await asyncio.wait(tasks, timeout=wait_s)  # an outcome ends them all
+        if self._decided is None and not all(task.done() for task in tasks):
             raise Late
         return (self._decided or tasks[-1]).result()
 

@@ -399,6 +399,7 @@ class Requester:
         self, send: Callable[[str], Awaitable[_Answer]], request: Request, attempts: _Attempts
     ) -> _Answer:
         """Do as `_try_in_turn`, but let each late attempt go on beside the next ones."""
+        hedge = Hedge(send, _is_final, self._hedges)
 
         async def add(server: str) -> _Answer:
             try:
@@ -407,7 +408,7 @@ class Requester:
                 late = f"{server}: no answer within {attempts.attempt_s:g} s"
                 raise DeadlineExceeded(late) from None
 
-        async with Hedge(send, _is_final, self._hedges) as hedge:
+        async with hedge:
             return await self._try_in_turn(add, request, attempts)
 
     async def _try_in_turn(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
@@ -129,18 +128,12 @@ def own_address(versions: Sequence[int]) -> str:
 
 def resolved(hosts: Sequence[str]) -> list[str]:
     """Return the IP addresses of hosts; a name that does not resolve in time is returned itself."""
+    from raftreg.resolver import look_up_all  # noqa: PLC0415  # imports asyncio
+
     found = {host: [host] for host in hosts}
-
-    def resolve(name: str) -> None:
-        with suppress(OSError, UnicodeError):
-            rows = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-            found[name] = sorted((str(row[4][0]) for row in rows), key=lambda ip: (":" in ip, ip))
-
-    # A daemon thread, since a call of getaddrinfo can't be cancelled.
     names = [host for host in found if not is_address(host)]
-    thread = threading.Thread(target=lambda: list(map(resolve, names)), daemon=True)
-    thread.start()
-    thread.join(RESOLVE_S_MAX)
+    for name, rows in look_up_all(names, RESOLVE_S_MAX).items():
+        found[name] = sorted((str(row[4][0]) for row in rows), key=lambda ip: (":" in ip, ip))
     return [address for host in hosts for address in found[host]]
 
 

@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from raftreg import resolver
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Instance
@@ -65,15 +66,14 @@ async def connect(
         RaftregError: There is no certificate, or the instance belongs to another service.
         ValueError: The address is not a valid host name.
     """
-    loop = asyncio.get_running_loop()
     if not instance.secure:
-        await loop.create_connection(lambda: protocol, instance.address, instance.port)
+        await resolver.connect_protocol(protocol, instance.address, instance.port)
         return
     if identity is None:
         raise NoCertificate("the instance needs mutual TLS, and this proxy has no certificate")
     channel = TlsChannel(identity.outgoing(), server=False, name=_server_name(target))
     secured = TlsTransport(channel, lambda: protocol, identity.explain)
-    await loop.create_connection(lambda: secured, instance.address, instance.port)
+    await resolver.connect_protocol(secured, instance.address, instance.port)
     try:
         await secured.ready
         identity.check(channel.certificate, target.service)

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 import struct
 from collections.abc import Sequence
 from random import Random
-from typing import Any
 
 import dns.exception
 import dns.message
@@ -17,6 +15,7 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 
+from raftreg import resolver
 from raftreg.config import is_loopback, is_wildcard
 from raftreg.dns import records
 from raftreg.dns.answer import HEADER_BYTES, Transport
@@ -163,15 +162,7 @@ class Recursors:
 
     async def _udp(self, query: bytes, host: str, port: int) -> bytes:
         """Send a query over UDP and wait for its reply; other datagrams are ignored."""
-        loop = asyncio.get_running_loop()
-        # With `remote_addr`, uvloop queues even an IP address behind the name lookups of this
-        # process. If this is the host's resolver, those wait for this very query.
-        where: dict[str, Any] = (
-            {"remote_addr": (host, port)} if as_ip(host) is None else {"sock": _udp_to(host, port)}
-        )
-        transport, protocol = await loop.create_datagram_endpoint(
-            lambda: _ReplyWaiter(query), **where
-        )
+        transport, protocol = await resolver.connect_udp(lambda: _ReplyWaiter(query), host, port)
         try:
             transport.sendto(query)
             return await protocol.reply
@@ -180,7 +171,7 @@ class Recursors:
 
     async def _tcp(self, query: bytes, host: str, port: int) -> bytes:
         """Send a query over a new TCP connection and read the reply."""
-        reader, writer = await asyncio.open_connection(host, port)
+        reader, writer = await resolver.open_streams(host, port)
         try:
             writer.write(struct.pack("!H", len(query)) + query)
             await writer.drain()
@@ -188,17 +179,6 @@ class Recursors:
             return await reader.readexactly(length)
         finally:
             writer.close()
-
-
-def _udp_to(address: str, port: int) -> socket.socket:
-    """Return a UDP socket that is connected to an IP address."""
-    sock = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
-    try:
-        sock.connect((address, port))
-    except OSError:
-        sock.close()
-        raise
-    return sock
 
 
 def _is_reply_to(query: bytes, reply: bytes) -> bool:

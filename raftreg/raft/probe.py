@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+from raftreg import resolver
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
 from raftreg.raft.network.handshake import Side
@@ -74,8 +75,8 @@ class _Question:
         try:
             with suppress(OSError, UnicodeError, RaftregError):
                 async with asyncio.timeout(_LIMITS.connect_s_max + _LIMITS.handshake_s_max):
-                    await loop.create_connection(
-                        lambda: connection, address.host, address.port, ssl=context
+                    await resolver.connect_protocol(
+                        connection, address.host, address.port, ssl=context
                     )
                     await asyncio.wait((connection.closed,))
                     return connection.hello or {}

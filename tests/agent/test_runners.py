@@ -7,7 +7,6 @@ import ssl
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -222,11 +221,14 @@ async def test_a_udp_check_is_critical_only_when_the_port_is_closed() -> None:
 
 async def test_a_probe_that_reaches_itself_is_critical(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel may choose the port of a dead service as that of the probe."""
-    loop = asyncio.get_running_loop()
     tcp, udp = free_port(), free_port(kind=socket.SOCK_DGRAM)
-    for name, port in (("create_connection", tcp), ("create_datagram_endpoint", udp)):
-        from_port = partial(getattr(loop, name), local_addr=("127.0.0.1", port))
-        monkeypatch.setattr(loop, name, from_port)
+
+    class FromOwnPort(socket.socket):
+        def connect(self, address):
+            self.bind(address)
+            super().connect(address)
+
+    monkeypatch.setattr(socket, "socket", FromOwnPort)
     by_tcp = await TcpRunner().run(check(CheckKind.TCP, tcp=f"127.0.0.1:{tcp}"))
     by_udp = await UdpRunner().run(check(CheckKind.UDP, udp=f"127.0.0.1:{udp}"))
     assert (by_tcp.status, by_udp.status) == (CRITICAL, CRITICAL)

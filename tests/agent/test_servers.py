@@ -157,7 +157,16 @@ async def test_a_silent_server_does_not_delay_a_new_list(server, tmp_path, monke
             await eventually(lambda: a.asked)
             rig.servers = (a.listed, gone, b.listed)
             await uses(rig, a, b)
-            assert b.url in (tmp_path / FILE_NAME).read_text()
+            await eventually((tmp_path / FILE_NAME).exists)
+            await eventually(lambda: b.url in (tmp_path / FILE_NAME).read_text())
+
+
+async def test_a_disk_that_hangs_does_not_stop_the_search(server, monkeypatch, tmp_path):
+    monkeypatch.setattr(servers, "finish_in_thread", lambda *_: asyncio.Event().wait())
+    a, b = await server("a"), await server("b")
+    async with finding([a.url], tmp_path) as rig:
+        rig.address, rig.servers = a.url, (a.listed, b.listed)
+        await uses(rig, a, b)
 
 
 async def test_an_address_of_another_server_is_not_used(server):
@@ -261,14 +270,16 @@ async def test_only_members_of_the_raft_configuration_are_listed():
 
 async def test_a_list_counts_after_its_stream_has_ended(monkeypatch, tmp_path):
     """The last server that an agent knows may stop right after it has named its successors."""
-    monkeypatch.setattr(ServerFinder, "run", lambda _: asyncio.Event().wait())
+    look = ServerFinder.look
+    monkeypatch.setattr(ServerFinder, "look", lambda _: asyncio.Event().wait())
     async with AsyncExitStack() as stack:
         async with registry() as found:
             await eventually(lambda: found.status("s1") is Status.PASSING)
             app = await stack.enter_async_context(running(agent_of(found, data_dir=str(tmp_path))))
             await eventually(lambda: app.view.servers)
         await eventually(lambda: not app.view.address)
-        await app.servers.look()
+        await look(app.servers)
+        await eventually((tmp_path / FILE_NAME).exists)
         assert b'"s1"' in (tmp_path / FILE_NAME).read_bytes()
 
 

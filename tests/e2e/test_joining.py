@@ -6,6 +6,7 @@ import re
 import shlex
 import signal
 import subprocess
+import tomllib
 
 import pytest
 
@@ -83,6 +84,15 @@ async def test_hosts_join_while_the_leader_dies_and_leave_unless_the_majority_wo
         assert "Nothing to do" in await run(host, "leave")
     assert not any(path.exists() for path in cluster_files)
     await set_up(third, "join", await run(first, "invite", "--server"))
+
+
+async def test_a_host_gets_only_the_addresses_that_its_invitation_was_given(new_cluster):
+    cluster = new_cluster(servers=1, agents=1)
+    (server,), (agent,) = cluster.servers, cluster.agents
+    await set_up(server, "init")
+    word = await run(server, "invite", "--address", server.address)  # its own one has the port
+    await run(agent, "join", word, *own(agent))
+    assert tomllib.loads((agent.directory / "agent.toml").read_text())["join"] == [server.address]
 
 
 async def test_an_agent_joins_by_a_file_and_the_cas_outlast_a_restore(new_cluster):

@@ -16,6 +16,7 @@ from collections.abc import Callable
 import msgspec
 from yarl import URL
 
+from raftreg import resolver
 from raftreg_agent.checks.runners import hang_up
 
 HEAD_BYTES_MAX = 1 << 18
@@ -67,7 +68,7 @@ async def exchange(request: Request, *, deadline_s: float, body_bytes_max: int) 
         raise ValueError("the URL has no host")
     secure = url.scheme == "https"
     async with asyncio.timeout_at(deadline_s):
-        reader, writer = await asyncio.open_connection(
+        reader, writer = await resolver.open_streams(
             url.raw_host,
             url.port,
             limit=HEAD_BYTES_MAX,

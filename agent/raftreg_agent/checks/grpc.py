@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+from raftreg import resolver
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.listening import stop_accepting
 from raftreg.model import Status
@@ -155,7 +156,7 @@ async def tunnel(
     Raises:
         OSError: The connection failed, or the certificate was refused.
     """
-    reader, writer = await asyncio.open_connection(host, port, ssl=tls, server_hostname=server_name)
+    reader, writer = await resolver.open_streams(host, port, ssl=tls, server_hostname=server_name)
     ends = [writer]
     relays: list[asyncio.Task[None]] = []
 

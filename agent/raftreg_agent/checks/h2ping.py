@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 
+from raftreg import resolver
 from raftreg.errors import ConfigurationError
 from raftreg.model import Status
 from raftreg.schema.checks import CheckDefinition
@@ -53,7 +54,7 @@ class H2PingRunner:
         """
         tls = self._tls.context(check) if check.h2ping_tls else None
         name = (check.tls_server_name or host) if tls else None
-        reader, writer = await asyncio.open_connection(host, port, ssl=tls, server_hostname=name)
+        reader, writer = await resolver.open_streams(host, port, ssl=tls, server_hostname=name)
         try:
             payload = os.urandom(8)
             writer.write(PREFACE + frame(SETTINGS) + frame(PING, 0, payload))

@@ -7,6 +7,7 @@ import errno
 from collections.abc import Coroutine
 from typing import Any
 
+from raftreg import resolver
 from raftreg.config import split_host_port
 from raftreg.errors import ConfigurationError
 from raftreg.model import Status
@@ -68,11 +69,9 @@ class TcpRunner:
         self, host: str, port: int, check: CheckDefinition
     ) -> Coroutine[Any, Any, tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
         if not check.tcp_tls:
-            return asyncio.open_connection(host, port)
+            return resolver.open_streams(host, port)
         name = check.tls_server_name or host
-        return asyncio.open_connection(
-            host, port, ssl=self._tls.context(check), server_hostname=name
-        )
+        return resolver.open_streams(host, port, ssl=self._tls.context(check), server_hostname=name)
 
 
 class _Response(asyncio.DatagramProtocol):
@@ -101,6 +100,8 @@ class UdpRunner:
         """See `Runner`."""
         try:
             await self._probe(check)
+        except TimeoutError:
+            return critical(f"UDP connect {check.udp}: no address in {timeout_s(check):g}s", check)
         except (OSError, ConfigurationError, UnicodeError) as error:
             return critical(f"UDP connect {check.udp}: {reason(error)}", check)
         return CheckResult(Status.PASSING, f"UDP connect {check.udp}: Success")
@@ -110,13 +111,13 @@ class UdpRunner:
 
         Raises:
             OSError: The host reports that the port is closed.
+            TimeoutError: The lookup of its name has no result in time.
         """
         host, port = target(check.udp)
         loop = asyncio.get_running_loop()
         done: asyncio.Future[None] = loop.create_future()
-        transport, _ = await loop.create_datagram_endpoint(
-            lambda: _Response(done), remote_addr=(host, port)
-        )
+        async with asyncio.timeout(timeout_s(check)):
+            transport, _ = await resolver.connect_udp(lambda: _Response(done), host, port)
         _refuse_own_port(transport)
         try:
             transport.sendto(b"hello")

@@ -9,6 +9,7 @@ from typing import Final
 
 import aiohttp
 
+from raftreg.client.aiohttp_connector import tcp_connector
 from raftreg.config import split_host_port
 from raftreg.errors import ConfigurationError
 from raftreg.http.metrics.exposition import Family, NoExposition, families, label, merged
@@ -52,7 +53,7 @@ class ProxyMetrics:
         admins = admin_addresses(self._proxies())
         slots = asyncio.Semaphore(ASKED_MAX)
         until_s = asyncio.get_running_loop().time() + ALL_S
-        async with aiohttp.ClientSession() as http:
+        async with aiohttp.ClientSession(connector=tcp_connector()) as http:
             pages = await asyncio.gather(
                 *(self._ask(http, slots, until_s, name, admin) for name, admin in admins.items())
             )

@@ -11,6 +11,7 @@ from typing import Final
 import aiohttp
 import msgspec
 
+from raftreg.client.aiohttp_connector import tcp_connector
 from raftreg.config import split_host_port
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError
@@ -62,7 +63,9 @@ async def _details(admin: str) -> list[str]:
     """Return the errors of its listeners; none if the admin port does not answer."""
     try:
         async with (
-            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(_TIMEOUT_S)) as http,
+            aiohttp.ClientSession(
+                connector=tcp_connector(), timeout=aiohttp.ClientTimeout(_TIMEOUT_S)
+            ) as http,
             http.get(f"http://{admin}{_PATH}", allow_redirects=False) as response,
         ):
             found = _read.decode(await response.content.read(_BYTES_MAX))

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Set
 from contextlib import suppress
 from typing import Final
 
+from raftreg import resolver
 from raftreg_cli.bridge.held import Endpoint
 
 _CONNECT_S_MAX: Final = 1.0
@@ -65,7 +66,7 @@ async def _accepts(host: str, port: int) -> bool:
     """Return whether a port accepts a connection within a second."""
     try:
         async with asyncio.timeout(_CONNECT_S_MAX):
-            _, writer = await asyncio.open_connection(host, port)
+            _, writer = await resolver.open_streams(host, port)
     except (OSError, ValueError):  # ValueError: the address is no host name
         return False
     writer.close()

@@ -12,6 +12,7 @@ from typing import Any, Final
 import aiohttp
 import click
 
+from raftreg.client.aiohttp_connector import tcp_connector
 from raftreg.client.retry import base_url
 from raftreg.errors import ConfigurationError
 from raftreg_cli.call import Call, with_patient_client
@@ -69,7 +70,7 @@ async def run(
     writer = Writer(call.client, node_of(cluster))
     url, tls, token_file = _api_server(**kube)
     # Each namespace has two watches, so the usual limit of connections could block requests.
-    connector = aiohttp.TCPConnector(ssl=tls, limit=0)
+    connector = tcp_connector(ssl=tls, limit=0)
     async with aiohttp.ClientSession(url, connector=connector) as session:
         kubernetes = Kubernetes(session, token_file)
         registrar = Registrar(writer, kubernetes, namespaces, export_all=export_all)

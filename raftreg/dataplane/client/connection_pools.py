@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import aiohttp
 
+from raftreg.client.aiohttp_connector import tcp_connector
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates
 from raftreg.dataplane.http.limits import Limits
 from raftreg.errors import ConnectionLost, RaftregError
@@ -49,7 +50,7 @@ class TargetPool:
 
     def __init__(self, target: Target, identity: ServiceCertificates | None) -> None:
         self._identity = identity
-        connector = aiohttp.TCPConnector(
+        connector = tcp_connector(
             limit=0,
             keepalive_timeout=KEEPALIVE_S,
             ssl=True if identity is None else _IdentityCheck(identity, target.service),

@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from raftreg import resolver
 from raftreg.config import join_host_port
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.sockets import system_error
@@ -94,7 +95,7 @@ async def _probe(place: Place) -> str:
     """
     try:
         async with asyncio.timeout(CONNECT_S):
-            _, writer = await asyncio.open_connection(*place)
+            _, writer = await resolver.open_streams(*place)
     except TimeoutError:
         return ""
     except OSError as error:

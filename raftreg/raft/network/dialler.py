@@ -8,6 +8,7 @@ import random
 import ssl
 from collections.abc import Callable
 
+from raftreg import resolver
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
 from raftreg.raft.network.handshake import HandshakeTimeout
@@ -147,11 +148,10 @@ class Dialler:
         """
         limits = self._limits
         context = self._tls_context()
-        loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(limits.connect_s_max):
-                await loop.create_connection(
-                    lambda: connection, self.address.host, self.address.port, ssl=context
+                await resolver.connect_protocol(
+                    connection, self.address.host, self.address.port, ssl=context
                 )
         except TimeoutError:
             raise Disconnected(f"not connected within {limits.connect_s_max} s") from None

@@ -10,6 +10,7 @@ import ssl
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
+from raftreg import resolver
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.raft.network.connection import Connection, Disconnected
 from raftreg.raft.network.handshake import HandshakeTimeout
@@ -176,11 +177,8 @@ class Listener:
 
 async def _bind(bind: Address) -> socket.socket:
     """Open the listening socket. Raises `BindFailed` with the reason."""
-    loop = asyncio.get_running_loop()
     try:
-        found = await loop.getaddrinfo(
-            bind.host, bind.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-        )
+        found = await resolver.look_up(bind.host, bind.port)
         family, _, _, _, address = found[0]
         return socket.create_server(address[:2], family=family, backlog=_BACKLOG)
     except socket.gaierror as error:

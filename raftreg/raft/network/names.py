@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-import socket
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
+from raftreg import resolver
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Disconnected
 from raftreg.raft.network.peers import Address
@@ -77,14 +77,13 @@ class Names:
 
 
 async def look_up(host: str) -> list[str]:
-    """Return the IPv4 and IPv6 addresses of a name. The system's resolver runs in a thread.
+    """Return the IPv4 and IPv6 addresses of a name.
 
     Raises:
         OSError: The name is unknown, or the resolver failed.
         ValueError: The name is malformed.
     """
-    found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    return [str(address[0]) for *_, address in found]
+    return [str(address[0]) for *_, address in await resolver.look_up(host)]
 
 
 def _is_ip(host: str) -> bool:
