@@ -115,7 +115,9 @@ async def test_an_upgrade_keeps_all_states_equal(
         return not back.running
 
     await until("the end of the server that was put back", ended)
-    assert back.log_tail().splitlines()[-2].startswith("Error: ")
+    said = back.log_tail().splitlines()[-2 if release is V0_1 else -1]
+    assert said.startswith("Error: ")
+    assert release is V0_1 or f"feature level {levels.NEWEST}" in said
     back.sources = None
     cluster.start()
     await api.leader(cluster)
