@@ -127,7 +127,9 @@ class Disks:
         """Measure and report regularly, until cancelled."""
         reports: tuple[DiskReport, ...] = ()
         while True:
-            self._own = await self._measure()
+            self._own = msgspec.structs.replace(
+                await self._measure(), memory_store_bytes_max=self._quota.measure_memory()
+            )
             self._limit_store((*reports, self._own))
             try:
                 reports = (await self._leader.send(_REPORT, self._completed(self._own))).reports
@@ -155,10 +157,7 @@ class Disks:
 
     async def _measure(self) -> DiskReport:
         """Measure the disk, in a thread: a disk that hangs must not block the server."""
-        report = DiskReport(
-            server=self._replica.status().id, memory_store_bytes_max=self._quota.measure_memory()
-        )
-        syncs = self._syncs()
+        report, syncs = DiskReport(server=self._replica.status().id), self._syncs()
         if syncs is None:
             return report
         report = msgspec.structs.replace(
