@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import datetime
 import ssl
+import threading
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Future, wait
 from functools import lru_cache
 from pathlib import Path
 from typing import Final
@@ -23,9 +25,13 @@ from raftreg.errors import ConfigurationError
 
 #: Shortest time between two looks at the files.
 CHECK_EVERY_S: Final = 5.0
+#: Longest time for which a look may stop the event loop: the files may be on a hung disk.
+_LOOK_S_MAX: Final = 0.05
 #: Time before the end of a certificate from which on the log warns, and between two warnings.
 EXPIRY_NOTICE: Final = datetime.timedelta(days=14)
 _WARN_EVERY: Final = datetime.timedelta(days=1)
+
+_State = list[tuple[int, int, int] | None]
 
 _log = structlog.get_logger("raftreg.http.certificates")
 
@@ -53,6 +59,7 @@ class CertificateFiles:
         ]
         self._expires: datetime.datetime | None = None
         self._warned_at: datetime.datetime | None = None
+        self._looking: Future[_State] | None = None
         self.reload()
 
     def reload(self) -> None:
@@ -102,7 +109,9 @@ class CertificateFiles:
             return
         self._checked_s = now_s
         self._warn_of_expiry()
-        before, self._seen = self._seen, self._state()
+        if (state := self._look()) is None:
+            return
+        before, self._seen = self._seen, state
         if self._seen == self._read_state or self._seen != before:
             return
         try:
@@ -117,7 +126,20 @@ class CertificateFiles:
         """Return the seconds until the certificate expires; None without a certificate."""
         return None if self._expires is None else self._expires.timestamp() - self._clock.wall()
 
-    def _state(self) -> list[tuple[int, int, int] | None]:
+    def _look(self) -> _State | None:
+        """Get `_state` from a thread. None if it is late; a later call then returns it."""
+        looking = self._looking
+        if looking is None:
+            looking = started = Future[_State]()
+            threading.Thread(target=lambda: started.set_result(self._state()), daemon=True).start()
+            self._looking = started
+            wait([looking], _LOOK_S_MAX)
+        if not looking.done():
+            return None
+        self._looking = None
+        return looking.result()
+
+    def _state(self) -> _State:
         """Return what changes when a file is replaced or written."""
         return [_stat(path) for path in self._paths]
 

@@ -115,8 +115,11 @@ async def test_clients_may_need_a_certificate(authority: Authority) -> None:
         assert lines[0]["reason"] == "the client has no certificate"
 
 
-async def test_new_certificates_break_no_connection(authority: Authority) -> None:
+async def test_new_certificates_break_no_connection(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Files are read when two looks in a row find them alike; a broken pair is only logged."""
+    monkeypatch.setattr(certificates, "_LOOK_S_MAX", 60)
     clock = ManualClock()
     files = CertificateFiles(authority.settings(), ["server.dc1.consul"], clock)
     first = files.incoming()
