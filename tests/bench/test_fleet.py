@@ -25,6 +25,7 @@ from raftreg.config import AgentSettings
 from raftreg.config.acl import AccessSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.http.link import LinkStream
+from raftreg.http.reply import AGENT_HEADER
 from raftreg.schema.servers import IDENTITY_PATH
 from raftreg_agent import host_rights
 from raftreg_agent.coordinates import PING_PATH, UPDATE_PATH
@@ -61,7 +62,8 @@ class Requests:
     def forms(self) -> set[tuple[str, ...]]:
         """Return path, method, names in query and headers, and fields of a renewal's claim."""
         forms = {form for data in self._sent.values() for form in self._parse(data)}
-        return set(forms)
+        # A view asks for an identity, with the agent's headers, only while there is no leader.
+        return {form for form in forms if form[0] != IDENTITY_PATH or AGENT_HEADER not in form}
 
     def has(self, paths: set[str]) -> bool:
         """Return whether there was a request for each of some paths."""
