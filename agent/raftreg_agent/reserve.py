@@ -15,7 +15,6 @@ from typing import Final
 
 from raftreg.client.retry import Backoff, second_url
 from raftreg.clock import Clock
-from raftreg.schema.servers import Identity
 from raftreg_agent.links import Links
 
 #: Pause between two checks of the links. A TCP proxy does not pass on the silence of a server.
@@ -31,7 +30,8 @@ class Reserve:
 
     Args:
         links: The agent's links.
-        ask: Returns the server at a URL, and dials if that is needed; None if none answers.
+        ask: Returns the id of the server at a URL, and dials if that is needed. "" stands for a
+            server that is of no use, None for no answer.
         clock: Source of time.
         rng: Source of jitter.
     """
@@ -39,7 +39,7 @@ class Reserve:
     def __init__(
         self,
         links: Links,
-        ask: Callable[[str], Awaitable[Identity | None]],
+        ask: Callable[[str], Awaitable[str | None]],
         clock: Clock,
         rng: Random,
     ) -> None:
@@ -50,7 +50,7 @@ class Reserve:
         self._due_s = -math.inf
         self._misses = 0
 
-    async def look(self, urls: Sequence[str], shared: Sequence[str]) -> dict[str, Identity]:
+    async def look(self, urls: Sequence[str], shared: Sequence[str]) -> list[str]:
         """Check the links if that is due, and replace one that is no reserve.
 
         Args:
@@ -58,37 +58,37 @@ class Reserve:
             shared: Those of them that are not the address of one member; at least one.
 
         Returns:
-            The two servers by URL; empty unless they have just passed the check.
+            The URLs of the two links; empty unless they have just passed the check.
         """
         pair = [url for url in urls if url in self._links][:2]
         has_lost_one = len(pair) == 1 and not self._misses
         if not pair or (self._clock.monotonic() < self._due_s and not has_lost_one):
-            return {}
+            return []
         if len(pair) == 1:
             others = [url for url in (*shared, *map(second_url, shared)) if url not in pair]
             pair.append(others[self._misses % len(others)])
-        found = await self._check(pair, fixed=set(urls) - set(shared))
-        pause_s = CHECK_EVERY_S if found else BACKOFF.delay_s(self._misses, self._rng)
-        self._misses = 0 if found else self._misses + 1
+        passed = await self._check(pair, fixed=set(urls) - set(shared))
+        pause_s = CHECK_EVERY_S if passed else BACKOFF.delay_s(self._misses, self._rng)
+        self._misses = 0 if passed else self._misses + 1
         spread_s = self._links.pacer.spread_s * min(1 + self._misses, _SPREADS_MAX)
         self._due_s = self._clock.monotonic() + pause_s + self._rng.random() * spread_s
-        return found
+        return pair if passed else []
 
-    async def _check(self, pair: list[str], fixed: set[str]) -> dict[str, Identity]:
-        """Ask both servers; see `look`. If they fail the check, close the less useful link.
+    async def _check(self, pair: list[str], fixed: set[str]) -> bool:
+        """Return whether two links lead to two useful servers; else close the less useful one.
 
         Args:
             pair: URLs of the links.
             fixed: URLs at which a new dial would find the same server.
         """
-        answers = await asyncio.gather(*map(self._ask, pair))
-        found = {url: server for url, server in zip(pair, answers, strict=True) if server}
-        if len({server.id for server in found.values() if server.knows_leader}) == len(pair):
-            return found
-        if len(found) == len(pair):  # otherwise the next question replaces the stalled link
+        ids = dict(zip(pair, await asyncio.gather(*map(self._ask, pair)), strict=True))
+        if None in ids.values():
+            return False  # the next question replaces a stalled link
+        if len(set(ids.values()) - {""}) == len(pair):
+            return True
 
-            def use(url: str) -> tuple[bool, bool, int]:
-                return found[url].knows_leader, url in fixed, self._links.streams(url)
+        def use(url: str) -> tuple[bool, bool, int]:
+            return bool(ids[url]), url in fixed, self._links.streams(url)
 
-            self._links.drop(min(reversed(pair), key=use))
-        return {}
+        self._links.drop(min(reversed(pair), key=use))
+        return False

@@ -112,7 +112,7 @@ class KnownServers:
         """Note which servers the cluster in use has replaced, and stop using them."""
         has_state = identity.knows_leader and identity.cluster  # a new server gets it later
         if has_state and identity.replaces != self.replaced:
-            self.replaced, self.reached = identity.replaces, []
+            self.replaced, self.reached, self.pair = identity.replaces, [], []
             self.confirmed = {each for each in self.confirmed if each.id not in self.replaced}
 
     def learn(self, members: Iterable[Member]) -> None:
@@ -300,14 +300,12 @@ class ServerFinder:
 
     async def _keep_reserve(self) -> None:
         """Keep links to two servers behind a load balancer."""
-        known, reserve = self._known, Reserve(self._links, self._ask, self._clock, self._rng)
+        known, reserve = self._known, Reserve(self._links, self._ask_member, self._clock, self._rng)
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             shared = known.shared_urls() if self._asked == known.members else []
-            found = await reserve.look(known.urls(), shared) if shared else {}
-            ids = {member.id for member in known.members}
-            if found and all(server.id in ids for server in found.values()):
-                known.pair = list(found)
+            if shared and (pair := await reserve.look(known.urls(), shared)):
+                known.pair = pair
                 self._apply()
 
     def _postpone_search(self) -> None:
@@ -489,6 +487,15 @@ class ServerFinder:
             log.debug("server_not_reached", server=url, error=error.message)
             return None
         return identity
+
+    async def _ask_member(self, url: str) -> str | None:
+        """Return the id of the member with a leader at a URL; "" for another server; see `_ask`."""
+        identity, known = await self._ask(url), self._known
+        if identity is None:
+            return None
+        is_member = any(member.id == identity.id for member in known.members)
+        serves = is_member and identity.knows_leader and not identity.is_among(known.replaced)
+        return identity.id if serves else ""
 
     def _reach(self, url: str) -> None:
         """Use an address at which a server has just answered."""

@@ -12,6 +12,8 @@ import pytest
 TOKEN = "11111111-2222-3333-4444-555555555555"
 BALANCER_PORT = 30501
 
+pytestmark = pytest.mark.parametrize("make_world", [0], indirect=True, ids="seed-{}".format)
+
 
 def lost_leases(world):
     """Return the hosts whose lease has ended at any time."""
@@ -39,12 +41,13 @@ def assert_is_served(agent):
 # --- one address for all servers
 
 
-def behind_a_balancer(world, choose=None):
+def behind_a_balancer(world, choose=None, further=()):
     """Restart the agents with one address, of a TCP proxy without health checks.
 
     Args:
         world: The cluster. Its agents lose their routes to the servers.
         choose: Returns the server of the next connection; None: a random one.
+        further: Further addresses in `join`.
     """
     rng, servers = Random(world.seed), list(world.servers.values())
 
@@ -63,7 +66,7 @@ def behind_a_balancer(world, choose=None):
     world.spawn(lambda: asyncio.start_server(relay, address, BALANCER_PORT))
     for agent in world.agents.values():
         agent.kill()
-        agent.settings["join"] = (f"{address}:{BALANCER_PORT}",)
+        agent.settings["join"] = (f"{address}:{BALANCER_PORT}", *further)
         for server in servers:
             world.network.cut(agent.name, server.name)
     world.start()
@@ -87,6 +90,19 @@ def test_behind_a_balancer_each_server_can_be_lost_in_turn(make_world, fault):
             world.network.path(other, server.name).open()
         world.start()
         world.run(10)
+    assert not lost_leases(world) & world.agents.keys()
+
+
+def test_addresses_without_a_route_in_join_get_no_renewals(make_world):
+    """Version 0.3 wrote them beside the address of an invitation."""
+    world = make_world(agents=3)
+    behind_a_balancer(world, further=world.server_addresses())
+    world.run(15)
+    world.notes.clear()
+    for agent in world.agents.values():
+        assert [f":{BALANCER_PORT}" in url for url in agent.app.servers.urls] == [True, True]
+    world.leader().lose_power()
+    world.run(8)
     assert not lost_leases(world) & world.agents.keys()
 
 
