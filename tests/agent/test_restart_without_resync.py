@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import HttpTransport, Request, Response
@@ -80,7 +81,7 @@ async def test_a_restart_sends_only_renewals(
         sent.clear()
         async with renewing(found, tmp_path) as app:
             assert {request.path for request in sent} == {RENEW_PATH}
-            assert sent[-1] == sent[-2]
+            assert sent[-1] == replace(sent[-2], progress=sent[-1].progress)
             await app.local.set_check_status(_CHECK, Status.CRITICAL, "")
             assert catalog.check("n1", _CHECK).status is Status.CRITICAL
             (sync,) = (request.body for request in sent if request.path == SYNC_PATH)

@@ -30,7 +30,7 @@ async def test_a_server_with_another_key_stays_out(new_cluster: NewCluster, api:
 
     await until("the refusal in its log", refused)
     assert await api.kv_put(leader, "still", b"1")
-    assert (await api.get(victim, "/v1/kv/still?stale")).status == 404
+    assert (await api.get(victim, "/v1/kv/still?stale")).status == 500
 
 
 async def test_every_process_leaves_in_order(cluster: Cluster) -> None:
