@@ -26,6 +26,7 @@ from raftreg.config.acl import AccessSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.http.link import LinkStream
 from raftreg.http.reply import AGENT_HEADER
+from raftreg.schema.node_sync import FAILURE
 from raftreg.schema.servers import IDENTITY_PATH
 from raftreg_agent import host_rights
 from raftreg_agent.coordinates import PING_PATH, UPDATE_PATH
@@ -81,7 +82,8 @@ class Requests:
             method, target, _ = start.split()
             path, _, query = target.partition("?")
             claim = msgspec.json.decode(body)["nodes"][0] if path == RENEW_PATH else ()
-            names = [*parse_qs(query, keep_blank_values=True), *headers, *claim]
+            params = parse_qs(query, keep_blank_values=True).keys() - {FAILURE}  # depends on checks
+            names = [*params, *headers, *claim]
             yield (path, method, headers["Accept-Encoding"], *sorted(names))
 
 
