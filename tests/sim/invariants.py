@@ -3,24 +3,25 @@
 The first five are the properties in figure 3 of the Raft paper (Ongaro and Ousterhout 2014):
 election safety, leader append-only, log matching, leader completeness, state machine safety. The
 others are guarantees of raftreg: acknowledgements and votes are on disk before they are sent, a
-commit is durable on a majority, requests take effect once, reads are linearizable, and cluster time
-neither decreases nor runs ahead.
+commit is durable on a majority, configurations change one by one, and requests take effect once.
+`reads.py` and `log_model.py` have the rules of reads and of cluster time. Each rule is checked
+where it is broken: the damage that a client would see needs much rarer schedules.
 """
 
 from __future__ import annotations
 
-import zlib
+from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from raftreg.raft.api import Role
+from tests.sim.log_model import DRIFT, Entry, Stamps
+from tests.sim.reads import ReadRules
 from tests.sim.scheduler import Violation
+from tests.sim.states import Rare
 
 if TYPE_CHECKING:
     from tests.sim.server import SimServer
     from tests.sim.world import World
-
-#: Clocks of the servers run at most so much too fast.
-DRIFT_MAX = 1.05
 
 
 class Invariants:
@@ -30,25 +31,69 @@ class Invariants:
         self._world = world
         self.leaders: dict[int, str] = {}
         self.votes: dict[tuple[str, int], str] = {}
-        #: (index, term) -> (term of the entry before, checksum of the command).
-        self.entries: dict[tuple[int, int], tuple[int, int]] = {}
+        self.entries: dict[tuple[int, int], Entry] = {}  # by index and term
+        self.reads = ReadRules(world)
+        self.commit_max = 1
+        self.had_sole_voter = False
+        #: Commands that may only be appended in one term.
+        self.only_in_term: dict[bytes, int] = {}
+        self._stamps = Stamps()
+        self._requests: set[tuple[str, int]] = set()
+        #: (server, term) -> term and index of its last entry when it voted.
+        self._voted_with: dict[tuple[str, int], tuple[int, int]] = {}
+        #: (server, term) -> highest index that it has acknowledged.
+        self._acknowledged_max: Counter[tuple[str, int]] = Counter()
+        #: server -> index and term of its last durable entry.
+        self._durable: dict[str, tuple[int, int]] = {}
+        #: applied index -> summary of the replicated state.
+        self._states: dict[int, object] = {}
         #: index -> (term of the entry, lowest term in which it was seen committed).
         self.committed: dict[int, tuple[int, int]] = {}
         self.history: list[bytes] = []
         self.positions: dict[bytes, int] = {}
         self.acked: dict[bytes, int] = {}
         self.refused: set[bytes] = set()
-        self.seen_by_reads = 0
+        self._seen_max = 0
         self.reads_done = 0
 
     # --- the log
 
     def appended(self, name: str, index: int, term: int, prev_term: int, command: bytes) -> None:
         """Log matching: equal index and term mean equal entries, there and at all lower indexes."""
-        entry = (prev_term, zlib.crc32(command))
-        known = self.entries.setdefault((index, term), entry)
-        if known != entry:
+        known = self.entries.get((index, term))
+        if known is None:
+            before = self.entries.get((index - 1, prev_term), Entry())
+            entry = before.followed_by(index, prev_term, command, self._world.scheduler.now)
+            self.entries[index, term] = entry
+            if entry.changed_at == index:
+                self._changed(self._world.servers[name], before, entry, term)
+        elif (known.prev_term, known.command) != (prev_term, command):
             raise Violation(f"{name} appended another entry {index} of term {term}")
+
+    def replacing(self, name: str, index: int, term: int) -> None:
+        """Note that an entry or snapshot is stored. Only a conflict may remove durable entries."""
+        journal = self._world.servers[name].journal
+        if journal.term_at(index) == term or index < journal.first_index:
+            return
+        self._durable.pop(name, None)
+        if index <= journal.last_index:
+            self._world.reached(Rare.TRUNCATED, name)
+            if any(at >= index for at, _ in journal.config_entries()):
+                self._world.reached(Rare.CHANGE_UNDONE, name)
+
+    def _changed(self, leader: SimServer, before: Entry, entry: Entry, term: int) -> None:
+        """One voter changes at a time, and only after a commit in the leader's term."""
+        old, new = leader.node.configuration, entry.configuration
+        commit = leader.node._engine.commit_index
+        if commit < before.changed_at or leader.journal.term_at(commit) != term:
+            raise Violation(
+                f"{leader.name} changed the configuration too early, at commit {commit}"
+            )
+        voters = new.voters()
+        if len(old.voters() ^ voters) > 1 or leader.name not in voters or new.level < old.level:
+            raise Violation(f"{leader.name} changed the configuration from {old} to {new}")
+        self.had_sole_voter |= len(voters) == 1
+        self._world.reached(Rare.CHANGED, leader.name)
 
     def observe(self, server: SimServer) -> None:
         """Check a server after it did something."""
@@ -62,14 +107,70 @@ class Invariants:
                 f"{server.name} went back: term {server.term_seen} to {term}, "
                 f"commit {server.commit_seen} to {commit}"
             )
-        if commit > server.journal.last_index:
-            raise Violation(f"{server.name} committed {commit} beyond its log")
-        if leads and server.name != self.leaders.get(term):
-            self._new_leader(server, term)
+        self._check_log(server)
+        self._check_state(server)
+        if engine.voted_for and (server.name, term) not in self._voted_with:
+            self._check_vote(server, term, engine.voted_for)
+        if leads:
+            self._check_leader(server, term)
         if commit > server.commit_seen:
-            self._committed(server, commit, term, leads)
+            self._committed(server, commit, term, self.leaders.get(term) == server.name)
         server.term_seen, server.commit_seen = term, commit
         server.configuration_seen = node.configuration
+
+    def _check_log(self, server: SimServer) -> None:
+        """Durable entries stay, also over a crash, and the newest configuration is in force."""
+        name, journal, node = server.name, server.journal, server.node
+        index, term = self._durable.get(name, (0, 0))
+        if index >= journal.first_index and journal.term_at(index) != term:
+            raise Violation(f"{name} lost its durable entry {index} of term {term}")
+        if (durable := journal.durable_index) > index:
+            self._durable[name] = (durable, journal.term_at(durable))
+        last = self.entries.get((journal.last_index, journal.last_term))
+        if last and last.configuration and last.configuration != node.configuration:
+            raise Violation(f"{name} uses {node.configuration}; its log has {last.configuration}")
+
+    def _check_state(self, server: SimServer) -> None:
+        """Only committed entries are applied, and one applied index means one state."""
+        node, name = server.node, server.name
+        applied, commit = node._engine.applied_index, node._engine.commit_index
+        if not applied <= commit <= server.journal.last_index:
+            raise Violation(f"{name} applied {applied} or committed {commit} beyond its log")
+        if applied != server.applied_seen:
+            server.applied_seen = applied
+            requests = node._applied_requests._proposers.values()
+            state = (node._machine.summary(), sum(it.floor + len(it.results) for it in requests))
+            if (known := self._states.setdefault(applied, state)) != state:
+                raise Violation(f"{name} has the state {state} at index {applied}, others {known}")
+
+    def _check_vote(self, server: SimServer, term: int, candidate: str) -> None:
+        """A vote goes to a log that is at least as complete as that of the voter."""
+        own = (server.journal.last_term, server.journal.last_index)
+        self._voted_with[server.name, term] = own
+        if own > (theirs := self._voted_with.get((candidate, term), own)):
+            raise Violation(f"{server.name} with the log {own} voted for {candidate} with {theirs}")
+
+    def _check_leader(self, server: SimServer, term: int) -> None:
+        """A leader counts only the acknowledgements of its term."""
+        if server.name != self.leaders.get(term):
+            self._new_leader(server, term)
+            self._check_election(server, term)
+        for peer, index in server.node._engine._SyncObj__raftMatchIndex.items():
+            if index > self._acknowledged_max[peer.id, term]:
+                raise Violation(f"{server.name} counts {peer.id} for entry {index} without an ack")
+
+    def _check_election(self, server: SimServer, term: int) -> None:
+        """A leader is a voter, and has the votes of a majority."""
+        name, voters, reached = server.name, server.node.configuration.voters(), self._world.reached
+        votes = {name} | {voter for voter in voters if self.votes.get((voter, term)) == name}
+        if name not in voters or len(votes) * 2 <= len(voters):
+            raise Violation(f"{name} leads term {term} by {sorted(votes)} of {sorted(voters)}")
+        self.had_sole_voter |= len(voters) == 1
+        reached(Rare.ELECTED, name)
+        if server.journal.begins_with_stubs:
+            reached(Rare.ELECTED_WITH_STUBS, name)
+        if not server.node.configuration_tracker.committed:
+            reached(Rare.ELECTED_DURING_CHANGE, name)
 
     def _new_leader(self, server: SimServer, term: int) -> None:
         """Election safety and leader completeness."""
@@ -91,6 +192,8 @@ class Invariants:
         """State machine safety in the log; a leader's commit is on a majority."""
         journal = server.journal
         before = self.committed.get(commit)
+        if commit > self.commit_max and not leads:
+            raise Violation(f"{server.name} committed {commit}, leaders only {self.commit_max}")
         for index in range(max(server.commit_seen + 1, journal.first_index), commit + 1):
             entry_term = journal.term_at(index) or 0
             known, seen_in = self.committed.get(index, (entry_term, term))
@@ -100,10 +203,24 @@ class Invariants:
                     f"others that of term {known}"
                 )
             self.committed[index] = (known, min(seen_in, term))
+            if index > self.commit_max:
+                self._first_committed(index, known)
         # What a leader of an earlier term committed needs no proof of this one.
         proved = before is not None and before[1] < term
         if leads and server.commit_seen and server.term_seen == term and not proved:
             self._check_majority(server, commit, term)
+
+    def _first_committed(self, index: int, term: int) -> None:
+        self.commit_max, entry = index, self.entries[index, term]
+        if (batch := entry.batch()) is None:
+            return
+        self._stamps.committed(index, term, batch.time_ms, entry.at)
+        for proposal in batch.proposals:
+            if self.only_in_term.get(proposal.command, term) != term:
+                raise Violation(f"{proposal.command!r} of another term was appended in term {term}")
+            if (proposal.proposer, proposal.sequence) in self._requests:
+                self._world.reached(Rare.REPEATED)
+            self._requests.add((proposal.proposer, proposal.sequence))
 
     def _check_majority(self, server: SimServer, commit: int, term: int) -> None:
         entry_term = server.journal.term_at(commit)
@@ -127,19 +244,26 @@ class Invariants:
         match message["type"]:
             case "response_vote":
                 self._voted(source, message["term"], target)
-                self._world.voted(source)
+                self._world.reached(Rare.VOTED, source)
             case "request_vote":
                 self._voted(source, message["term"], source)
             case "next_node_idx" if message["success"]:
                 self._acknowledged(self._world.servers[source], message)
+            case "read_echo":
+                self.reads.echoed(source, target, message["term"])
 
     def _voted(self, name: str, term: int, candidate: str) -> None:
+        if not self._world.servers[name].journal.has_stored_vote(term, candidate):
+            raise Violation(f"{name} sent its vote of term {term} before it was on disk")
         first = self.votes.setdefault((name, term), candidate)
         if first != candidate:
             raise Violation(f"{name} voted for {first} and {candidate} in term {term}")
 
     def recovered(self, name: str, term: int, voted_for: str | None) -> None:
         """A restarted server knows its last vote."""
+        for key in self._voted_with.keys() - self.votes.keys():
+            if key[0] == name and (key[1], voted_for is None) > (term, False):
+                del self._voted_with[key]  # lost before it was sent
         given = [at for voter, at in self.votes if voter == name]
         if not given:
             return
@@ -152,6 +276,8 @@ class Invariants:
 
     def _acknowledged(self, server: SimServer, message: dict[str, Any]) -> None:
         journal, upto = server.journal, message["next_node_idx"] - 1
+        key = (server.name, message["term"])
+        self._acknowledged_max[key] = max(self._acknowledged_max[key], upto)
         # One of an older term may be about entries that were replaced since.
         if journal.getCurrentTerm() == message.get("term") and journal.durable_index < upto:
             raise Violation(
@@ -180,7 +306,7 @@ class Invariants:
         if time_ms < before_ms:
             raise Violation(f"{name}: cluster time went back from {before_ms} to {time_ms}")
         elapsed_ms = (self._world.scheduler.now - self._world.began) * 1000
-        if time_ms > elapsed_ms * DRIFT_MAX + 1:
+        if time_ms > elapsed_ms * (1 + DRIFT) + 1:
             raise Violation(f"{name}: cluster time {time_ms} ms after {elapsed_ms:.0f} ms")
 
     # --- clients
@@ -190,6 +316,7 @@ class Invariants:
         if result > len(self.history) or self.history[result - 1] != command:
             raise Violation(f"{command!r} was acknowledged with another's result")
         self.acked[command] = result
+        self._seen_max = max(self._seen_max, result)
 
     def write_refused(self, command: bytes) -> None:
         """Record that a client's write has not taken effect and never will."""
@@ -199,12 +326,11 @@ class Invariants:
 
     def must_see(self) -> int:
         """Return the number of commands that a read starting now must include."""
-        acked = max(self.acked.values(), default=0)
-        return max(acked, self.seen_by_reads)
+        return self._seen_max
 
     def read_answered(self, name: str, must_see: int, seen: int) -> None:
         """Reads are linearizable: they include all writes acknowledged or read before them."""
         self.reads_done += 1
         if seen < must_see:
             raise Violation(f"stale read at {name}: {seen} commands, {must_see} were known before")
-        self.seen_by_reads = max(self.seen_by_reads, seen)
+        self._seen_max = max(self._seen_max, seen)

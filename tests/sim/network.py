@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Any
 
 from raftreg.raft.network.wire import decode_message, encode_message
+from tests.sim.states import Rare
 
 if TYPE_CHECKING:
     from tests.sim.world import World
@@ -14,6 +15,16 @@ if TYPE_CHECKING:
 #: them in its buffers. They may come after what the next connection brings.
 LATE_SHARE = 0.3
 LATE_S = (0.01, 0.05, 1.5)
+#: Types of requests and their replies, and the field that relates them.
+_EXCHANGES = (
+    ("append_entries", "next_node_idx", "term"),
+    ("request_vote", "response_vote", "term"),
+    ("pre_vote", "pre_vote_reply", "round"),
+    ("read_ping", "read_echo", "sequence"),
+    ("read_request", "read_reply", "id"),
+)
+_REPLY_TO = {request: reply for request, reply, _ in _EXCHANGES}
+_NUMBER = {kind: field for *kinds, field in _EXCHANGES for kind in kinds}
 
 
 class SimNetwork:
@@ -21,6 +32,11 @@ class SimNetwork:
 
     A connection neither repeats nor reorders messages. When it breaks, messages in flight are lost
     or arrive late, but never at another process than the one they were sent to.
+
+    Attributes:
+        stale_share: Share of the requests that first get the reply to an earlier request, even of
+            an earlier process. A peer that is slow for long enough has the same effect.
+        is_silent: A blocked link loses messages without a sign to the sender.
     """
 
     def __init__(self, world: World) -> None:
@@ -33,6 +49,9 @@ class SimNetwork:
         self.in_flight_bytes: Counter[tuple[str, str]] = Counter()
         self.delay_s = (0.0005, 0.005)
         self.sent = 0
+        self.stale_share = 0.0
+        self.is_silent = False
+        self._replies: defaultdict[tuple[str, str, str], dict[int, bytes]] = defaultdict(dict)
 
     def send(self, source: str, target: str, message: dict[str, Any]) -> bool:
         """Queue a message; drop it if the link is down."""
@@ -42,7 +61,11 @@ class SimNetwork:
         self.sent += 1
         world = self._world
         world.invariants.sending(source, target, message)
+        if link in self._blocked:
+            return True
         body = encode_message(message)
+        if self.stale_share and message["type"] in _NUMBER:
+            self._mix_up(source, target, message, body)
         delay_s = world.rng.uniform(*self._slow.get(link, self.delay_s))
         at = max(self._last[link], world.scheduler.now + delay_s)
         self._last[link] = at
@@ -63,10 +86,27 @@ class SimNetwork:
         world.scheduler.call_later(at - world.scheduler.now, deliver)
         return True
 
+    def _mix_up(self, source: str, target: str, message: dict[str, Any], body: bytes) -> None:
+        """Keep a reply, or answer a request by a kept one: with the same number, if possible."""
+        world, kind = self._world, message["type"]
+        number = message[_NUMBER[kind]]
+        if kind not in _REPLY_TO:
+            self._replies[source, target, kind][number] = body
+            return
+        earlier = self._replies[target, source, _REPLY_TO[kind]]
+        if kind == "append_entries":
+            earlier = {} if number in earlier else earlier  # only at the start of a term
+        if earlier and world.rng.random() < self.stale_share:
+            stale = decode_message(earlier.get(number) or next(reversed(earlier.values())))
+            server = world.servers[source]
+            world.reached(Rare.LATE_REPLY)
+            world.scheduler.call_later(0.0001, lambda: server.receive(target, stale))
+
     def block(self, source: str, target: str) -> None:
         """Break one direction until `unblock_all`."""
         self._blocked.add((source, target))
-        self.down(source, target)
+        if not self.is_silent:
+            self.down(source, target)
 
     def cut_off(self, name: str) -> None:
         """Break all links of a server in both directions until `unblock_all`."""
@@ -81,6 +121,8 @@ class SimNetwork:
 
     def unblock_all(self) -> None:
         """Restore all links to normal speed."""
+        for link in sorted(self._blocked):
+            self.down(*link)
         self._blocked.clear()
         self._slow.clear()
         self.connect_all()

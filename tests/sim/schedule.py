@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
+from functools import partial
+from random import Random
 
 import msgspec
 
 from raftreg.errors import RaftregError
+from raftreg.raft.api import RequestId, Role
+from raftreg.raft.errors import StorageError
 from raftreg.raft.membership import Configuration
-from tests.sim.scheduler import Violation
+from raftreg.raft.node import Timing
+from tests.sim.progress import LastingFault
+from tests.sim.scheduler import Script, Violation, play, until
 from tests.sim.server import SimServer
+from tests.sim.states import Rare
+from tests.sim.tuning import CONSENSUS, limits_of, tuned
 from tests.sim.world import World, server_of
 
 TRACE_LINES_MAX = 60
@@ -33,6 +42,7 @@ class Outcome(msgspec.Struct, frozen=True):
     terms: int
     snapshots: int
     wiped: int
+    reached: Counter[Rare]
 
 
 class Schedule:
@@ -50,40 +60,49 @@ class Schedule:
         self.load = load
         self.fault_every_s = fault_every_s
         self.quiet_until = 0.0
-        self.must_ack = False
+        self.is_running = False
+        self._requests = 0
         # In every third run nobody restarts what is down until a fault of that name does.
         world.restart_mean_s = None if world.seed % 3 == 1 else 1.0
-        self.faults: list[Callable[[], None]] = [
+        self.faults: list[Callable[[], Script | None]] = [
             self._cut_pair,
             self._cut_one_way,
             self._cut_off_leader,
             self._reset_connections,
             self._slow_links,
             self._slow_answers,
-            self._crash_after_votes,
-            self._heal,
-            self._heal,
-            self._heal,
+            self._kill_leader,
             self._kill,
             self._kill_all,
             self._power_off,
             self._power_off_all,
-            self._restart_all,
-            self._restart_all,
             self._slow_disk,
             self._sync_error,
             self._pause,
             self._pause_leader,
             self._burst,
             self._long_outage,
-            self._transfer,
+            self._hand_over,
+            self._change_membership,
             self._change_membership,
             self._wipe,
+            self._split_off_leader,
+            self._hung_disk,
+            self._full_disk,
+            self._crash_in_write,
+            self._damage,
+            self._lead_after_install,
         ]
+        # A run with few kinds of faults gets deeper into their states than one with all kinds.
+        self.faults = self.rng.sample(self.faults, self.rng.choice((4, 8, len(self.faults))))
+        self.faults += [self._heal, self._heal, self._restart_all] * (1 + len(self.faults) // 12)
+        self._strike_share = self.rng.choice((0.0, 0.15, 0.4))
+        world.reached.on_state = self._on_state
 
     def run(self, seconds: float) -> None:
         """Run faults and load for some simulated seconds."""
         world, rng = self.world, self.rng
+        self.is_running = True
         end = world.scheduler.now + seconds
         next_fault = world.scheduler.now + rng.expovariate(1 / self.fault_every_s)
         while world.scheduler.now < end:
@@ -93,33 +112,68 @@ class Schedule:
                 next_fault = world.scheduler.now + rng.expovariate(1 / self.fault_every_s)
                 fault = rng.choice(self.faults)
                 world.note(fault.__name__.removeprefix("_"))
-                fault()
+                play(world.scheduler, fault() or iter(()), lambda: self.is_running)
+        self.is_running = False
 
     def _client(self) -> None:
-        name = self._any()
-        if self.rng.random() < 0.3:
-            self.world.read(name)
+        world, name, draw = self.world, self._any(), self.rng.random()
+        if draw < 0.4:
+            for delay_s in (0.0, *self.rng.choice(((), (0.002, 0.005)))):  # also within a round
+                world.scheduler.call_later(
+                    delay_s, lambda: name in world.servers and world.read(name)
+                )
+        elif draw < 0.5:
+            world.write_next(name, in_term=world.servers[name].term_seen)
+        elif draw < 0.6:
+            self._write_twice(name)
         else:
-            self.world.write_next(name, self.rng.choice((1, 1, 10, 300)))
+            world.write_next(name, self.rng.choice((1, 1, 10, 300)))
+
+    def _write_twice(self, name: str) -> None:
+        """Write with a request id, and retry at any server."""
+        self._requests += 1
+        client, number = divmod(self._requests, 4)
+        request_id = RequestId(f"owner/client{client}", number + 1, low=1)
+        command = self.world.write_next(name, request_id=request_id)
+        retry = partial(self.world.write, self._any(), command, request_id=request_id)
+        self.world.scheduler.call_later(self.rng.choice((0.0, 0.1, 1.5)), retry)
+
+    # --- strikes in rare states
+
+    def _on_state(self, state: Rare, name: str) -> None:
+        if name:
+            play(self.world.scheduler, self._strike(state, name), lambda: self.is_running)
+
+    def _strike(self, state: Rare, name: str) -> Script:
+        """Use a server right after it has reached a state, and perhaps inject a fault there."""
+        world, rng = self.world, self.rng
+        yield rng.choice((0.0002, 0.003, 0.01))
+        if name not in world.servers:
+            return
+        world.read(name)
+        if rng.random() < self._strike_share:
+            self._change_at(name)
+        if rng.random() < self._strike_share:
+            world.note(f"strike at {name}: {state.value}")
+            pause = world.servers[name].pause
+            strikes = (world.power_off, world.network.cut_off, self._transfer, lambda _: pause(1.0))
+            rng.choice(strikes)(name)
+            world.start(name)
+            yield 1.2
+            self._heal()
 
     # --- the end
 
     def begin(self) -> None:
-        """Wait until the cluster has started. Such a run must acknowledge writes."""
+        """Wait until the cluster has started."""
         self.world.run_while(lambda: self.world.leader() is None, "the first election")
-        self.must_ack = True
+        self._write_acked()
 
-    def heal_and_check(self, acked: int) -> None:
-        """End all faults, then check that every server has all acknowledged writes and works.
-
-        Args:
-            acked: Writes acknowledged so far. If there are none, the run proves nothing.
-        """
+    def heal_and_check(self) -> None:
+        """End all faults, then check that every server has all acknowledged writes and works."""
         world = self.world
-        if acked == 0 and self.must_ack and world.restart_mean_s is not None:
-            raise Violation(f"none of {world.writes} writes was acknowledged")
         world.note("healed")
-        world.crash_votes = 0
+        world.network.stale_share = 0.0
         for server in world.servers.values():
             server.disk.heal()
         self._restart_all()
@@ -137,7 +191,7 @@ class Schedule:
         world.run_while(lambda: not all(answers), f"reads after {last!r}")
 
     def _write_acked(self) -> bytes:
-        last = self.world.write_next(self._members()[0])
+        last = self.world.write_next(self._members()[0], timeout_s=30.0)
         acked = self.world.invariants.acked
         self.world.run_while(lambda: last not in acked, "a write after healing")
         return last
@@ -189,6 +243,12 @@ class Schedule:
             raise Violation(
                 f"{followers[0]} came back and deposed {leader.name}, the healthy leader of {term}"
             )
+
+    def check_progress(self) -> None:
+        """Check that the cluster works while a fault lasts."""
+        self._steady()
+        if len(self.world.leader().node.configuration.voters()) >= 3:
+            LastingFault(self.world).check()
 
     def _steady(self) -> None:
         """Wait until a leader has led for longer than any election takes."""
@@ -242,12 +302,14 @@ class Schedule:
             if leader is not None and source != leader.name:
                 self.world.network.slow(source, leader.name, (0.5, 3.0))
 
-    def _crash_after_votes(self) -> None:
-        """Kill the leader; the next voters lose power right after their vote was sent."""
-        self.world.crash_votes = self.rng.choice((1, 3))
-        leader = self.world.leader()
-        if leader is not None:
-            self.world.kill(leader.name)
+    def _split_off_leader(self) -> None:
+        """Leave the leader one other server, which may have no vote."""
+        if (leader := self.world.leader()) is not None:
+            side = {leader.name, self._any()}
+            for inside in sorted(side):
+                for outside in sorted(self.world.servers.keys() - side):
+                    self.world.network.block(inside, outside)
+                    self.world.network.block(outside, inside)
 
     def _heal(self) -> None:
         self.world.network.unblock_all()
@@ -256,6 +318,10 @@ class Schedule:
 
     def _kill(self) -> None:
         self.world.kill(self._any())
+
+    def _kill_leader(self) -> None:
+        if (leader := self.world.leader()) is not None:
+            self.world.kill(leader.name)
 
     def _power_off(self) -> None:
         self.world.power_off(self._any())
@@ -280,18 +346,36 @@ class Schedule:
         if leader is not None:
             leader.pause(self.rng.choice((0.5, 1.5, 3.0)))
 
-    def _long_outage(self) -> None:
+    def _long_outage(self) -> Script:
         """Stop one server until it needs a snapshot."""
         self._heal()
         self._restart_all()
         name = self._any()
         self.world.power_off(name)
         self.quiet_until = self.world.scheduler.now + 2.0
-        self.world.scheduler.call_later(2.0, lambda: self._return(name))
+        yield 2.0
+        self.world.start(name)
 
-    def _return(self, name: str) -> None:
-        if name in self.world.servers:
-            self.world.start(name)
+    def _lead_after_install(self) -> Script:
+        """Let a server lead right after an install, while another log ends near that snapshot."""
+        world = self.world
+        self._heal()
+        self._restart_all()
+        if (leader := world.leader()) is None:
+            return
+        far, near = self.rng.sample([each for each in world.running() if each is not leader], 2)
+        snapshots, self.quiet_until = leader.node._compaction, world.scheduler.now + 2.5
+        world.network.cut_off(far.name)
+        index = snapshots.last_index + snapshots._limits.entries_max
+        lacks = self.rng.choice((0, 1, 1, 2))
+        yield from until(lambda: near.journal.last_index >= index - lacks)
+        world.network.cut_off(near.name)
+        yield from until(lambda: snapshots.last_index >= index, 0.5)
+        self._heal()
+        world.network.cut_off(near.name)
+        yield from until(lambda: self._transfer(far.name), 0.5)
+        yield from until(lambda: world.leader() is far, 0.5)
+        self._heal()
 
     # --- faults: disks
 
@@ -303,15 +387,46 @@ class Schedule:
         if server.node is not None:
             server.disk.fail_next_sync()
 
+    def _hung_disk(self) -> Script:
+        disk = self.world.servers[self._any()].disk
+        disk.hang()
+        yield self.rng.choice((0.3, 1.0, 4.0))
+        disk.heal()
+
+    def _full_disk(self) -> None:
+        server = self.world.servers[self._any()]
+        if server.node is not None:
+            server.disk.capacity_bytes -= server.disk.free_bytes() - self.rng.randrange(4000)
+
+    def _crash_in_write(self) -> None:
+        server = self.world.servers[self._any()]
+        if server.node is not None:
+            server.disk.crash_after(self.rng.randint(1, 30))
+
+    def _damage(self) -> None:
+        """Change a byte of a file. The server must lose nothing, or refuse to start."""
+        world, name = self.world, self._any()
+        disk = world.servers[name].disk
+        files = [file for file in disk.list() if disk.size(file)]
+        if files and world.servers[name].node is not None and self._can_spare(name):
+            world.kill(name)
+            file = self.rng.choice(files)
+            disk.flip(file, self.rng.randrange(disk.size(file)))
+            try:
+                world.start(name)
+            except StorageError:
+                world.reached(Rare.DAMAGE_REFUSED)
+                world.wipe(name)
+
     def _wipe(self) -> None:
         """Delete a disk if the cluster can do without it."""
-        name = self._any()
+        if self._can_spare(name := self._any()):
+            self.world.note(f"{name} is wiped; {self.world.wipe(name)} takes its place")
+
+    def _can_spare(self, name: str) -> bool:
         lost = set(self.world.gone) | {name}
-        for configuration in self.world.configurations():
-            voters = configuration.voters()
-            if voters and len(voters - lost) < configuration.majority():
-                return
-        self.world.note(f"{name} is wiped; {self.world.wipe(name)} takes its place")
+        known = [each for each in self.world.configurations() if each.voters()]
+        return all(len(each.voters() - lost) >= each.majority() for each in known)
 
     # --- load and administration
 
@@ -320,26 +435,43 @@ class Schedule:
         for _ in range(self.rng.choice((20, 100))):
             self.world.write_next(name, self.rng.choice((1, 50)))
 
-    def _transfer(self) -> None:
-        leader = self.world.leader()
-        if leader is not None and leader.node is not None:
-            others = sorted(leader.node.configuration.voters() - {leader.name})
-            if others:
-                leader.node.transfer_to(self.rng.choice(others))
-                leader.poke()
+    def _transfer(self, name: str = "") -> bool:
+        """Ask a voter to take over; return whether it had caught up."""
+        leader, name = self.world.leader(), name or self._any()
+        if leader is None or name not in leader.node.configuration.voters() - {leader.name}:
+            return False
+        leader.poke()
+        return leader.node.transfer_to(name)
+
+    def _hand_over(self) -> None:
+        self._transfer()
 
     def _change_membership(self) -> None:
-        leader = self.world.leader()
-        if leader is not None and leader.node is not None:
-            after = self._next_configuration(leader.node.configuration, leader.name)
-            self._append(leader, after)
+        if (leader := self.world.leader()) is not None:
+            self._change_at(leader.name)
+
+    def _change_at(self, name: str) -> None:
+        """Ask a leader for a change during a read, after two changes that it must refuse."""
+        server = self.world.servers[name]
+        if server.node is not None and server.node._engine.role is Role.LEADER:
+            now = server.node.configuration
+            self.world.read(name)
+            self._append(server, now.with_server(server_of("x")).with_server(server_of("y")))
+            self._append(server, now.with_server(server_of(name, voter=False)))
+            self._append(server, self._next_configuration(now, name))
 
     def _append(self, leader: SimServer, after: Configuration) -> None:
-        assert leader.node is not None
+        node, index, term = leader.node, leader.journal.last_index + 1, leader.term_seen
+
+        def done(error: RaftregError | None) -> None:
+            holds = node._engine.commit_index >= index and leader.journal.term_at(index) == term
+            if error is None and not holds:
+                raise Violation(f"{leader.name} confirmed the uncommitted configuration {index}")
+
         try:
-            leader.node.change_configuration(after, lambda _: None)
+            node.change_configuration(after, done)
         except RaftregError:
-            return  # refused: the change before it is not committed yet
+            return
         leader.poke()
 
     def _next_configuration(self, now: Configuration, leader: str) -> Configuration:
@@ -356,21 +488,37 @@ class Schedule:
 
 
 def run_seed(seed: int, seconds: float = 10.0) -> Outcome:
-    """Run a seed: 3 or 5 servers, sometimes spare ones, faults, recovery, final checks.
+    """Run a seed: 3 to 5 servers, sometimes spare ones, faults, recovery, final checks.
 
     Raises:
         Violation: Its text has the seed, the trace and the state of all servers.
     """
-    world = World(seed, size=3 if seed % 3 else 5, spares=seed % 2)
-    schedule = Schedule(world)
+    with tuned(seed, CONSENSUS):
+        return _run(_schedule_of(seed), seconds)
+
+
+def _schedule_of(seed: int) -> Schedule:
+    rng = Random(f"{seed}/plan")
+    timing = Timing(fallback_s=rng.choice((0.6, 0.6, 1.5)), retry_s=rng.choice((0.05, 0.5, 0.5)))
+    size, spares = rng.choice((3, 3, 4, 5)), rng.choice((0, 1, 1))
+    world = World(seed, size, spares, timing, limits_of(seed, (6, 15, 15, 60)))
+    world.network.stale_share = rng.choice((0.0, 0.1, 0.5))
+    world.network.is_silent = rng.random() < 0.5
+    return Schedule(world, rng.choice((8.0, 25.0, 40.0)), rng.choice((0.3, 0.6)))
+
+
+def _run(schedule: Schedule, seconds: float) -> Outcome:
+    world, seed = schedule.world, schedule.world.seed
     try:
         if seed % 5:
             schedule.begin()
         schedule.run(seconds)
         writes, acked = world.writes, len(world.invariants.acked)
-        schedule.heal_and_check(acked)
-        if seed % 4 == 0:
+        schedule.heal_and_check()
+        if seed % 8 == 0:
             schedule.check_returning_server()
+        elif seed % 2 == 0:
+            schedule.check_progress()
     except Exception as fault:
         raise Violation(_report(world, fault)) from fault
     running = [server.node for server in world.servers.values() if server.node is not None]
@@ -383,6 +531,7 @@ def run_seed(seed: int, seconds: float = 10.0) -> Outcome:
         terms=max(world.invariants.leaders),
         snapshots=sum(node.metrics.snapshots_installed_total for node in running),
         wiped=len(world.gone),
+        reached=world.reached.counts,
     )
 
 

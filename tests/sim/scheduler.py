@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 
 class Violation(AssertionError):
@@ -27,6 +27,10 @@ class Scheduler:
         self._count += 1
         heapq.heappush(self._heap, (self.now + max(delay_s, 0.0), self._count, fn))
 
+    def violate(self, text: str) -> None:
+        """Raise a `Violation`."""
+        raise Violation(text)
+
     def run_until(self, time_s: float) -> None:
         """Run all calls that are due up to a time."""
         while self._heap and self._heap[0][0] <= time_s:
@@ -34,3 +38,21 @@ class Scheduler:
             self.now = max(self.now, at)
             fn()
         self.now = time_s
+
+
+#: A fault of several steps. It yields the seconds between them.
+Script = Iterator[float]
+
+
+def play(scheduler: Scheduler, script: Script, goes_on: Callable[[], bool]) -> None:
+    """Run the steps of a script in simulated time, as long as a condition holds."""
+    if goes_on() and (wait_s := next(script, None)) is not None:
+        scheduler.call_later(wait_s, lambda: play(scheduler, script, goes_on))
+
+
+def until(condition: Callable[[], object], limit_s: float = 2.0) -> Script:
+    """Wait in a script for a condition, or until the time is over."""
+    for _ in range(int(limit_s / 0.002)):
+        if condition():
+            return
+        yield 0.002

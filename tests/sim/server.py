@@ -12,12 +12,13 @@ from raftreg.raft.api import Server
 from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.errors import DiskFailure
 from raftreg.raft.membership import Configuration
-from raftreg.raft.node import RaftNode, Timing
+from raftreg.raft.node import RaftNode
 from raftreg.raft.storage.disk import Space
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore
 from tests.sim.network import Port
-from tests.sim.sim_disk import SimDisk
+from tests.sim.sim_disk import SimDisk, SimulatedCrash
+from tests.sim.states import Rare
 
 if TYPE_CHECKING:
     from tests.sim.world import World
@@ -51,6 +52,10 @@ class ListMachine:
         self.commands.append(command)
         self._world.invariants.applied(self._name, len(self.commands) - 1, command)
         return len(self.commands)
+
+    def summary(self) -> object:
+        """Return a value that is equal on all servers at one applied index."""
+        return len(self.commands), self.time_ms
 
     def raise_level(self, level: int) -> None:
         """Do nothing: there is only one level."""
@@ -89,16 +94,38 @@ class ListMachine:
 
 
 class SimJournal(DurableJournal):
-    """Real journal that reports each appended entry to a witness."""
+    """Real journal that reports its changes to the invariants, once `watch` was called."""
 
-    witness: Callable[[int, int, int, bytes], None]
+    def watch(self, world: World, name: str) -> None:
+        """Check what was read from the disk, and all changes from now on."""
+        self._world, self._name = world, name
+        vote = (self.getCurrentTerm(), self.getVotedForNodeId())
+        self._vote_lsns = {vote: 0}
+        world.invariants.recovered(name, *vote)
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         """See `DurableJournal.add`."""
+        if len(self) and idx <= self.last_index:
+            self._world.invariants.replacing(self._name, idx, term)
         super().add(command, idx, term)
         prev_term = self.term_at(idx - 1)
         if prev_term is not None:
-            self.witness(idx, term, prev_term, bytes(command))
+            self._world.invariants.appended(self._name, idx, term, prev_term, bytes(command))
+
+    def reset_to(self, prev_index: int, prev_term: int, index: int, term: int) -> None:
+        """See `DurableJournal.reset_to`."""
+        self._world.invariants.replacing(self._name, index, term)
+        super().reset_to(prev_index, prev_term, index, term)
+        self._world.reached(Rare.INSTALLED, self._name)
+
+    def setCurrentTerm(self, term: int, voted_for: str | None) -> None:  # noqa: N802
+        """See `DurableJournal.setCurrentTerm`."""
+        super().setCurrentTerm(term, voted_for)
+        self._vote_lsns.setdefault((term, voted_for), self.lsn)
+
+    def has_stored_vote(self, term: int, candidate: str) -> bool:
+        """Return whether the record of a vote is synced."""
+        return self._vote_lsns.get((term, candidate), float("inf")) <= self.durable_lsn
 
 
 class SimWorker:
@@ -171,7 +198,7 @@ class SimServer:
         # Monotonic clocks begin anywhere at every start, and none runs exactly right.
         self._clock_offset_s = rng.uniform(-50.0, 1000.0)
         self._clock_rate = rng.uniform(0.97, 1.03)
-        self.term_seen = self.commit_seen = 0
+        self.term_seen = self.commit_seen = self.applied_seen = 0
         self.machine = ListMachine(self.world, self.name)
         self.journal = SimJournal.open(
             self.disk,
@@ -179,10 +206,7 @@ class SimServer:
             on_durable=lambda _: self._on_durable(incarnation),
             on_failure=lambda _: self.world.kill(self.name),
         )
-        self.journal.witness = self._appended
-        self.world.invariants.recovered(
-            self.name, self.journal.getCurrentTerm(), self.journal.getVotedForNodeId()
-        )
+        self.journal.watch(self.world, self.name)
         self.node = RaftNode(
             server=Server(id=self.name, name=self.name, address=f"{self.name}:1"),
             incarnation=f"{self.name}.{incarnation}",
@@ -194,9 +218,10 @@ class SimServer:
             worker=SimWorker(self),
             clock=self.clock,
             rng=random.Random(rng.getrandbits(64)),
-            timing=Timing(),
-            limits=LIMITS,
+            timing=self.world.timing,
+            limits=self.world.limits or LIMITS,
         )
+        self.world.invariants.reads.watch(self.node)
         if incarnation % 3 == 2:  # as on a disk with little space: the log is copied
             self.node.fit(Space(free_bytes=1 << 30, room_bytes=1 << 32))
         self.poke()
@@ -204,6 +229,7 @@ class SimServer:
     def stop(self) -> None:
         """End the process at once."""
         self.node = None
+        self.disk.capacity_bytes = 1 << 50
         self.incarnation += 1
         self._version += 1
         self._tick_at = float("inf")
@@ -213,9 +239,6 @@ class SimServer:
     def runs(self, incarnation: int) -> bool:
         """Return whether the process with this number still runs."""
         return self.node is not None and incarnation == self.incarnation
-
-    def _appended(self, index: int, term: int, prev_term: int, command: bytes) -> None:
-        self.world.invariants.appended(self.name, index, term, prev_term, command)
 
     def _on_durable(self, incarnation: int) -> None:
         if self.node is not None and self.runs(incarnation):
@@ -239,8 +262,12 @@ class SimServer:
         """Run a call now, or when this host is no longer paused."""
         if self._paused:
             self._backlog.append(fn)
-        else:
+            return
+        try:
             fn()
+        except SimulatedCrash:
+            self.world.reached(Rare.CRASH_IN_WRITE)
+            self.world.power_off(self.name)
 
     def pause(self, seconds: float) -> None:
         """Suspend the process for some time (SIGSTOP, SIGCONT); messages wait."""
@@ -292,7 +319,11 @@ class SimServer:
     def _run_tick(self) -> None:
         assert self.node is not None
         self._tick_at = float("inf")
-        due = self._world_time(self.node.tick())
+        try:
+            due = self._world_time(self.node.tick())
+        except (OSError, DiskFailure, SimulatedCrash):
+            self.world.invariants.observe(self)  # it may have committed before
+            raise
         self._tick(max(due, self.world.scheduler.now + 0.00005))
 
     def guarded(self, step: Callable[[], None]) -> None:

@@ -177,9 +177,10 @@ class SimDisk:
         self._faults.append(OSError(code, "injected"))
 
     def heal(self) -> None:
-        """Cancel the faults that have not happened yet, and end a stall or hang."""
+        """Cancel the faults that have not happened yet, and end a stall, hang or lack of space."""
         self._faults.clear()
         self._stall_s, self._crash_at = 0.0, None
+        self.capacity_bytes = 1 << 50
         if self._hung:
             self._hung = False
             self._complete_later(self._next_job)

@@ -12,13 +12,17 @@ from collections.abc import Callable
 from typing import Any
 
 from raftreg.errors import RaftregError
-from raftreg.raft.api import Server
+from raftreg.raft.api import RequestId, Server
+from raftreg.raft.compaction import CompactionLimits
+from raftreg.raft.dedup import Forgotten
 from raftreg.raft.errors import ProtocolViolation
 from raftreg.raft.membership import Configuration
+from raftreg.raft.node import Timing
 from tests.sim.invariants import Invariants
 from tests.sim.network import SimNetwork
 from tests.sim.scheduler import Scheduler, Violation
 from tests.sim.server import SimServer
+from tests.sim.states import Reached
 
 NOTES_MAX = 20_000
 
@@ -30,16 +34,27 @@ class World:
         seed: Decides everything.
         size: Number of initial voters.
         spares: Number of servers that run from the start without a cluster.
+        timing, limits: Those of all servers; None for the usual ones.
 
     Attributes:
         servers: By id. A wiped server never returns; its replacement has another id.
         gone: Servers whose disk was wiped.
         notes: Trace with one line per event: faults, leaders, stops.
-        crash_votes: This number of voters lose power right after their next vote.
+        reached: Counts rare states.
         restart_mean_s: Mean time after which a stopped server is restarted; None for never.
     """
 
-    def __init__(self, seed: int, size: int = 3, spares: int = 0) -> None:
+    def __init__(
+        self,
+        seed: int,
+        size: int = 3,
+        spares: int = 0,
+        timing: Timing | None = None,
+        limits: CompactionLimits | None = None,
+    ) -> None:
+        self.timing = timing or Timing()
+        self.limits = limits
+        self.reached = Reached()
         self.seed = seed
         self.rng = random.Random(seed)
         self.scheduler = Scheduler()
@@ -50,7 +65,6 @@ class World:
         self.writes = 0
         self.late_pieces = 0
         self.restart_mean_s: float | None = None
-        self.crash_votes = 0
         self.gone: dict[str, SimServer] = {}
         names = [f"n{number}" for number in range(size + spares)]
         voters = Configuration.of(server_of(name) for name in names[:size])
@@ -69,9 +83,17 @@ class World:
 
     # --- clients
 
-    def write(self, name: str, command: bytes, timeout_s: float = 4.0) -> None:
-        """Write at a server as a client, and record the result."""
-        server = self.servers[name]
+    def write(
+        self,
+        name: str,
+        command: bytes,
+        timeout_s: float = 4.0,
+        *,
+        request_id: RequestId | None = None,
+        in_term: int | None = None,
+    ) -> None:
+        """Write at a server as a client, and record the result; see `RaftNode.propose`."""
+        server = self.servers.get(name) or self.gone[name]
         node = server.node
         if node is None:
             return
@@ -79,25 +101,30 @@ class World:
 
         def done(result: Any, error: RaftregError | None) -> None:
             answered.append(True)
+            if isinstance(result, Forgotten):
+                raise Violation(f"the result of {command!r} was forgotten while a client waited")
             if error is None:
                 self.invariants.write_acked(command, result)
-            elif error.definite:
+            elif error.definite and not request_id:
                 self.invariants.write_refused(command)
 
-        key = node.propose(command, done)
+        if in_term is not None:
+            self.invariants.only_in_term[command] = in_term
+        key = node.propose(command, done, request_id=request_id, in_term=in_term)
         server.poke()
 
         def give_up() -> None:
-            if server.node is node and not answered and not node.abandon(key, done):
+            waits = server.node is node and not answered
+            if waits and not node.abandon(key, done) and not request_id:
                 self.invariants.write_refused(command)
 
         self.scheduler.call_later(timeout_s, give_up)
 
-    def write_next(self, name: str, size_bytes: int = 1) -> bytes:
+    def write_next(self, name: str, size_bytes: int = 1, **options: Any) -> bytes:
         """Write a new command; return it."""
         self.writes += 1
         command = f"w{self.writes}-".encode() + b"x" * size_bytes
-        self.write(name, command)
+        self.write(name, command, **options)
         return command
 
     def read(self, name: str) -> list[int]:
@@ -136,19 +163,6 @@ class World:
             server.disk.kill()
             self._gone_down(server)
 
-    def voted(self, name: str) -> None:
-        """Handle a vote that was just sent."""
-        if self.crash_votes == 0:
-            return
-        self.crash_votes -= 1
-
-        def crash() -> None:
-            self.note(f"{name} loses power after its vote")
-            self.power_off(name)
-            self.start(name)
-
-        self.scheduler.call_later(0.0, crash)
-
     def _gone_down(self, server: SimServer) -> None:
         self.network.isolate(server.name)
         if self.restart_mean_s is not None:
@@ -181,7 +195,7 @@ class World:
 
     def start(self, name: str) -> None:
         """Start a stopped server."""
-        if self.servers[name].node is None:
+        if name in self.servers and self.servers[name].node is None:
             self.servers[name].start()
             self.network.connect_all()
 
@@ -201,6 +215,10 @@ class World:
         """Return the leader with the highest term; None if there is none."""
         running = [s for s in self.servers.values() if s.node is not None and s.node.leads]
         return max(running, key=lambda server: server.term_seen, default=None)
+
+    def running(self) -> list[SimServer]:
+        """Return the servers that run."""
+        return [server for server in self.servers.values() if server.node is not None]
 
     def configurations(self) -> list[Configuration]:
         """Return the configuration in force at each server."""

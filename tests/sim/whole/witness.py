@@ -15,6 +15,7 @@ from raftreg.server.machine import RegistryMachine
 from tests.sim.invariants import Invariants
 from tests.sim.scheduler import Violation
 from tests.sim.server import SimJournal
+from tests.sim.states import Reached
 from tests.sim.whole.leases import LeasePromises
 
 #: Index of an empty registry; each command adds one.
@@ -39,7 +40,7 @@ class Member:
         """Reset the state for a new process of this server."""
         self.journal = journal
         self.term_seen = 0
-        self.commit_seen = 0
+        self.commit_seen = self.applied_seen = 0
         self.configuration_seen = Configuration()
 
 
@@ -71,6 +72,7 @@ class Witness:
         self.scheduler = timeline
         self.began = timeline.now
         self.note = note
+        self.reached = Reached()
         self.servers: dict[str, Member] = {}
         self.invariants = RegistryInvariants(self)
         self.restores: defaultdict[str, int] = defaultdict(int)
@@ -81,17 +83,8 @@ class Witness:
         if member is None:
             member = self.servers[server_id] = Member(server_id, journal)
         member.begin(journal)
-
-        def appended(index: int, term: int, prev_term: int, command: bytes) -> None:
-            self.invariants.appended(server_id, index, term, prev_term, command)
-
-        journal.witness = appended
-        term, vote = journal.getCurrentTerm(), journal.getVotedForNodeId()
-        self.invariants.recovered(server_id, term, vote)
+        journal.watch(self, server_id)
         return member
-
-    def voted(self, name: str) -> None:
-        """Do nothing."""
 
     def holds(self, name: str, index: int, term: int) -> bool:
         """Return whether an entry is on the disk of a server, running or not."""
@@ -112,10 +105,13 @@ class WatchedReplica(Replica):
 
     def _open_parts(self) -> None:
         super()._open_parts()
-        journal = self._journal
-        assert isinstance(journal, SimJournal)
-        self.member = self.witness.opened(self.node.server.id, journal)
+        self.witness.invariants.reads.watch(self.node)
         self.member.node = self.node
+
+    def _make_transport(self, server_id: str) -> Any:
+        """Watch the journal from here on: it is open, and the node has not used it yet."""
+        self.member = self.witness.opened(server_id, self._journal)
+        return super()._make_transport(server_id)
 
     def _after_tick(self) -> None:
         super()._after_tick()
@@ -172,6 +168,13 @@ class WatchedMachine(RegistryMachine):
                 f"{self._name}: a command moved the index from {before} to {self.state.index}"
             )
         return result
+
+    def summary(self) -> object:
+        """Return a value that is equal on all servers at one applied index."""
+        state = self.state
+        delays = {key: ms for key, ms in state.lock_delays.items() if ms > state.time_ms}
+        deadlines = sum(state.kv.deadlines.values())
+        return state.index, state.time_ms, state.level, state.size_bytes, deadlines, delays
 
     def restore(self, chunks: Any) -> None:
         """See `RegistryMachine.restore`."""

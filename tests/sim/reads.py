@@ -1,0 +1,61 @@
+"""Rules of linearizable reads, checked at each read whether or not its result is stale."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from typing import TYPE_CHECKING
+
+from raftreg.raft.node import RaftNode
+from raftreg.raft.read_index import ReadDone
+from tests.sim.states import Rare
+
+if TYPE_CHECKING:
+    from tests.sim.world import World
+
+
+class ReadRules:
+    """A read includes all earlier commits, and a majority confirms its leader after it began."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._echoed_at: defaultdict[int, dict[str, float]] = defaultdict(dict)  # by term, voter
+        self._confirmed_at = -math.inf
+
+    def watch(self, node: RaftNode) -> None:
+        """Check all reads of a node."""
+        world, real = self._world, node.read
+
+        def read(done: ReadDone) -> None:
+            began, committed = world.scheduler.now, world.invariants.commit_max
+            if node.leads and node._engine.term < max(world.invariants.leaders, default=0):
+                world.reached(Rare.TWO_LEADERS)
+
+            def checked(index: int | None) -> None:
+                if index is not None:
+                    self._answered(node, index, began, committed)
+                done(index)
+
+            real(checked)
+
+        node.read = read
+
+    def echoed(self, voter: str, leader: str, term: int) -> None:
+        """Record an echo. It counts if its sender is in that term, and has a vote."""
+        servers = self._world.servers
+        if servers[voter].journal.getCurrentTerm() != term:
+            self._world.scheduler.violate(f"{voter} confirmed a read of another term, {term}")
+        times = self._echoed_at[term]
+        times[voter] = times[leader] = self._world.scheduler.now
+        if (node := servers[leader].node) is not None and (voters := node.configuration.voters()):
+            newest = sorted((times.get(name, -math.inf) for name in voters), reverse=True)
+            self._confirmed_at = max(self._confirmed_at, newest[len(voters) // 2])
+
+    def _answered(self, node: RaftNode, index: int, began: float, committed: int) -> None:
+        name, applied, world = node.server.id, node._engine.applied_index, self._world
+        if not committed <= index <= applied:
+            world.scheduler.violate(
+                f"stale read at {name}: index {index}, applied {applied}, committed {committed}"
+            )
+        if self._confirmed_at < began and not world.invariants.had_sole_voter:
+            world.scheduler.violate(f"no majority has confirmed a read at {name} since it began")
