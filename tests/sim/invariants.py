@@ -216,11 +216,14 @@ class Invariants:
             return
         self._stamps.committed(index, term, batch.time_ms, entry.at)
         for proposal in batch.proposals:
-            if self.only_in_term.get(proposal.command, term) != term:
-                raise Violation(f"{proposal.command!r} of another term was appended in term {term}")
+            self._command_committed(proposal.command, term, entry.at)
             if (proposal.proposer, proposal.sequence) in self._requests:
                 self._world.reached(Rare.REPEATED)
             self._requests.add((proposal.proposer, proposal.sequence))
+
+    def _command_committed(self, command: bytes, term: int, _appended_at: float) -> None:
+        if self.only_in_term.get(command, term) != term:
+            raise Violation(f"{command!r} of another term was appended in term {term}")
 
     def _check_majority(self, server: SimServer, commit: int, term: int) -> None:
         entry_term = server.journal.term_at(commit)
@@ -313,6 +316,8 @@ class Invariants:
 
     def write_acked(self, command: bytes, result: int) -> None:
         """Record that a client's write was confirmed."""
+        if not isinstance(result, int):
+            raise Violation(f"the result of {command!r} was forgotten while a client waited")
         if result > len(self.history) or self.history[result - 1] != command:
             raise Violation(f"{command!r} was acknowledged with another's result")
         self.acked[command] = result

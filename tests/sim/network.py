@@ -64,8 +64,7 @@ class SimNetwork:
         if link in self._blocked:
             return True
         body = encode_message(message)
-        if self.stale_share and message["type"] in _NUMBER:
-            self._mix_up(source, target, message, body)
+        self._mix_up(source, target, message, body)
         delay_s = world.rng.uniform(*self._slow.get(link, self.delay_s))
         at = max(self._last[link], world.scheduler.now + delay_s)
         self._last[link] = at
@@ -89,6 +88,8 @@ class SimNetwork:
     def _mix_up(self, source: str, target: str, message: dict[str, Any], body: bytes) -> None:
         """Keep a reply, or answer a request by a kept one: with the same number, if possible."""
         world, kind = self._world, message["type"]
+        if not self.stale_share or kind not in _NUMBER:
+            return
         number = message[_NUMBER[kind]]
         if kind not in _REPLY_TO:
             self._replies[source, target, kind][number] = body

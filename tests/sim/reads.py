@@ -57,5 +57,11 @@ class ReadRules:
             world.scheduler.violate(
                 f"stale read at {name}: index {index}, applied {applied}, committed {committed}"
             )
-        if self._confirmed_at < began and not world.invariants.had_sole_voter:
-            world.scheduler.violate(f"no majority has confirmed a read at {name} since it began")
+        self.check_confirmed(f"a read at {name}", began)
+
+    def check_confirmed(self, what: str, began: float) -> None:
+        """Check that a majority has confirmed a leader since a time."""
+        if self._confirmed_at < began and not self._world.invariants.had_sole_voter:
+            self._world.scheduler.violate(
+                f"no majority has confirmed the leader since {what} began"
+            )

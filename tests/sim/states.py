@@ -56,5 +56,6 @@ class Reached:
         self.on_state: Callable[[Rare, str], None] = lambda *_: None
 
     def __call__(self, state: Rare, host: str = "") -> None:
+        """Note a state, and the host or server id at which a fault could strike."""
         self.counts[state] += 1
         self.on_state(state, host)

@@ -14,7 +14,6 @@ from typing import Any
 from raftreg.errors import RaftregError
 from raftreg.raft.api import RequestId, Server
 from raftreg.raft.compaction import CompactionLimits
-from raftreg.raft.dedup import Forgotten
 from raftreg.raft.errors import ProtocolViolation
 from raftreg.raft.membership import Configuration
 from raftreg.raft.node import Timing
@@ -101,8 +100,6 @@ class World:
 
         def done(result: Any, error: RaftregError | None) -> None:
             answered.append(True)
-            if isinstance(result, Forgotten):
-                raise Violation(f"the result of {command!r} was forgotten while a client waited")
             if error is None:
                 self.invariants.write_acked(command, result)
             elif error.definite and not request_id:

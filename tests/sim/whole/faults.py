@@ -5,11 +5,14 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Collection, Iterable
 from random import Random
+from signal import SIGTERM
 from typing import Any
 
 import msgspec
 
 from raftreg.errors import RaftregError
+from raftreg_agent.ending import RESTART_SIGNAL
+from tests.sim.states import Rare
 from tests.sim.whole.process import Process, ServerProcess
 from tests.sim.whole.world import WholeWorld
 
@@ -48,6 +51,7 @@ class Faults:
         every_s: Mean time between two faults.
         told: Receives `start-<fault>` and `stop-<fault>` with details, for the history.
         only: Names of the faults to choose from; empty: the seed chooses some.
+        stops_agents: Also end the processes of agents, which the harness's checkers do not expect.
     """
 
     def __init__(
@@ -56,6 +60,8 @@ class Faults:
         every_s: float,
         told: Callable[[str, dict[str, Any]], object],
         only: Collection[str] = (),
+        *,
+        stops_agents: bool = False,
     ) -> None:
         self.world = world
         self._told = told
@@ -73,6 +79,7 @@ class Faults:
             self._resets,
             self._slow_links,
             self._lossy_links,
+            self._narrow_links,
             self._kill,
             self._kill_leader,
             self._kill_all,
@@ -80,6 +87,7 @@ class Faults:
             self._power_off,
             self._power_off_all,
             self._slow_disk,
+            self._hung_disk,
             self._sync_error,
             self._pause,
             self._pause_leader,
@@ -91,16 +99,26 @@ class Faults:
         ]
         # Some of them a run: not every run is a storm.
         chosen = self.rng.sample(kinds, self.rng.choice((3, 5, 8, len(kinds))))
+        if stops_agents:
+            chosen += [self._end_agent, self._reset_agent] * (1 + len(chosen) // 8)
         if only:
             chosen = [kind for kind in kinds if kind.__name__.removeprefix("_") in only]
             assert len(chosen) == len(only), f"unknown among {only}"
         self.kinds = [*chosen, *[self._heal] * max(1, len(chosen) // 4)]
         self._running = False
+        self._busy_until = 0.0
+        self._strike_share = 0.0 if every_s > 100 or only else self.rng.choice((0.0, 0.1, 0.3))
+        world.witness.reached.on_state = self._on_state
 
     def begin(self) -> None:
         """Inject faults until `end`."""
         self._running = True
         self._next()
+
+    def kill(self, server: ServerProcess) -> None:
+        """Kill a server as a fault."""
+        server.kill()
+        self._record("kill", Struck((server.name,), Until.RUNNING))
 
     def _next(self) -> None:
         self.world.timeline.call_later(self.rng.expovariate(1 / self.every_s), self._strike)
@@ -109,18 +127,38 @@ class Faults:
         if not self._running:
             return
         fault = self.rng.choice(self.kinds)
-        name = fault.__name__.removeprefix("_")
-        struck = fault()
+        self._record(fault.__name__.removeprefix("_"), fault())
+        self._next()
+
+    def _on_state(self, state: Rare, name: str) -> None:
+        """Perhaps strike a host right after it has reached a rare state."""
+        host = self.world.named(name.partition("-")[0])
+
+        def strike() -> None:
+            if not self._running:
+                return
+            self.world.note(f"strike at {host.name}: {state.value}")
+            if host.name in self.world.agents or self.rng.random() < 0.3:
+                self.world.network.reset_host(host.name)
+                self._record("resets", self._everyone())
+            else:
+                host.lose_power()
+                self._record("power_off", Struck((host.name,), Until.RUNNING))
+
+        if name and self._running and self.rng.random() < self._strike_share:
+            self.world.timeline.call_later(self.rng.choice((0.0002, 0.005, 0.05)), strike)
+
+    def _record(self, name: str, struck: Struck | None) -> None:
         if struck is not None:
             self.count += 1
             self.world.note(f"FAULT {name} {' '.join(struck.hosts)}")
             self._began(name, struck)
-        self._next()
 
     def _began(self, name: str, struck: Struck) -> None:
         self._told(f"start-{name}", {"hosts": list(struck.hosts)})
         self._open.setdefault(name, []).append(struck)
         if isinstance(struck.until, float):
+            self._busy_until = max(self._busy_until, self.world.timeline.now + struck.until)
             self.world.timeline.call_later(struck.until, lambda: self._over({name}))
 
     def _over(self, names: Iterable[str]) -> None:
@@ -152,19 +190,21 @@ class Faults:
         self._running = False
         world.note("healed")
         self._heal()
-        for server in world.servers.values():
+        for server in world.members():
             server.disk.heal()
-            if server.incarnation:
-                server.start()
+            server.start()
         for agent in world.agents.values():
             agent.start()
+        world.run(max(self._busy_until - world.timeline.now, 0.0))
         self._over(list(self._open))
+        hosts = [*world.members(), *world.agents.values()]
+        world.run_while(lambda: any(it.is_stopping or not it.running for it in hosts), "restarts")
         world.run_while(lambda: world.leader() is None, "election after healing")
         world.run_while(lambda: not self._whole(), "all servers are members again", 60.0)
 
     def _whole(self) -> bool:
         """Return whether all running servers agree that exactly they are the voters."""
-        running = [server for server in self.world.servers.values() if server.incarnation]
+        running = self.world.members()
         ids = {server.server_id for server in running}
         return all(
             server.running
@@ -177,7 +217,7 @@ class Faults:
     # --- network
 
     def _any(self) -> ServerProcess:
-        return self.rng.choice(self._begun())
+        return self.rng.choice(self.world.members())
 
     def _pair(self) -> tuple[str, str]:
         a, b = self.rng.sample(list(self.world.servers), 2)
@@ -244,6 +284,17 @@ class Faults:
             self.world.network.path(a, b).loss = share
         return self._everyone(Until.HEALED)
 
+    def _narrow_links(self) -> Struck:
+        """Limit the bandwidth, so that connections break in the middle of messages."""
+        for a, b in self._each_path():
+            self.world.network.path(a, b).bytes_per_s = 30_000
+        return self._everyone(Until.HEALED)
+
+    def _reset_agent(self) -> Struck:
+        name = self.rng.choice(list(self.world.agents))
+        self.world.network.reset_host(name)
+        return Struck((name,))
+
     def _heal(self) -> None:
         self.world.note("paths are open")
         self.world.network.heal()
@@ -263,18 +314,23 @@ class Faults:
         leader.kill()
         return Struck((leader.name,), Until.RUNNING)
 
-    def _begun(self) -> list[ServerProcess]:
-        return [server for server in self.world.servers.values() if server.incarnation]
-
     def _kill_all(self) -> Struck:
-        for server in self._begun():
+        for server in self.world.members():
             server.kill()
-        return Struck(tuple(server.name for server in self._begun()), Until.RUNNING)
+        return Struck(tuple(server.name for server in self.world.members()), Until.RUNNING)
 
     def _terminate(self) -> Struck | None:
-        """Stop a process in an orderly way (SIGTERM)."""
-        server = self._any()
-        return Struck((server.name,), Until.RUNNING) if server.terminate() else None
+        """Stop a process in an orderly way (SIGTERM), or for a planned restart."""
+        server, number = self._any(), self.rng.choice((SIGTERM, RESTART_SIGNAL))
+        return Struck((server.name,), Until.RUNNING) if server.terminate(number) else None
+
+    def _end_agent(self) -> Struck:
+        agent, number = (
+            self.rng.choice(list(self.world.agents.values())),
+            self.rng.choice((SIGTERM, RESTART_SIGNAL)),
+        )
+        self.rng.choice((agent.kill, agent.lose_power, lambda: agent.terminate(number)))()
+        return Struck((agent.name,), Until.RUNNING)
 
     def _power_off(self) -> Struck:
         server = self._any()
@@ -282,12 +338,12 @@ class Faults:
         return Struck((server.name,), Until.RUNNING)
 
     def _power_off_all(self) -> Struck:
-        for server in self._begun():
+        for server in self.world.members():
             server.lose_power()
-        return Struck(tuple(server.name for server in self._begun()), Until.RUNNING)
+        return Struck(tuple(server.name for server in self.world.members()), Until.RUNNING)
 
     def _pause(self) -> Struck:
-        everyone: list[Process] = [*self._begun(), *self.world.agents.values()]
+        everyone: list[Process] = [*self.world.members(), *self.world.agents.values()]
         return self._stop(self.rng.choice(everyone), self.rng.choice((0.2, 1.0, 4.0)))
 
     def _pause_leader(self) -> Struck | None:
@@ -311,6 +367,12 @@ class Faults:
         server = self._any()
         server.disk.stall(self.rng.choice((0.05, 0.3, 1.0)))
         return Struck((server.name,), Until.END)
+
+    def _hung_disk(self) -> Struck:
+        server, seconds = self._any(), self.rng.choice((1.0, 5.0))
+        server.disk.hang()
+        self.world.timeline.call_later(seconds, server.disk.heal)
+        return Struck((server.name,), seconds)
 
     def _sync_error(self) -> Struck | None:
         server = self._any()

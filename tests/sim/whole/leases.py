@@ -1,84 +1,112 @@
-"""Guarantee for leases: a client that was told that it holds a lease holds it for its term.
+"""Guarantee for leases: a holder that was told that it holds a lease holds it for its term.
 
-The term starts when the renewal was sent, also if the leader changes. The clocks of servers run up
-to 3 % too fast and may end it earlier by that much.
+The term starts when the renewal was sent, and again when a leader is elected. The clocks of servers
+run up to 3 % too fast and may end it earlier by that much. `deadlines.py` checks that leases end.
 """
 
 from __future__ import annotations
 
-from typing import Any
-
-import msgspec
+import math
 
 from jepsen_like.client import Response
-from raftreg.core import commands
-from raftreg.core.commands import SessionDestroy, SetLiveness
+from raftreg.core.commands import Command, Deregister, SessionCreate, SessionDestroy, SetLiveness
+from raftreg.core.lease import restart_lease_s
+from raftreg.core.state import State
+from raftreg.model import SERF_HEALTH, Status
 from tests.sim.scheduler import Violation
+from tests.sim.states import Rare, Reached
 
 #: The least share of a term that is kept.
 KEPT_MIN = 0.95
-_CREATE, _RENEW = "/v1/session/create", "/v1/session/renew/"
+HOST_TERM_S = 3.0
+_RENEW = "/v1/session/renew/"
 
 
-class _Request(msgspec.Struct, rename={"ttl": "TTL"}):
-    ttl: str = ""
-
-
-class _Made(msgspec.Struct, rename={"id": "ID"}):
-    id: str
+def expired_by(command: Command) -> str | None:
+    """Return the host or session whose lease a command ends; None if it is no expiry."""
+    match command:
+        case SessionDestroy(id=lease, expired=True) | SetLiveness(node=lease, alive=False):
+            return lease
+        case _:
+            return None
 
 
 class LeasePromises:
     """Records the promised leases, and checks every expiry.
 
     Attributes:
-        expired: Number of expiries that took effect.
+        multiplier: Number of TTLs for which a session lasts.
+        heard_at: When a leader last got a renewal of each lease, or the lease began.
+        ended_at: When each lease expired. A host that returns is removed.
+        restarts_until: End of the longer lease of each host that is down for a planned restart.
     """
 
-    def __init__(self) -> None:
-        self.expired = 0
+    def __init__(self, reached: Reached) -> None:
+        self._reached = reached
+        self.multiplier = 1.0
+        self.heard_at: dict[str, float] = {}
+        self.ended_at: dict[str, float] = {}
+        self.restarts_until: dict[str, float] = {}
         self._until: dict[str, float] = {}
-        self._ttls_s: dict[str, float] = {}
+        self._terms_s: dict[str, float] = {}
 
-    def renewed(self, lease: str, sent_at: float, ttl_s: float) -> None:
+    def term_s(self, lease: str) -> float:
+        """Return how long the lease of a host or session lasts without a renewal."""
+        return self._terms_s.get(lease, HOST_TERM_S)
+
+    def renewed(self, lease: str, sent_at: float) -> None:
         """Record a confirmed renewal with the time at which it was sent."""
-        self._until[lease] = max(self._until.get(lease, 0.0), sent_at + ttl_s * KEPT_MIN)
+        until = sent_at + self.term_s(lease) * KEPT_MIN
+        self._until[lease] = max(self._until.get(lease, 0.0), until)
+        if lease in self._terms_s and self.ended_at.get(lease, math.inf) < until:
+            raise Violation(f"the lease of {lease} was renewed after its end")
 
-    def answered(self, path: str, body: bytes, sent_at: float, answer: Response) -> None:
-        """Record a response to a client; those about sessions promise a lease."""
-        if answer.status != 200:
-            return
-        if path == _CREATE:
-            session = msgspec.json.decode(answer.body, type=_Made).id
-            ttl = msgspec.json.decode(body, type=_Request).ttl
-            if ttl.endswith("s"):
-                self._ttls_s[session] = float(ttl[:-1])
-                self.renewed(session, sent_at, self._ttls_s[session])
-        elif path.startswith(_RENEW):
-            session = path.removeprefix(_RENEW)
-            if session in self._ttls_s:
-                self.renewed(session, sent_at, self._ttls_s[session])
+    def is_renewed(self, lease: str, since: float) -> bool:
+        """Return whether a renewal that was sent after a time has been confirmed."""
+        return self._until.get(lease, 0.0) > since + self.term_s(lease) * KEPT_MIN
 
-    def applied(self, command: bytes, now: float) -> None:
-        """Check an applied command.
+    def answered(self, path: str, _body: bytes, sent_at: float, answer: Response) -> None:
+        """Record a response to a client; that to a renewal promises a lease."""
+        if answer.status == 200 and path.startswith(_RENEW):
+            self.renewed(path.removeprefix(_RENEW), sent_at)
 
-        Raises:
-            Violation: It ends a lease before its promised time.
-        """
-        match self._decoded(command):
-            case SessionDestroy(id=lease, expired=True) | SetLiveness(node=lease, alive=False):
-                self.expired += 1
-                until = self._until.get(lease, 0.0)
-                if now < until:
-                    raise Violation(
-                        f"the lease of {lease} ended {until - now:.3f} s before the time "
-                        "for which it was promised"
-                    )
-            case _:
-                return
+    def committed(self, command: Command, led_s: float) -> None:
+        """Check a command that a leader has appended some seconds after its election."""
+        if (lease := expired_by(command)) and led_s < self.term_s(lease) * KEPT_MIN:
+            raise Violation(f"the lease of {lease} ended {led_s:.3f} s after an election")
 
-    def _decoded(self, command: bytes) -> Any:
-        try:
-            return commands.decode(command)
-        except msgspec.DecodeError:
-            return None
+    def applied(self, command: Command, state: State, now: float) -> None:
+        """Check the first application of a command."""
+        if lease := expired_by(command):
+            self._expired(lease, now)
+        elif isinstance(command, SessionCreate):
+            lease = command.session.id
+            self._terms_s[lease] = command.session.ttl_s * self.multiplier or math.inf
+            self.heard_at[lease] = now
+            self.renewed(lease, now)
+        elif isinstance(command, Deregister) and command.node in self.ended_at:
+            self._reached(Rare.HOST_REAPED)
+        elif isinstance(command, SetLiveness):
+            self.heard_at[command.node] = now
+            if restart_lease_s(state.catalog.check(command.node, SERF_HEALTH)):
+                self._reached(Rare.PLANNED_RESTART, command.node)
+        self._forget_returned(state)
+
+    def _expired(self, lease: str, now: float) -> None:
+        self.ended_at[lease] = now
+        self._reached(Rare.SESSION_EXPIRED if lease in self._terms_s else Rare.HOST_EXPIRED)
+        until = max(self._until.get(lease, 0.0), self.restarts_until.get(lease, 0.0))
+        if now < until:
+            raise Violation(
+                f"the lease of {lease} ended {until - now:.3f} s before its promised time"
+            )
+
+    def _forget_returned(self, state: State) -> None:
+        """Forget the ends of hosts that are alive again, and of sessions that were restored."""
+        for lease in list(self.ended_at):
+            check = state.catalog.check(lease, SERF_HEALTH)
+            if check is not None and check.status is Status.PASSING:
+                self._reached(Rare.HOST_REVIVED)
+            elif lease not in state.sessions:
+                continue
+            del self.ended_at[lease]

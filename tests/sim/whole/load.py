@@ -85,7 +85,7 @@ class SimLoad:
             client=SimClient(
                 world.addresses(),
                 lambda: world.timeline.now,
-                world.witness.invariants.leases.answered,
+                world.witness.leases.answered,
                 world.operator,
             ),
             servers=tuple(world.servers)[: world.size],

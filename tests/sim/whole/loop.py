@@ -70,7 +70,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         self.dead = False
         self.signals: dict[int, Callable[[], object]] = {}
         self._rng = rng
-        self._rate = rate
+        self.rate = rate
         self._offset_s = offset_s
         self._paused = False
         self._backlog: list[asyncio.Handle] = []
@@ -115,7 +115,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
 
     def time(self) -> float:
         """Return this process's monotonic clock."""
-        return self.timeline.now * self._rate + self._offset_s
+        return self.timeline.now * self.rate + self._offset_s
 
     def call_soon(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
@@ -140,7 +140,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         """See asyncio."""
         handle = asyncio.TimerHandle(when, callback, args, self, context)
         if not self.dead:
-            at = (when - self._offset_s) / self._rate + _SLACK_S
+            at = (when - self._offset_s) / self.rate + _SLACK_S
             self.timeline.timer(max(at, self.timeline.now), self, handle)
         return handle
 

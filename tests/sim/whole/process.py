@@ -17,8 +17,10 @@ import msgspec
 
 from raftreg.config import AgentSettings, ServerSettings
 from raftreg.config.acl import AccessSettings, AclTokens
+from raftreg.core.lineage import lineage_of
 from raftreg.errors import RaftregError
 from raftreg.raft.compaction import CompactionLimits
+from raftreg.raft.replica import Replica
 from raftreg_agent.app import AgentApp
 from raftreg_agent.main import _run_agent
 from raftreg_cli.processes.run_server import replica_settings
@@ -98,6 +100,7 @@ class Process:
         self._ids = Random(f"{world.seed}/{name}/ids")
         self._made = 0
         self._terminated = 0
+        self.started_at = self.signalled_at = 0.0
         self.settings: dict[str, Any] = {}
         self.directory = world.directory / name
 
@@ -107,6 +110,8 @@ class Process:
             return
         self.running = True
         self.incarnation += 1
+        self.started_at = self.world.timeline.now
+        self.world.witness.leases.restarts_until.pop(self.name, None)
         self.machine.regain_power()
         rng = self.rng
         # Monotonic clocks begin anywhere at every start, and none runs exactly right.
@@ -165,14 +170,19 @@ class Process:
 
     def terminate(self, number: int = SIGTERM) -> bool:
         """Send a signal; a second one ends the process at once. Return False without a handler."""
-        if self.running and self._terminated == self.incarnation:
+        if self.is_stopping:
             self.kill()
         elif self.running and number in self.loop.signals:
             self.loop.call_soon(self.loop.signals[number])
         else:
             return False
-        self._terminated = self.incarnation
+        self._terminated, self.signalled_at = self.incarnation, self.world.timeline.now
         return True
+
+    @property
+    def is_stopping(self) -> bool:
+        """Return whether the process has got a signal, and still runs."""
+        return self.running and self._terminated == self.incarnation
 
     def _end_process(self) -> None:
         self.running = False
@@ -211,6 +221,7 @@ class ServerProcess(Process):
         replica: Replica of the current or last process.
         machine_state: State machine of the replica.
         disk: Survives processes.
+        is_clone: The disk is a copy of that of another server. The witness ignores its log.
     """
 
     replica: WatchedReplica
@@ -219,6 +230,7 @@ class ServerProcess(Process):
     def __init__(self, world: WholeWorld, name: str, expect: int | None) -> None:
         super().__init__(world, name)
         self.expect = expect
+        self.is_clone = False
         self.disk = self._empty_disk()
 
     def _empty_disk(self) -> SimDisk:
@@ -259,11 +271,12 @@ class ServerProcess(Process):
         """Run a whole server."""
         settings, clock = self._settings(), SimClock(self)
         self.registry = WatchedMachine(self.world.witness, f"{self.name}#{self.incarnation}")
-        self.replica = WatchedReplica(
-            msgspec.structs.replace(replica_settings(settings), limits=LIMITS),
+        self.replica = (Replica if self.is_clone else WatchedReplica)(
+            msgspec.structs.replace(replica_settings(settings), limits=self.world.limits),
             self.registry,
             clock,
             rng,
+            lambda: lineage_of(self.registry.state),
         )
         self.replica.witness = self.world.witness
         replica = self.replica

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import gc
 import re
-from collections.abc import Collection, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import closing, contextmanager
 from random import Random
 
 import msgspec
@@ -13,7 +15,10 @@ from jepsen_like.checkers.verdict import Valid, Verdict
 from jepsen_like.history import Event, Type
 from jepsen_like.workloads import SIMULATED
 from jepsen_like.workloads.base import Workload
+from raftreg.core.levels import NEWEST
 from tests.sim.scheduler import Violation
+from tests.sim.states import Rare
+from tests.sim.tuning import WHOLE, limits_of, tuned
 from tests.sim.whole.faults import Faults
 from tests.sim.whole.load import SimLoad
 from tests.sim.whole.process import ServerProcess
@@ -48,6 +53,7 @@ class WholeOutcome(msgspec.Struct, frozen=True):
     faults: int
     restores: int
     verdict: str
+    reached: Counter[Rare]
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,6 +65,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     concurrency: int
     rate: float
     fault_every_s: float
+    holds_level: bool
 
 
 def plan_of(seed: int) -> Plan:
@@ -73,6 +80,7 @@ def plan_of(seed: int) -> Plan:
         rate=rng.choice((10.0, 20.0, 40.0)),
         # Some runs are calm: what is late without a fault, or lost, has no excuse.
         fault_every_s=rng.choice((0.7, 1.5, 3.0, 3.0, 1000.0)),
+        holds_level=rng.random() < 0.25,
     )
 
 
@@ -107,19 +115,36 @@ def run_whole_seed(
         operator=OPERATOR if kind.access_control else "",
     )
     run = _Run(world, plan, kind(), faults)
+    with running(world, run.report):
+        return run.all(seconds)
+
+
+@contextmanager
+def running(world: WholeWorld, report: Callable[[], list[str]]) -> Iterator[None]:
+    """Run a block with the limits of a world's seed; add the lines of a report to any error."""
+    world.limits = limits_of(world.seed, (20, 60, 150))
     collecting = gc.isenabled()
-    gc.disable()  # a collection in the middle only costs time: a run is over in a second
+    gc.disable()  # a collection in the middle only costs time: a run is over in seconds
     try:
-        with installed(world):
+        with tuned(world.seed, WHOLE), installed(world), closing(world):
             try:
-                return run.all(seconds)
+                yield
             except Exception as fault:
-                raise Violation(run.report(fault)) from fault
-            finally:
-                world.close()
+                what = str(fault) if isinstance(fault, Violation) else repr(fault)
+                head = f"seed {world.seed} at {world.timeline.now - world.began:.4f} s: {what}"
+                raise Violation("\n  ".join([head, *report()])) from fault
     finally:
         if collecting:
             gc.enable()
+
+
+def same_everywhere(world: WholeWorld) -> None:
+    """Wait until all servers have the same registry, byte for byte, at the newest level."""
+    servers = world.members()
+    world.run_while(lambda: any(it.registry.state.level < NEWEST for it in servers), "the level")
+    world.run_while(lambda: len(set(map(_index, servers))) > 1, "catching up", 20.0)
+    if len({b"".join(server.registry.snapshot()) for server in servers}) > 1:
+        raise Violation(f"servers hold different registries at index {_index(servers[0])}")
 
 
 class _Run:
@@ -139,26 +164,29 @@ class _Run:
         """Run everything from the start to the verdict."""
         world, load = self.world, self.load
         self.seconds = seconds
+        if self.plan.holds_level:
+            world.servers["n2"].settings["feature_level_max"] = NEWEST - 1
         world.start()
         world.run_while(lambda: world.leader() is None, "the first election")
         load.set_up()
         load.begin()
         self.faults.begin()
-        world.run(seconds)
+        world.run(seconds / 2)
+        if self.plan.holds_level:
+            self._lift_hold(world.servers["n2"])
+        world.run(seconds / 2)
         self.faults.end()
         load.end()
         if not load.finish():
             raise Violation("a final operation never succeeded in a whole cluster")
-        self._same_everywhere()
+        same_everywhere(world)
         return self._outcome(self._judge(load.recorder.events))
 
-    def _same_everywhere(self) -> None:
-        """Wait until all servers have the same registry, byte for byte."""
-        servers = [server for server in self.world.servers.values() if server.incarnation]
-        self.world.run_while(lambda: len(set(map(_index, servers))) > 1, "catching up", 20.0)
-        states = {b"".join(server.registry.snapshot()) for server in servers}
-        if len(states) > 1:
-            raise Violation(f"servers hold different registries at index {_index(servers[0])}")
+    def _lift_hold(self, server: ServerProcess) -> None:
+        """Let the feature level rise, by a restart of the server that has held it."""
+        self.world.witness.reached(Rare.LEVEL_RAISED)
+        del server.settings["feature_level_max"]
+        self.faults.kill(server)
 
     def _judge(self, events: Sequence[Event]) -> Verdict:
         verdict = self.verdict = self.workload.checker()(events)
@@ -180,16 +208,15 @@ class _Run:
             faults=self.faults.count,
             restores=sum(world.witness.restores.values()),
             verdict=verdict.valid.value,
+            reached=world.witness.reached.counts,
         )
 
     # --- the report
 
-    def report(self, fault: Exception) -> str:
-        """Return the seed, the command to repeat it, the last events and all server states."""
+    def report(self) -> list[str]:
+        """Return the command that repeats the run, the last events and all server states."""
         world = self.world
-        what = str(fault) if isinstance(fault, Violation) else repr(fault)
-        lines = [
-            f"seed {world.seed} at {world.timeline.now - world.began:.4f} s: {what}",
+        return [
             f"replay: make sim SEED={world.seed} "
             f'ARGS="--seconds {self.seconds:g} --workload {self.plan.workload}"',
             f"run: {self.plan}",
@@ -201,7 +228,6 @@ class _Run:
             "servers:",
             *world.state(),
         ]
-        return "\n  ".join(lines)
 
     def _events(self) -> list[Event]:
         return self.load.recorder.events

@@ -24,13 +24,14 @@ from raftreg.dns import datagram
 from raftreg.http.fastpath import listener as http_listener
 from raftreg.raft import replica
 from raftreg.raft.network import listener
-from raftreg_agent.lease import LeaseKeeper
-from raftreg_cli.processes import server_process
+from raftreg.raft.node import RaftNode
+from raftreg.raft.storage.journal import DurableJournal
+from raftreg_cli.processes import server_process, survivor
 from tests.sim.server import SimJournal
-from tests.sim.whole import udp
-from tests.sim.whole.process import EPOCH_S
+from tests.sim.whole import taps, udp
+from tests.sim.whole.process import EPOCH_S, SimClock
 from tests.sim.whole.stream import Dialled, connect
-from tests.sim.whole.witness import WatchedTransport
+from tests.sim.whole.witness import WatchedNetwork
 
 if TYPE_CHECKING:
     from tests.sim.whole.loop import ProcessLoop
@@ -51,8 +52,9 @@ def _loop() -> ProcessLoop:
 def installed(world: WholeWorld) -> Iterator[None]:
     """Patch the functions for the duration of a run."""
 
-    def open_journal(disk: Any, **callbacks: Any) -> SimJournal:
-        return SimJournal.open(disk, segment_bytes=_SEGMENT_BYTES, **callbacks)
+    def open_journal(disk: Any, **callbacks: Any) -> DurableJournal:
+        kind = DurableJournal if world.process().is_clone else SimJournal
+        return kind.open(disk, segment_bytes=_SEGMENT_BYTES, **callbacks)
 
     def open_disk(_: object, __: object) -> Any:
         return world.process().open_disk()
@@ -61,20 +63,16 @@ def installed(world: WholeWorld) -> Iterator[None]:
         """Give a file of an agent the simulated time, and spare the real disk the sync."""
         os.utime(handle, (0, EPOCH_S + world.timeline.now))
 
-    real_renew = LeaseKeeper.renew
+    def make_node(*, network: Any, **parts: Any) -> RaftNode:
+        if not world.process().is_clone:
+            network = WatchedNetwork(network, world.witness, parts["server"].id)
+        return RaftNode(network=network, **parts)
 
-    async def renew(keeper: LeaseKeeper, *, revives: bool = True) -> str:
-        sent_at, word = world.timeline.now, await real_renew(keeper, revives=revives)
-        if word != "unknown":  # there is no such host yet, and no lease
-            world.witness.invariants.leases.renewed(world.process().name, sent_at, keeper._ttl_s)
-        return word
-
-    WatchedTransport.witness = world.witness
     with contextlib.ExitStack() as stack:
         for target, name, instead in (
             (replica, "RealDisk", SimpleNamespace(open=open_disk)),
             (replica, "DurableJournal", SimpleNamespace(open=open_journal)),
-            (replica, "PeerTransport", WatchedTransport),
+            (replica, "RaftNode", make_node),
             (replica, "new_id", lambda: world.process().new_id()),
             (replica, "pause", lambda _: None),
             (os, "fsync", sync),
@@ -83,7 +81,10 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (http_listener, "listening_sockets", _listening_sockets),
             (datagram, "listen", udp.listen),
             (aiohappyeyeballs, "start_connection", _start_connection),
-            (LeaseKeeper, "renew", renew),
+            (survivor, "new_id", world.clients.new_id),
+            (survivor, "SystemClock", lambda: SimClock(world.clients)),
+            *taps.of_leases(world),
+            *taps.of_views(world),
             (server_process._OwnServer, "connect", _connect_to_own_server),
         ):
             stack.enter_context(mock.patch.object(target, name, instead))

@@ -1,25 +1,28 @@
-"""Checks Raft's invariants (see `tests.sim.invariants`) while whole servers run."""
+"""Checks the rules of Raft, leases, sessions and views while whole servers run."""
 
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable
 from typing import Any
 
+from raftreg.core import commands
 from raftreg.core.state import State
 from raftreg.raft.membership import Configuration
-from raftreg.raft.network.transport import PeerTransport
-from raftreg.raft.node import RaftNode
+from raftreg.raft.node import Network, RaftNode
 from raftreg.raft.replica import Replica
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.server.machine import RegistryMachine
 from tests.sim.invariants import Invariants
+from tests.sim.log_model import Entry
 from tests.sim.scheduler import Violation
 from tests.sim.server import SimJournal
-from tests.sim.states import Reached
-from tests.sim.whole.leases import LeasePromises
+from tests.sim.states import Rare, Reached
+from tests.sim.whole.leases import LeasePromises, expired_by
+from tests.sim.whole.state_rules import StateRules
+from tests.sim.whole.views import History
 
-#: Index of an empty registry; each command adds one.
-_FIRST_INDEX = State().index
+_PROMOTED_LACKS_MAX = 110
 
 
 class Member:
@@ -32,6 +35,7 @@ class Member:
 
     def __init__(self, name: str, journal: SimJournal) -> None:
         self.name = name
+        self.level_max: int | None = None
         self.node: RaftNode | None = None
         self.journal = journal
         self.begin(journal)
@@ -49,24 +53,37 @@ class RegistryInvariants(Invariants):
 
     def __init__(self, world: Any) -> None:
         super().__init__(world)
-        self.leases = LeasePromises()
+        self._elected_at: dict[int, float] = {}
 
-    def applied(self, name: str, position: int, command: bytes) -> None:
-        """All servers apply the same commands, and no command breaks a promised lease."""
-        history = self.history
-        if position > len(history):
-            raise Violation(f"{name} applied {position} before what comes before it")
-        if position == len(history):
-            history.append(command)
-            self.leases.applied(command, self._world.scheduler.now)
-        elif history[position] != command:
-            raise Violation(
-                f"{name} applied {command!r} at {position}, others {history[position]!r}"
-            )
+    def _new_leader(self, server: Any, term: int) -> None:
+        super()._new_leader(server, term)
+        self._elected_at[term] = self._world.scheduler.now
+
+    def _command_committed(self, command: bytes, term: int, appended_at: float) -> None:
+        self._world.leases.committed(commands.decode(command), appended_at - self._elected_at[term])
+
+    def _changed(self, leader: Any, before: Entry, entry: Entry, term: int) -> None:
+        """A server gets its vote once it has caught up, and a held level does not rise."""
+        super()._changed(leader, before, entry, term)
+        old, new = leader.node.configuration, entry.configuration
+        for name in new.voters() - old.voters():
+            lacks = entry.changed_at - self._acknowledged_max[name, term]
+            if old.get(name) is None or lacks > _PROMOTED_LACKS_MAX:
+                raise Violation(f"{name} becomes a voter before it has caught up")
+        for name in new.voters() if new.level > old.level else ():
+            if (level_max := self._world.servers[name].level_max) and new.level > level_max:
+                raise Violation(f"the level rises to {new.level}, although {name} holds it")
 
 
 class Witness:
-    """All members and their invariants; replaces the `World` that `Invariants` uses."""
+    """All members and their invariants; replaces the `World` that `Invariants` uses.
+
+    As a context manager it records a violation in its block, which the tested code might catch.
+
+    Attributes:
+        commands: The command that has led to each registry index.
+        on_applied: Called with the state after the first application of each command.
+    """
 
     def __init__(self, timeline: Any, note: Any) -> None:
         self.scheduler = timeline
@@ -76,6 +93,39 @@ class Witness:
         self.servers: dict[str, Member] = {}
         self.invariants = RegistryInvariants(self)
         self.restores: defaultdict[str, int] = defaultdict(int)
+        self.commands: dict[int, bytes] = {}
+        self.leases = LeasePromises(self.reached)
+        self.rules = StateRules(self.reached)
+        self.history = History()
+        self.on_applied: Callable[[State], None] = lambda _: None
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, Violation):
+            self.scheduler.violate(str(error))
+
+    def applied(self, name: str, command: bytes, result: object, state: State) -> None:
+        """All servers apply the same commands. The first one shows the effect to the rules."""
+        known, now = self.commands.get(state.index), self.scheduler.now
+        if known is None:
+            self.commands[state.index], decoded = command, commands.decode(command)
+            self.rules.applied(decoded, result, state, now)
+            self.leases.applied(decoded, state, now)
+            self.history.record(state, now)
+            self.on_applied(state)
+        elif known != command:
+            raise Violation(f"{name} applied {command!r} at {state.index}, others {known!r}")
+
+    def recovered(self, state: State) -> None:
+        """Continue with a new cluster, which a survivor has founded with a state."""
+        self.reached(Rare.RECOVERED)
+        self.invariants = RegistryInvariants(self)
+        self.invariants.commit_max = state.index
+        self.rules.replaced(state)
+        self.history.record(state, self.scheduler.now)
+        self.on_applied(state)
 
     def opened(self, server_id: str, journal: SimJournal) -> Member:
         """Handle that a process has opened the log of a server."""
@@ -111,7 +161,14 @@ class WatchedReplica(Replica):
     def _make_transport(self, server_id: str) -> Any:
         """Watch the journal from here on: it is open, and the node has not used it yet."""
         self.member = self.witness.opened(server_id, self._journal)
+        self.member.level_max = self.settings.level_max
         return super()._make_transport(server_id)
+
+    async def propose(self, command: bytes, **options: Any) -> Any:
+        """See `Replica.propose`. An expiry must not reach the log of a later leader."""
+        if options.get("in_term") is None and (lease := expired_by(commands.decode(command))):
+            self.witness.scheduler.violate(f"the lease of {lease} may end in any term")
+        return await super().propose(command, **options)
 
     def _after_tick(self) -> None:
         super()._after_tick()
@@ -123,25 +180,24 @@ class WatchedReplica(Replica):
 
     def _observe(self) -> None:
         if self.runner.running:
-            try:
+            with self.witness:
                 self.witness.invariants.observe(self.member)  # type: ignore[arg-type]
-            except Violation as violation:
-                self.witness.scheduler.violate(str(violation))
 
 
-class WatchedTransport(PeerTransport):
-    """Real transport. The promises of a message must be true when it is sent."""
+class WatchedNetwork:
+    """The network of a node. The promises of a message must be true when it is sent."""
 
-    witness: Witness
+    def __init__(self, real: Network, witness: Witness, name: str) -> None:
+        self.buffered_bytes = real.buffered_bytes
+        self._real = real
+        self._witness = witness
+        self._name = name
 
-    def send(self, peer_id: str, message: dict[str, Any]) -> bool:
-        """See `PeerTransport.send`."""
-        if self.connected(peer_id):
-            try:
-                self.witness.invariants.sending(self._self_id, peer_id, message)
-            except Violation as violation:
-                self.witness.scheduler.violate(str(violation))
-        return super().send(peer_id, message)
+    def send(self, peer: str, message: dict[str, Any]) -> bool:
+        """See `Network.send`."""
+        with self._witness:
+            self._witness.invariants.sending(self._name, peer, message)
+        return self._real.send(peer, message)
 
 
 class WatchedMachine(RegistryMachine):
@@ -155,19 +211,14 @@ class WatchedMachine(RegistryMachine):
 
     def apply(self, command: bytes, time_ms: int) -> Any:
         """See `RegistryMachine.apply`."""
-        told, before = self._witness.invariants, self.state.index
-        try:
-            told.stamped(self._name, self._time_ms, time_ms)
-            told.applied(self._name, before - _FIRST_INDEX, command)
-        except Violation as violation:
-            self._witness.scheduler.violate(str(violation))
+        before, outcome = self.state.index, super().apply(command, time_ms)
+        with self._witness:
+            if self.state.index != before + 1:
+                raise Violation(f"a command moved the index from {before} to {self.state.index}")
+            self._witness.invariants.stamped(self._name, self._time_ms, time_ms)
+            self._witness.applied(self._name, command, outcome.result, self.state)
         self._time_ms = time_ms
-        result = super().apply(command, time_ms)
-        if self.state.index != before + 1:
-            self._witness.scheduler.violate(
-                f"{self._name}: a command moved the index from {before} to {self.state.index}"
-            )
-        return result
+        return outcome
 
     def summary(self) -> object:
         """Return a value that is equal on all servers at one applied index."""

@@ -13,9 +13,18 @@ from typing import Any
 
 from raftreg.client.api import RegistryClient
 from tests.sim.scheduler import Violation
+from tests.sim.states import Rare
+from tests.sim.whole.leases import KEPT_MIN
 from tests.sim.whole.loop import ProcessLoop
 from tests.sim.whole.net import Network
-from tests.sim.whole.process import AgentProcess, ClientProcess, Process, ServerProcess, SimClock
+from tests.sim.whole.process import (
+    LIMITS,
+    AgentProcess,
+    ClientProcess,
+    Process,
+    ServerProcess,
+    SimClock,
+)
 from tests.sim.whole.timeline import Timeline
 from tests.sim.whole.witness import Witness
 
@@ -26,7 +35,6 @@ _TOLD = frozenset(
         "role_changed",
         "lease_lost",
         "hosts_are_back",
-        "session_expired",
         "server_added",
         "server_promoted",
         "server_removed",
@@ -35,6 +43,8 @@ _TOLD = frozenset(
         "snapshot_installed",
         "expiry_not_applied",
         "replica_stopped",
+        "view_disconnected",
+        "lease_not_renewed",
         "log_tail_cut",
         "cluster_begins",
     }
@@ -101,6 +111,7 @@ class WholeWorld:
         self.restart_mean_s: float | None = 1.0
         self.on_start: Callable[[Process], None] = lambda _: None
         self.size = size
+        self.limits = LIMITS
         self.servers: dict[str, ServerProcess] = {}
         for number in range(1, size + spares + 1):
             expect = size if number <= size else None
@@ -147,6 +158,14 @@ class WholeWorld:
         if self._is_muted:
             return
         event = str(line.get("event"))
+        if event == "expiries_held":
+            self.witness.reached(Rare.HOLD)
+        elif event == "lease_extended":
+            host = self.process()
+            until = host.signalled_at + line["lease_s"] * KEPT_MIN
+            self.witness.leases.restarts_until[host.name] = until
+        elif event == "server_copied" and any(it.is_clone for it in self.servers.values()):
+            return
         if event in _BROKEN or level == "exception":
             self.broken(f"log: {dict(line)}", None)
         if event in _TOLD:
@@ -196,6 +215,10 @@ class WholeWorld:
             self.servers[name].start()
         for process in [*self.agents.values(), self.clients]:
             process.start()
+
+    def members(self) -> list[ServerProcess]:
+        """Return the servers that have been started, without clones."""
+        return [it for it in self.servers.values() if it.incarnation and not it.is_clone]
 
     def leader(self) -> ServerProcess | None:
         """Return the leader with the highest term; None if there is none."""
@@ -270,8 +293,7 @@ class WholeWorld:
 
     def digest(self, *more: object) -> str:
         """Return a hash of all events; it is the same for the same seed."""
-        told = self.witness.invariants
-        text = repr((self.state(), told.history, self.network.sent, self.notes, *more))
+        text = repr((self.state(), self.witness.commands, self.network.sent, self.notes, *more))
         return hashlib.sha256(text.encode()).hexdigest()
 
 

@@ -1,0 +1,217 @@
+"""Faults that last, and operations of a cluster. Each one leaves a majority that can commit."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from itertools import combinations
+
+from raftreg_agent.ending import RESTART_SIGNAL
+from raftreg_cli.processes.survivor import Survivor
+from tests.sim.scheduler import Violation
+from tests.sim.states import Rare
+from tests.sim.whole.deadlines import Deadlines
+from tests.sim.whole.holders import Holders
+from tests.sim.whole.process import Process, ServerProcess
+from tests.sim.whole.scene import Scene
+from tests.sim.whole.state_rules import DEAD
+
+QUOTA_BYTES = 1 << 20
+RESTART_LEASE_S = 8.0
+
+
+class Episodes:
+    """Each public method injects a fault, and tells the scene what it excuses."""
+
+    def __init__(self, scene: Scene, holders: Holders, deadlines: Deadlines) -> None:
+        self._scene = scene
+        self._holders = holders
+        self._deadlines = deadlines
+        self._world, self._rng = scene.world, scene.rng
+        self._servers = scene.hosts[: scene.world.size]
+
+    def _impair(self, host: Process) -> Process:
+        self._world.note(f"{host.name} is the victim")
+        self._scene.impaired.add(host.name)
+        return host
+
+    def _server(self) -> ServerProcess:
+        """Choose the leader, or a server that feeds a view."""
+        feeds = self._scene.hosts[-1].app.view.address
+        feeding = [server for server in self._servers if f"{server.machine.address}:" in feeds]
+        return self._rng.choice([self._world.leader(), *feeding, *feeding])
+
+    def _follower(self) -> ServerProcess:
+        return self._rng.choice([server for server in self._servers if not server.leads])
+
+    def _agent(self) -> Process:
+        """Choose an agent; one whose program holds a lock, if possible."""
+        agents = self._scene.hosts[self._world.size :]
+        return self._rng.choice([it for it in agents if it in self._holders.running] or agents)
+
+    def _cut_from_peers(self, server: Process) -> None:
+        for other in self._world.servers:
+            self._world.network.cut(server.name, other)
+
+    def _may_kill_leader(self) -> None:
+        self._world.run(self._rng.uniform(0, 3))
+        if self._rng.random() < 0.5 and (leader := self._world.leader()) is not None:
+            self._impair(leader).kill()
+
+    # --- disks and lines
+
+    def hung_disk(self) -> None:
+        """The syncs of one server do not return."""
+        self._impair(self._server()).disk.hang()
+
+    def slow_leader(self) -> None:
+        """The leader's syncs are slow. Writes must become fast again."""
+        self._impair(self._world.leader()).disk.stall(self._rng.choice((1.0, 2.0)))
+
+    def slow_disks(self) -> None:
+        """All syncs are slow."""
+        sync_s = self._rng.choice((0.7, 2.0))
+        self._world.note(f"syncs take {sync_s} s")
+        self._scene.slack_s = 4 * sync_s
+        for server in self._servers:
+            server.disk.stall(sync_s)
+        self._may_kill_leader()
+
+    def distant_server(self) -> None:
+        """A follower has round trips of 0.6 s to its peers."""
+        far, self._scene.slack_s = self._follower(), 2.5
+        for server in self._servers:
+            self._world.network.slow(far.name, server.name, round_trip_s=0.6)
+
+    def distant_agent(self) -> None:
+        """An agent has round trips of 0.6 s to the servers."""
+        far, self._scene.slack_s = self._agent(), 2.5
+        for server in self._servers:
+            self._world.network.slow(far.name, server.name, round_trip_s=0.6)
+
+    def narrow_lines(self) -> None:
+        """Large values pass lines of 10 Mbit/s, which two peers share, without an election."""
+        leaders, self._scene.slack_s = self._world.witness.invariants.leaders, 2.5
+        term = max(leaders)
+        for a, b in combinations(self._scene.hosts, 2):
+            self._world.network.slow(a.name, b.name, bits_per_s=5e6)
+        for _ in range(3):
+            self._scene.demand("PUT", "kv/large", self._rng.randbytes(500_000))
+        self._scene.demand("DELETE", "kv/large")
+        if max(leaders) != term:
+            raise Violation("a large value has deposed the leader")
+
+    def cut_path(self) -> None:
+        """Only the path between the leader and one follower is cut. All hosts must work."""
+        self._world.network.cut(self._world.leader().name, self._follower().name)
+
+    def cut_server(self) -> None:
+        """A server reaches agents and clients, but no peer."""
+        self._cut_from_peers(self._impair(self._server()))
+
+    def empty_server(self) -> None:
+        """A server starts without data and reaches no peer."""
+        server = self._impair(self._server())
+        self._cut_from_peers(server)
+        server.wipe()
+
+    # --- hosts
+
+    def dead_server(self) -> None:
+        """A server loses its power."""
+        self._impair(self._server()).lose_power()
+
+    def dead_agent(self) -> None:
+        """An agent dies, and perhaps the leader before it has noticed."""
+        self._impair(self._agent()).kill()
+        self._may_kill_leader()
+
+    def cut_agent(self) -> None:
+        """An agent reaches only its clients. An operator may end the session of its holder."""
+        agent = self._impair(self._agent())
+        self._world.network.cut_off(agent.name, clients=("clients",))
+        if (lock := self._holders.running.get(agent)) and self._rng.random() < 0.5:
+            self._scene.demand("PUT", f"session/destroy/{lock.session}")
+
+    def mass_silence(self) -> None:
+        """Most hosts die. They stay in discovery for a minute, and then leave it."""
+        dead = [agent for agent in self._world.agents.values() if agent not in self._scene.hosts]
+        self._deadlines.hold_s, ended = 100.0, self._world.witness.leases.ended_at
+        for agent in dead:
+            self._impair(agent).kill()
+        self._world.run(55)
+        if any(agent.name in ended for agent in dead):
+            raise Violation("a mass silence has not delayed the expiry of hosts")
+        self._world.run_while(lambda: any(it.name not in ended for it in dead), "their expiry", 50)
+
+    # --- operations
+
+    def planned_restart(self) -> None:
+        """A host is down for longer than its usual lease, perhaps under a new leader."""
+        host = self._impair(self._rng.choice((self._agent(), self._server())))
+        host.terminate(RESTART_SIGNAL)
+        self._world.run_while(lambda: host.running, "the end of a process")
+        if self._rng.random() < 0.7:
+            self._scene.demand("POST", "operator/raft/transfer-leader")
+        self._world.run(4.5)
+        if host.name in self._world.witness.leases.ended_at:
+            raise Violation(f"the lease of {host.name} ended in a planned restart")
+        if self._rng.random() < 0.5:
+            host.start()
+
+    def restore(self) -> None:
+        """A backup from before the present holders is restored."""
+        self._scene.judged_since = math.inf
+        self._scene.demand("PUT", "snapshot", self._scene.backup)
+
+    def recovery(self) -> None:
+        """All servers but one lose their data. That one founds a cluster, which the others join."""
+        world, survivor = self._world, self._follower()
+        self._scene.judged_since = math.inf
+        for server in self._servers:
+            server.kill()
+        recovery = Survivor(survivor.disk, survivor._settings())
+        state = recovery.become_successor()
+        recovery.write()
+        world.witness.recovered(state)
+        survivor.start()
+        for server in self._servers:
+            server.expect = None
+            if server is not survivor:
+                server.wipe()
+
+    def clone(self) -> None:
+        """A copy of a server's disk starts on another host."""
+        original, clone = self._server(), self._world.servers[f"n{self._world.size + 1}"]
+        clone.is_clone, clone.settings = True, {**original.settings, "node": original.name}
+        for name in original.disk.list():
+            clone.disk.set_content(name, original.disk.read(name))
+        clone.start()
+        self._world.run_while(lambda: "copied" not in clone.disk.list(), "the refusal of a clone")
+        self._world.witness.reached(Rare.COPY_REFUSED)
+        clone.kill()
+
+    def full_store(self) -> None:
+        """Keys fill the store. Sessions still begin, and no instance is stored without its check."""
+        scene, size_bytes, number = self._scene, QUOTA_BYTES // 4, 0
+        while size_bytes > 16:
+            number += 1
+            if scene.request("PUT", f"kv/fill/{number}", bytes(size_bytes)).status != 200:
+                size_bytes //= 4
+        self._world.witness.reached(Rare.STORE_FULL)
+        scene.demand("PUT", "session/create", {"TTL": "2s"})
+        agent, path = self._agent(), "agent/service/register?replace-existing-checks"
+        scene.demand("DELETE", "kv/fill/1")
+        for number in range(12):
+            check = {"TTL": "1m", "Notes": "x" * 50_000}
+            scene.request("PUT", path, {"ID": f"full{number}", "Name": DEAD, "Check": check}, agent)
+        self._world.run(2)
+        for number in range(12):
+            scene.request("PUT", f"agent/service/deregister/full{number}", at=agent)
+        scene.demand("DELETE", "kv/fill/?recurse")
+
+
+Episode = Callable[[Episodes], None]
+EPISODES: tuple[Episode, ...] = tuple(
+    method for name, method in vars(Episodes).items() if not name.startswith("_")
+)
