@@ -1,6 +1,7 @@
 """`python -m tests.sim`: many seeds, or one again. Stops at the first violation and shows it.
 
-Every fourth seed is a whole cluster (`tests.sim.whole`), the others are consensus alone.
+Seeds that end in 3 run a workload of the harness on whole servers, and those that end in 7 a
+lasting fault. The others run consensus alone.
 """
 
 from __future__ import annotations
@@ -15,16 +16,19 @@ from multiprocessing import get_context
 
 from jepsen_like.workloads import SIMULATED
 from raftreg.clock import SystemClock
-from tests.sim.chunks import AnyOutcome, run_any, run_chunk
+from tests.sim.chunks import AnyOutcome, prepare, run_any, run_chunk
 from tests.sim.schedule import Outcome
 from tests.sim.scheduler import Violation
+from tests.sim.states import Rare
 from tests.sim.whole.run import WholeOutcome, run_whole_seed
 
-CHUNK = 10
+CHUNK = 2
+#: CI runs this many seeds. A run of that size fails unless it reaches each rare state.
+CI_SEEDS = 400
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs the seeds; gives the exit code: 0, or 1 after a violation.
+    """Runs the seeds; gives the exit code: 0, or 1 after a violation or a missed state.
 
     Args:
         arguments: As on the command line; None takes those of the process.
@@ -40,6 +44,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help="with --seed: whole servers, and this workload",
     )
     parser.add_argument("--jobs", type=int, default=2, help="processes")
+    parser.add_argument("--keep-going", action="store_true", help="list all seeds that fail")
     options = parser.parse_args(arguments)
     if options.seed is not None:
         return _run_one(options.seed, options.seconds, options.workload)
@@ -69,25 +74,41 @@ def _run_many(seeds: range, options: argparse.Namespace) -> int:
     chunks = (seeds[at : at + CHUNK] for at in range(0, len(seeds), CHUNK))
     done: list[AnyOutcome] = []
     began_s = SystemClock().monotonic()
-    with ProcessPoolExecutor(options.jobs, mp_context=get_context("spawn")) as pool:
+    with ProcessPoolExecutor(
+        options.jobs, mp_context=get_context("spawn"), initializer=prepare
+    ) as pool:
         for result in _each(pool, chunks, options.seconds, options.jobs * 2):
-            if isinstance(result, str):
+            if not isinstance(result, str):
+                done.append(result)
+            elif options.keep_going:
+                _say("\n" + result.partition("\n")[0])
+            else:
                 pool.shutdown(wait=False, cancel_futures=True)
                 _say(f"\nVIOLATION\n{result}")
                 return 1
-            done += result
             pace = len(done) / max(SystemClock().monotonic() - began_s, 1e-3)
-            _say(f"\r{len(done)} of {len(seeds)} seeds held, {pace:.1f} a second", end="")
+            if len(done) % 10 == 0 or len(done) == len(seeds):
+                _say(f"\r{len(done)} of {len(seeds)} seeds held, {pace:.1f} a second", end="")
     _say("\n" + _summary(done))
-    return 0
+    is_enough = _reach_all_states(done) or len(seeds) < CI_SEEDS
+    return 0 if is_enough and len(done) == len(seeds) else 1
+
+
+def _reach_all_states(done: Sequence[AnyOutcome]) -> bool:
+    """Print the number of runs that have reached each rare state; False if there is a 0."""
+    runs = Counter(state for outcome in done for state in outcome.reached)
+    _say("runs in which")
+    for state in Rare:
+        _say(f"{runs[state] or 'NONE':>6} {state.value}")
+    return len(runs) == len(Rare)
 
 
 def _each(
     pool: ProcessPoolExecutor, chunks: Iterable[range], seconds: float, ahead: int
-) -> Iterator[list[AnyOutcome] | str]:
+) -> Iterator[AnyOutcome | str]:
     """Results as they come, with a few chunks on their way at a time."""
     todo = iter(chunks)
-    running: set[Future[list[AnyOutcome] | str]] = set()
+    running: set[Future[list[AnyOutcome | str]]] = set()
     while True:
         fresh = islice(todo, ahead - len(running))
         running |= {pool.submit(run_chunk, list(chunk), seconds) for chunk in fresh}
@@ -95,7 +116,7 @@ def _each(
             return
         ended, running = wait(running, return_when=FIRST_COMPLETED)
         for future in ended:
-            yield future.result()
+            yield from future.result()
 
 
 def _summary(done: Sequence[AnyOutcome]) -> str:

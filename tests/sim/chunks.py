@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Sequence
 from typing import TypeAlias
 
 from tests.sim.schedule import Outcome, run_seed
 from tests.sim.scheduler import Violation
+from tests.sim.whole.lasting import LastingOutcome, run_lasting_seed
 from tests.sim.whole.run import WholeOutcome, run_whole_seed
 
-#: Every so many seeds one is a whole cluster of servers, agents and clients; the others are Raft.
-WHOLE_EVERY = 4
+AnyOutcome: TypeAlias = Outcome | WholeOutcome | LastingOutcome
 
-AnyOutcome: TypeAlias = Outcome | WholeOutcome
+#: The last digit of the seeds that run whole servers; all others run consensus alone.
+WORKLOAD_DIGIT, LASTING_DIGIT = 3, 7
+_RUNS = {WORKLOAD_DIGIT: run_whole_seed, LASTING_DIGIT: run_lasting_seed}
 
 
-def is_whole(seed: int) -> bool:
-    """Return whether a seed runs whole servers."""
-    return seed % WHOLE_EVERY == WHOLE_EVERY - 1
+def prepare() -> None:
+    """Spare each collection of a worker the objects of the imported modules."""
+    gc.freeze()
 
 
 def run_any(seed: int, seconds: float) -> AnyOutcome:
@@ -26,15 +29,15 @@ def run_any(seed: int, seconds: float) -> AnyOutcome:
     Raises:
         Violation: A guarantee was broken.
     """
-    return run_whole_seed(seed, seconds) if is_whole(seed) else run_seed(seed, seconds)
+    return _RUNS.get(seed % 10, run_seed)(seed, seconds)
 
 
-def run_chunk(seeds: Sequence[int], seconds: float) -> list[AnyOutcome] | str:
-    """Run some seeds; return their outcomes, or the report of the first violation."""
-    outcomes: list[AnyOutcome] = []
+def run_chunk(seeds: Sequence[int], seconds: float) -> list[AnyOutcome | str]:
+    """Run some seeds; return for each its outcome, or the report of its violation."""
+    results: list[AnyOutcome | str] = []
     for seed in seeds:
         try:
-            outcomes.append(run_any(seed, seconds))
+            results.append(run_any(seed, seconds))
         except Violation as violation:
-            return str(violation)
-    return outcomes
+            results.append(str(violation))
+    return results

@@ -1,6 +1,6 @@
 """Whole clusters under random faults. A failing seed prints its trace and how to replay it.
 
-`make sim SEEDS=…` runs any number of seeds, and CI the first hundred.
+`make sim SEEDS=…` runs any number of seeds, and CI the first 400.
 """
 
 from __future__ import annotations

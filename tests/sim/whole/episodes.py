@@ -192,7 +192,7 @@ class Episodes:
         clone.kill()
 
     def full_store(self) -> None:
-        """Keys fill the store. Sessions still begin, and no instance is stored without its check."""
+        """Keys fill the store. Sessions still begin, and instances keep their checks."""
         scene, size_bytes, number = self._scene, QUOTA_BYTES // 4, 0
         while size_bytes > 16:
             number += 1

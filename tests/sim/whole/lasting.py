@@ -42,7 +42,7 @@ class LastingOutcome(msgspec.Struct, frozen=True):
 
 
 def episode_of(seed: int) -> Episode:
-    """Return the lasting fault of a seed. Of every ten seeds one has such a run: they take turns."""
+    """Return the lasting fault of a seed. The faults take turns, in steps of ten seeds."""
     return EPISODES[seed // 10 % len(EPISODES)]
 
 
@@ -162,6 +162,7 @@ class _Run:
         term, index = max(leaders), world.leader().registry.state.index
         for host in scene.working():
             world.spawn(partial(self._write_and_read, host))
+        self.watchers.read_everywhere()
         world.run(_LASTS_S + scene.slack_s)
         if max(leaders) != term:
             raise Violation("the leader changes again and again under a lasting fault")

@@ -6,7 +6,7 @@ import asyncio
 import math
 import re
 from functools import partial
-from itertools import count
+from itertools import chain, count, product
 
 from jepsen_like.client import Response
 from raftreg.core.state import State
@@ -80,23 +80,32 @@ class Watchers:
             self._outdated_at[self._current] = self._scene.now
             self._outdated_at[row.flags], self._current = math.inf, row.flags
 
+    def read_everywhere(self) -> None:
+        """Read in each mode at each host. An impaired host may refuse, but must not lie."""
+        for host, path in product(self._scene.hosts, chain(*_BEATS)):
+            self._scene.world.spawn(partial(self._read, host, path))
+
+    async def _read(self, host: Process, path: str) -> tuple[int, int] | None:
+        """Return the index and the number of a response; None after an excused failure."""
+        scene, sent_at, what = self._scene, self._scene.now, f"{path} at {host.name}"
+        response = await scene.call("GET", path, at=host, timeout_s=25)
+        if response.status in {200, 404}:
+            return response.index, self._judge(what, response, sent_at)
+        if sent_at >= scene.steady_since and host.name not in scene.impaired:
+            raise Violation(f"{what} fails: {response.status} {response.body}")
+        return None
+
     async def _watch_beat(self, host: Process, path: str) -> None:
         scene, index, number = self._scene, 0, self._current
         while True:
-            sent_at, wait_s = scene.now, scene.rng.choice((2, 20))
-            self._waiting[host, path] = (sent_at, number)
-            query = f"index={index}&wait={wait_s}s" if index else ""
-            response = await scene.call("GET", path + query, at=host, timeout_s=25)
+            self._waiting[host, path] = (scene.now, number)
+            query = f"index={index}&wait={scene.rng.choice((2, 20))}s" if index else ""
+            found = await self._read(host, path + query)
             del self._waiting[host, path]
-            if response.status in {200, 404}:
-                number = self._judge(f"{path}{query} at {host.name}", response, sent_at)
-                index = response.index
+            if found:
+                index, number = found
                 continue
             scene.world.witness.reached(Rare.WATCH_FAILED)
-            if sent_at > scene.steady_since and host.name not in scene.impaired:
-                raise Violation(
-                    f"{path}{query} at {host.name} fails: {response.status} {response.body}"
-                )
             index = scene.rng.choice((0, index))
             await asyncio.sleep(1)
 
