@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from raftreg.raft import node, outbox
 from raftreg.raft.api import Role
+from raftreg.raft.catch_up import CatchUp
+from raftreg.raft.cluster_clock import ClusterClock
 from raftreg.raft.dedup import AppliedRequests
 from raftreg.raft.election import Election
 from raftreg.raft.engine import Engine, Peer
 from raftreg.raft.membership import Configuration
 from raftreg.raft.network.wire import Message
-from raftreg.raft.read_index import ReadRounds
+from raftreg.raft.read_index import ReadRequests, ReadRounds
 from raftreg.raft.storage.journal import DurableJournal, RecordKind, _encode_hard_state
-
-Plant = Callable[[pytest.MonkeyPatch], None]
+from raftreg.raft.storage.retained import RetainedLog
+from tests.sim.hunt import Bug
 
 
 def commit_not_clamped(patch: pytest.MonkeyPatch) -> None:
@@ -153,18 +154,90 @@ def new_servers_without_a_log(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Engine, "adopt", adopt)
 
 
-#: Random schedules find these within a hundred seeds. `acks_of_any_term` and
-#: `commit_of_an_older_term` need rarer ones: tests/raft/test_pysyncobj_faults.py directs them.
-PLANTS: tuple[Plant, ...] = (
-    commit_not_clamped,
-    acks_before_sync,
-    votes_before_sync,
-    leader_counts_unsynced,
-    truncate_after_every_append,
-    requests_repeated,
-    reads_without_echo,
-    reads_before_the_no_op,
-    vote_not_persisted,
-    no_pre_vote,
-    new_servers_without_a_log,
+def stub_sent_as_entry(patch: pytest.MonkeyPatch) -> None:
+    """A leader sends the stub of an installed snapshot in place of the real entry."""
+    patch.setattr(DurableJournal, "begins_with_stubs", False)
+
+
+def install_keeps_members(patch: pytest.MonkeyPatch) -> None:
+    """A server ignores the configuration of a snapshot if its log had no such entry."""
+    real = RetainedLog.clear
+
+    def clear(self: RetainedLog) -> None:
+        version = self.config_version + bool(self.config_entries)
+        real(self)
+        self.config_version = version
+
+    patch.setattr(RetainedLog, "clear", clear)
+
+
+def read_ids_repeat(patch: pytest.MonkeyPatch) -> None:
+    """Each process numbers its read requests from 1."""
+    patch.setattr(node, "first_request_id", lambda _: 0)
+
+
+def late_read_replies_dropped(patch: pytest.MonkeyPatch) -> None:
+    """Only the reply to the newest read request counts, which starves a distant follower."""
+    real = ReadRequests.answered
+
+    def answered(self: ReadRequests, request_id: int, index: int | None) -> Any:
+        return real(self, request_id, index) if request_id == self._id else []
+
+    patch.setattr(ReadRequests, "answered", answered)
+
+
+def entries_set_the_clock_back(patch: pytest.MonkeyPatch) -> None:
+    """The stamp of an applied entry is taken for the present time."""
+    real = ClusterClock.applied
+
+    def applied(self: ClusterClock, stamp_ms: int) -> None:
+        real(self, stamp_ms)
+        self.follow(None)
+
+    patch.setattr(ClusterClock, "applied", applied)
+
+
+def followers_stamp(patch: pytest.MonkeyPatch) -> None:
+    """A forwarded batch keeps the stamp of its follower."""
+    patch.setattr(node, "stamped", lambda entry, _: entry)
+
+
+def age_counts_heartbeats(patch: pytest.MonkeyPatch) -> None:
+    """A server that hears the leader is current, whatever it has applied."""
+    patch.setattr(CatchUp, "committed", lambda self, _index, _term, at_s: self.confirmed(at_s))
+
+
+def no_sign_of_life(patch: pytest.MonkeyPatch) -> None:
+    """A follower is silent until its sync ends."""
+    patch.setattr(outbox.Outbox, "is_reply_late", lambda *_: False)
+
+
+def slow_leader_stays(patch: pytest.MonkeyPatch) -> None:
+    """A leader with a slow disk does not hand over."""
+    patch.setattr(node, "successors", lambda *_: [])
+
+
+BUGS = (
+    Bug(commit_not_clamped, "committed"),
+    Bug(acks_of_any_term, "without an ack"),
+    Bug(acks_before_sync, "acknowledged"),
+    Bug(votes_before_sync, "before it was on disk"),
+    Bug(leader_counts_unsynced, "durable on"),
+    Bug(commit_of_an_older_term, "only an entry of its own term"),
+    Bug(truncate_after_every_append, "lost its durable entry"),
+    Bug(requests_repeated, "twice"),
+    Bug(reads_without_echo, "no majority has confirmed"),
+    Bug(reads_before_the_no_op, "stale read"),
+    Bug(vote_not_persisted, "came back in term"),
+    Bug(no_pre_vote, "deposed", seeds=range(0, 400, 8)),
+    Bug(new_servers_without_a_log, "durable on|leads term"),
+    Bug(stub_sent_as_entry, "appended another entry"),
+    Bug(install_keeps_members, "its log has"),
+    Bug(read_ids_repeat, "stale read"),
+    Bug(late_read_replies_dropped, "with distance", seeds=range(0, 400, 2)),
+    Bug(entries_set_the_clock_back, "cluster time has lost"),
+    Bug(followers_stamp, "cluster time"),
+    Bug(age_counts_heartbeats, "behind, and reports", seeds=range(0, 400, 2)),
+    Bug(no_sign_of_life, "with slow_disks", seeds=range(0, 400, 2)),
+    Bug(slow_leader_stays, "with slow_disk:", seeds=range(0, 400, 2)),
 )

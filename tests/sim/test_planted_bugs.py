@@ -5,29 +5,14 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.__main__ import main
-from tests.sim.planted import PLANTS, Plant, acks_before_sync
-from tests.sim.schedule import run_seed
-from tests.sim.scheduler import Violation
-
-SEEDS_MAX = 150
-#: Each bug is found by one of these seeds today, so they come first.
-FIRST = (4, 12, 36, 27, 124)
-SECONDS = 6.0
+from tests.sim.hunt import Bug
+from tests.sim.planted import BUGS, acks_before_sync
 
 
-@pytest.mark.parametrize("plant", PLANTS, ids=lambda plant: plant.__name__)
-def test_a_planted_bug_is_found(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With one rule of the envelope switched off, some of these seeds report a violation."""
-    plant(monkeypatch)
-    with pytest.raises(Violation, match=r"seed \d+ at "):
-        run_seeds(SEEDS_MAX)
-
-
-def run_seeds(seeds: int) -> None:
-    """Runs that many seeds, one after the other; then those first that end with every check."""
-    others = sorted(range(seeds), key=lambda seed: (seed % 4 != 0, seed))
-    for seed in dict.fromkeys([*FIRST, *others]):
-        run_seed(seed, SECONDS)
+@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
+def test_a_planted_bug_is_found(bug: Bug) -> None:
+    """With one rule switched off, a random seed reports a violation, by the right check."""
+    assert bug.find() is not None
 
 
 def test_a_violation_is_reported_with_its_trace(

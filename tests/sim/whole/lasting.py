@@ -68,6 +68,8 @@ def _world_of(seed: int, episode: Episode) -> WholeWorld:
         agents=13 if episode is Episodes.mass_silence else 3,
         operator=rng.choice(("", OPERATOR)),
     )
+    if episode is Episodes.slow_disks:
+        world.segment_bytes = 1 << 24  # each new segment takes three syncs
     world.witness.leases.multiplier = multiplier = rng.choice((1.0, 2.0))
     for server in world.servers.values():
         server.settings = {

@@ -2,51 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import partial
 from itertools import count
 from typing import Any
 
 import msgspec
 import pytest
 
-from raftreg.core import kv, snapshot
+from raftreg.client.lock import Timing
+from raftreg.core import kv, permits, restore, snapshot
 from raftreg.core.commands import KVVerb
 from raftreg.core.lease import LeaseTable
 from raftreg.core.snapshot import Table
+from raftreg.http.reads.source_age import LossDetector
 from raftreg.http.reads.watch import WatchHub
+from raftreg.raft.detours import Detours
+from raftreg.server import quota
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import Renewal
+from raftreg.server.reads import Reads
 from raftreg.server.viewfeed import ViewFeed
+from raftreg_agent.registration import ledger
 from raftreg_agent.view import CatalogView
+from tests.sim.chunks import LASTING_DIGIT
+from tests.sim.hunt import Bug
 from tests.sim.planted import reads_without_echo, requests_repeated
+from tests.sim.whole.episodes import Episode, Episodes
+from tests.sim.whole.lasting import episode_of, run_lasting_seed
+from tests.sim.whole.run import run_whole_seed
 
 #: One in so many is harmed.
 _EVERY = 5
 
 Patch = pytest.MonkeyPatch
-
-
-class Plant(msgspec.Struct, frozen=True):
-    """Bug that can be enabled.
-
-    Attributes:
-        plant: Enables it.
-        workload: Workload that must find it.
-        says: Part of the expected report.
-        seed: A seed that finds it today.
-        faults: Faults to inject; empty for any.
-    """
-
-    plant: Callable[[Patch], None]
-    workload: str
-    says: str
-    seed: int = 0
-    faults: tuple[str, ...] = ()
-
-    @property
-    def name(self) -> str:
-        """Name of the bug."""
-        return self.plant.__name__
 
 
 def session_not_renewed(patch: Patch) -> None:
@@ -117,14 +105,95 @@ def snapshot_without_sessions(patch: Patch) -> None:
     patch.setattr(snapshot, "_encode_tables", encode)
 
 
-PLANTS: tuple[Plant, ...] = (
-    Plant(session_not_renewed, "lock", "the lease of", 2),
-    Plant(no_term_after_an_election, "catalog", "the lease of"),
-    Plant(watchers_not_woken, "watch", "watch: ", 13),
-    Plant(feed_drops_changes, "watch", "watch: "),
-    Plant(view_forgotten, "answers", "answers: ", 2),
-    Plant(blind_cas, "unique", "unique: "),
-    Plant(snapshot_without_sessions, "lock", "", 4),
-    Plant(reads_without_echo, "register", "register: ", 9, ("cut_off_leader", "pause_leader")),
-    Plant(requests_repeated, "once", "once: ", 7, ("kill_leader", "resets", "slow_links")),
+def lock_delay_too_short(patch: Patch) -> None:
+    """The lock delay does not cover the time for which a holder trusts its renewal."""
+    patch.setattr(Timing, "of", lambda it: Timing(it.ttl_s, it.grace_s, it.lock_delay_s))
+
+
+def permits_without_delay(patch: Patch) -> None:
+    """The permit of an ended session is free at once."""
+    patch.setattr(permits, "delay_key", lambda *_: None)
+
+
+def restore_frees_locks(patch: Patch) -> None:
+    """A restore starts no lock delays."""
+    patch.setattr(restore, "_delay_locks", lambda *_: None)
+
+
+def watches_never_fail(patch: Patch) -> None:
+    """Queries go on waiting at a host that has lost every current source."""
+    patch.setattr(LossDetector, "observe", lambda *_: False)
+
+
+def empty_server_answers(patch: Patch) -> None:
+    """A server that has never caught up answers stale reads."""
+    patch.setattr(Reads, "has_data", lambda _: True)
+
+
+def view_takes_half_an_entry(patch: Patch) -> None:
+    """The index of a view moves with the first frame of a log entry."""
+    real = CatalogView._take_rows
+
+    def take_rows(self: CatalogView, frame: Any) -> None:
+        real(self, frame)
+        self._apply_entry()
+
+    patch.setattr(CatalogView, "_take_rows", take_rows)
+
+
+def instance_stored_alone(patch: Patch) -> None:
+    """After the refusal of an instance with its checks, the agent sends the instance alone."""
+
+    def alone(node: Any, own: Any, held: Any, **_: Any) -> Any:
+        return ledger.difference(node, own._replace(checks={}), held, ())
+
+    patch.setattr(ledger, "health_only", alone)
+
+
+def keys_crowd_out_sessions(patch: Patch) -> None:
+    """The quota keeps no reserve."""
+    patch.setattr(quota, "RESERVE_SHARE", 0)
+
+
+def no_detours(patch: Patch) -> None:
+    """A server has only one path to the leader."""
+    patch.setattr(Detours, "_on_tick", lambda _: None)
+
+
+def leases_never_end(patch: Patch) -> None:
+    """A new leader keeps only the leases that are renewed in its term."""
+    real = LeaseTable.promote
+    patch.setattr(LeaseTable, "promote", lambda self, _terms, now: real(self, {}, now))
+
+
+def _under(workload: str, *faults: str) -> tuple[Any, range]:
+    return partial(run_whole_seed, seconds=10.0, workload=workload, faults=faults), range(40)
+
+
+def _during(*episodes: Episode) -> tuple[Any, list[int]]:
+    """Return the runs with some lasting faults. Their storm is short, to save time."""
+    seeds = [seed for seed in range(LASTING_DIGIT, 3000, 10) if episode_of(seed) in episodes]
+    return partial(run_lasting_seed, seconds=2.0), seeds
+
+
+BUGS = (
+    Bug(session_not_renewed, "the lease of", *_under("lock")),
+    Bug(no_term_after_an_election, "the lease of", *_under("catalog")),
+    Bug(watchers_not_woken, "watch: ", *_under("watch")),
+    Bug(feed_drops_changes, "watch: ", *_under("watch")),
+    Bug(view_forgotten, "answers: ", *_under("answers")),
+    Bug(blind_cas, "unique: ", *_under("unique")),
+    Bug(snapshot_without_sessions, "has the state|restored|[Ss]napshot", *_under("lock")),
+    Bug(reads_without_echo, "no majority has confirmed", *_under("register")),
+    Bug(requests_repeated, "once: ", *_under("once", "kill_leader", "resets", "slow_links")),
+    Bug(lock_delay_too_short, "under a limit", *_during(Episodes.dead_agent, Episodes.cut_agent)),
+    Bug(permits_without_delay, "limit of 2", *_during(Episodes.dead_agent, Episodes.cut_agent)),
+    Bug(restore_frees_locks, "lock of .* gives True", *_during(Episodes.restore)),
+    Bug(watches_never_fail, "misses a change", *_during(Episodes.cut_server)),
+    Bug(empty_server_answers, "nothing exists", *_during(Episodes.empty_server)),
+    Bug(view_takes_half_an_entry, "differs at index", *_during(Episodes.slow_disks)),
+    Bug(instance_stored_alone, "without its failed check", *_during(Episodes.full_store)),
+    Bug(keys_crowd_out_sessions, "gives 507", *_during(Episodes.full_store)),
+    Bug(no_detours, "declared dead", *_during(Episodes.cut_path)),
+    Bug(leases_never_end, "has not ended", *_during(Episodes.dead_server)),
 )

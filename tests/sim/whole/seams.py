@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from tests.sim.whole.loop import ProcessLoop
     from tests.sim.whole.world import WholeWorld
 
-_SEGMENT_BYTES = 16 * 1024
-
 
 def _loop() -> ProcessLoop:
     from tests.sim.whole.loop import ProcessLoop  # noqa: PLC0415 - it needs this module's friends
@@ -54,7 +52,7 @@ def installed(world: WholeWorld) -> Iterator[None]:
 
     def open_journal(disk: Any, **callbacks: Any) -> DurableJournal:
         kind = DurableJournal if world.process().is_clone else SimJournal
-        return kind.open(disk, segment_bytes=_SEGMENT_BYTES, **callbacks)
+        return kind.open(disk, segment_bytes=world.segment_bytes, **callbacks)
 
     def open_disk(_: object, __: object) -> Any:
         return world.process().open_disk()

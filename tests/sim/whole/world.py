@@ -112,6 +112,7 @@ class WholeWorld:
         self.on_start: Callable[[Process], None] = lambda _: None
         self.size = size
         self.limits = LIMITS
+        self.segment_bytes = 16 * 1024
         self.servers: dict[str, ServerProcess] = {}
         for number in range(1, size + spares + 1):
             expect = size if number <= size else None
