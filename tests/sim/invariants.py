@@ -14,6 +14,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from raftreg.raft.api import Role
+from raftreg.raft.membership import Configuration
 from tests.sim.log_model import DRIFT, Entry, Stamps
 from tests.sim.reads import ReadRules
 from tests.sim.scheduler import Violation
@@ -37,6 +38,7 @@ class Invariants:
         self.had_sole_voter = False
         #: Commands that may only be appended in one term.
         self.only_in_term: dict[bytes, int] = {}
+        self._first_configuration: Configuration | None = None
         self._stamps = Stamps()
         self._requests: set[tuple[str, int]] = set()
         #: (server, term) -> term and index of its last entry when it voted.
@@ -89,6 +91,7 @@ class Invariants:
             raise Violation(
                 f"{leader.name} changed the configuration too early, at commit {commit}"
             )
+        self._first_configuration = self._first_configuration or old
         voters = new.voters()
         if len(old.voters() ^ voters) > 1 or leader.name not in voters or new.level < old.level:
             raise Violation(f"{leader.name} changed the configuration from {old} to {new}")
@@ -126,9 +129,16 @@ class Invariants:
             raise Violation(f"{name} lost its durable entry {index} of term {term}")
         if (durable := journal.durable_index) > index:
             self._durable[name] = (durable, journal.term_at(durable))
-        last = self.entries.get((journal.last_index, journal.last_term))
-        if last and last.configuration and last.configuration != node.configuration:
-            raise Violation(f"{name} uses {node.configuration}; its log has {last.configuration}")
+        self._check_configuration(name, node.configuration, journal.last_index, journal.last_term)
+        if (meta := node._compaction._newest) is not None:
+            self._check_configuration(name, node._compaction.configuration, meta.index, meta.term)
+
+    def _check_configuration(self, name: str, used: Configuration, index: int, term: int) -> None:
+        if (entry := self.entries.get((index, term))) is not None:
+            # A server that joins has none until its log has one.
+            right = entry.configuration or (used.servers and self._first_configuration)
+            if right and used != right:
+                raise Violation(f"{name} uses {used} at index {index}; its log has {right}")
 
     def _check_state(self, server: SimServer) -> None:
         """Only committed entries are applied, and one applied index means one state."""
@@ -147,6 +157,12 @@ class Invariants:
         """A vote goes to a log that is at least as complete as that of the voter."""
         own = (server.journal.last_term, server.journal.last_index)
         self._voted_with[server.name, term] = own
+        if (
+            candidate == server.name
+            and candidate
+            not in server.configuration_seen.voters() | server.node.configuration.voters()
+        ):
+            raise Violation(f"{candidate} stands for election without a vote")
         if own > (theirs := self._voted_with.get((candidate, term), own)):
             raise Violation(f"{server.name} with the log {own} voted for {candidate} with {theirs}")
 
@@ -252,6 +268,8 @@ class Invariants:
                 self._voted(source, message["term"], source)
             case "next_node_idx" if message["success"]:
                 self._acknowledged(self._world.servers[source], message)
+            case "pre_vote_reply" if message["granted"] and self._world.servers[source].node.leads:
+                raise Violation(f"the leader {source} agrees to be deposed by {target}")
             case "read_echo":
                 self.reads.echoed(source, target, message["term"])
 

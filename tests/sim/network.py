@@ -35,7 +35,8 @@ class SimNetwork:
 
     Attributes:
         stale_share: Share of the requests that first get the reply to an earlier request, even of
-            an earlier process. A peer that is slow for long enough has the same effect.
+            an earlier process. A peer that is slow for long enough has the same effect. As many
+            replies arrive twice.
         is_silent: A blocked link loses messages without a sign to the sender.
     """
 
@@ -93,15 +94,21 @@ class SimNetwork:
         number = message[_NUMBER[kind]]
         if kind not in _REPLY_TO:
             self._replies[source, target, kind][number] = body
+            if kind != "next_node_idx" and world.rng.random() < self.stale_share:
+                self._repeat(source, target, body)
             return
         earlier = self._replies[target, source, _REPLY_TO[kind]]
         if kind == "append_entries":
             earlier = {} if number in earlier else earlier  # only at the start of a term
         if earlier and world.rng.random() < self.stale_share:
-            stale = decode_message(earlier.get(number) or next(reversed(earlier.values())))
-            server = world.servers[source]
             world.reached(Rare.LATE_REPLY)
-            world.scheduler.call_later(0.0001, lambda: server.receive(target, stale))
+            self._repeat(target, source, earlier.get(number) or next(reversed(earlier.values())))
+
+    def _repeat(self, source: str, target: str, body: bytes) -> None:
+        server = self._world.servers[target]
+        self._world.scheduler.call_later(
+            0.0001, lambda: server.receive(source, decode_message(body))
+        )
 
     def block(self, source: str, target: str) -> None:
         """Break one direction until `unblock_all`."""
@@ -119,6 +126,11 @@ class SimNetwork:
     def slow(self, source: str, target: str, delay_s: tuple[float, float]) -> None:
         """Delay messages in one direction until `unblock_all`."""
         self._slow[source, target] = delay_s
+
+    def unblock(self, a: str, b: str) -> None:
+        """Restore both directions between two servers."""
+        self._blocked -= {(a, b), (b, a)}
+        self.connect_all()
 
     def unblock_all(self) -> None:
         """Restore all links to normal speed."""

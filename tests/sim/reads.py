@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from typing import TYPE_CHECKING
 
 from raftreg.raft.node import RaftNode
@@ -20,6 +20,7 @@ class ReadRules:
     def __init__(self, world: World) -> None:
         self._world = world
         self._echoed_at: defaultdict[int, dict[str, float]] = defaultdict(dict)  # by term, voter
+        self.waiting: Counter[RaftNode] = Counter()  # reads without an answer
         self._confirmed_at = -math.inf
 
     def watch(self, node: RaftNode) -> None:
@@ -32,11 +33,13 @@ class ReadRules:
                 world.reached(Rare.TWO_LEADERS)
 
             def checked(index: int | None) -> None:
+                self.waiting[node] -= 1
                 if index is not None:
                     self._answered(node, index, began, committed)
                 done(index)
 
             real(checked)
+            self.waiting[node] += 1
 
         node.read = read
 

@@ -59,7 +59,7 @@ class Schedule:
         self.rng = world.rng
         self.load = load
         self.fault_every_s = fault_every_s
-        self.quiet_until = 0.0
+        self.quiet_until = self._idle_until = 0.0
         self.is_running = False
         self._requests = 0
         # In every third run nobody restarts what is down until a fault of that name does.
@@ -92,6 +92,7 @@ class Schedule:
             self._crash_in_write,
             self._damage,
             self._lead_after_install,
+            self._lead_after_install,
         ]
         # A run with few kinds of faults gets deeper into their states than one with all kinds.
         self.faults = self.rng.sample(self.faults, self.rng.choice((4, 8, len(self.faults))))
@@ -107,7 +108,8 @@ class Schedule:
         next_fault = world.scheduler.now + rng.expovariate(1 / self.fault_every_s)
         while world.scheduler.now < end:
             world.run(rng.expovariate(self.load))
-            self._client()
+            if world.scheduler.now >= self._idle_until:
+                self._client()
             if world.scheduler.now >= max(next_fault, self.quiet_until):
                 next_fault = world.scheduler.now + rng.expovariate(1 / self.fault_every_s)
                 fault = rng.choice(self.faults)
@@ -189,6 +191,11 @@ class Schedule:
                     raise Violation(f"acknowledged {command!r} is lost on {name}")
         answers = [world.read(name) for name in names]
         world.run_while(lambda: not all(answers), f"reads after {last!r}")
+        waiting, nodes = (
+            world.invariants.reads.waiting,
+            [world.servers[name].node for name in names],
+        )
+        world.run_while(lambda: any(waiting[node] for node in nodes), "reads from before")
 
     def _write_acked(self) -> bytes:
         last = self.world.write_next(self._members()[0], timeout_s=30.0)
@@ -361,21 +368,31 @@ class Schedule:
         world = self.world
         self._heal()
         self._restart_all()
-        if (leader := world.leader()) is None:
+        leader = world.leader()
+        voters = leader.node.configuration.voters() if leader else ()
+        others = [each for each in world.running() if each.name in voters and each is not leader]
+        if len(others) < 4:
             return
-        far, near = self.rng.sample([each for each in world.running() if each is not leader], 2)
-        snapshots, self.quiet_until = leader.node._compaction, world.scheduler.now + 2.5
+        (far, near), snapshots = self.rng.sample(others, 2), leader.node._compaction
+        self.quiet_until = self._idle_until = world.scheduler.now + 2.5
         world.network.cut_off(far.name)
-        index = snapshots.last_index + snapshots._limits.entries_max
-        lacks = self.rng.choice((0, 1, 1, 2))
-        yield from until(lambda: near.journal.last_index >= index - lacks)
+        yield from self._write_up_to(leader, leader.journal.last_index + 10)
+        index = max(snapshots.last_index, 1) + snapshots._limits.entries_max
+        yield from self._write_up_to(leader, index - self.rng.choice((0, 1, 1, 1, 2)))
         world.network.cut_off(near.name)
-        yield from until(lambda: snapshots.last_index >= index, 0.5)
-        self._heal()
-        world.network.cut_off(near.name)
+        yield from self._write_up_to(leader, index)
+        for other in sorted(world.servers.keys() - {near.name}):
+            world.network.unblock(far.name, other)
         yield from until(lambda: self._transfer(far.name), 0.5)
         yield from until(lambda: world.leader() is far, 0.5)
         self._heal()
+
+    def _write_up_to(self, leader: SimServer, index: int) -> Script:
+        """Append entries one by one, and give a snapshot the time to be written."""
+        for _ in range(index - leader.journal.last_index):
+            self.world.write_next(leader.name)
+            yield 0.02
+        yield 0.2
 
     # --- faults: disks
 
@@ -500,7 +517,7 @@ def run_seed(seed: int, seconds: float = 10.0) -> Outcome:
 def _schedule_of(seed: int) -> Schedule:
     rng = Random(f"{seed}/plan")
     timing = Timing(fallback_s=rng.choice((0.6, 0.6, 1.5)), retry_s=rng.choice((0.05, 0.5, 0.5)))
-    size, spares = rng.choice((3, 3, 4, 5)), rng.choice((0, 1, 1))
+    size, spares = rng.choice((3, 3, 3, 4, 5, 5)), rng.choice((0, 1, 1))
     world = World(seed, size, spares, timing, limits_of(seed, (6, 15, 15, 60)))
     world.network.stale_share = rng.choice((0.0, 0.1, 0.5))
     world.network.is_silent = rng.random() < 0.5

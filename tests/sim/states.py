@@ -25,6 +25,7 @@ class Rare(enum.Enum):
     DAMAGE_REFUSED = "a server refuses damaged files"
 
     HOST_EXPIRED = "the lease of a host ends"
+    EXPIRY_PROPOSED = "the expiry of a host is proposed"
     HOST_REVIVED = "a dead host returns"
     HOST_REAPED = "a dead host is deregistered"
     HOLD = "a mass silence delays expiries"

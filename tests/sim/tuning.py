@@ -8,7 +8,7 @@ from random import Random
 from types import ModuleType
 from unittest import mock
 
-from raftreg.raft import engine, proposals
+from raftreg.raft import engine, membership_changes, proposals
 from raftreg.raft.compaction import CompactionLimits
 from raftreg.schema import view_frames
 from raftreg.server.viewfeed import content, feed
@@ -25,6 +25,7 @@ WHOLE: tuple[Knob, ...] = (
     ((engine, "APPLY_PROPOSALS_MAX", 1),),
     ((feed, "BLOCK_BYTES", 500), (feed, "RING_ROWS_MAX", 16), (content, "REPLAY_ROWS_MAX", 8)),
     ((feed, "BLOCK_BYTES", 1500),),
+    ((membership_changes, "CAUGHT_UP_ENTRIES", 10),),
     ((view_frames, "ROWS_PER_FRAME", 2), (view_frames, "ENTRIES_BYTES", 100)),
 )
 

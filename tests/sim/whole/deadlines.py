@@ -8,10 +8,10 @@ from raftreg.core.lease import restart_lease_s
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Status
 from tests.sim.scheduler import Violation
+from tests.sim.whole.leases import REAP_AFTER_S
 from tests.sim.whole.scene import Scene
 
 LATE_S_MAX = 2.0
-REAP_AFTER_S = 8.0
 
 
 class Deadlines:

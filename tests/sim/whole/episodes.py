@@ -133,6 +133,15 @@ class Episodes:
         if (lock := self._holders.running.get(agent)) and self._rng.random() < 0.5:
             self._scene.demand("PUT", f"session/destroy/{lock.session}")
 
+    def lonely_start(self) -> None:
+        """An agent starts with its saved view, and reaches only its clients."""
+        agent = self._impair(self._agent())
+        agent.terminate(RESTART_SIGNAL)
+        self._world.run_while(lambda: agent.running, "the end of a process")
+        self._world.network.cut_off(agent.name, clients=("clients",))
+        self._world.run(6)
+        agent.start()
+
     def mass_silence(self) -> None:
         """Most hosts die. They stay in discovery for a minute, and then leave it."""
         dead = [agent for agent in self._world.agents.values() if agent not in self._scene.hosts]

@@ -100,7 +100,9 @@ class Faults:
         # Some of them a run: not every run is a storm.
         chosen = self.rng.sample(kinds, self.rng.choice((3, 5, 8, len(kinds))))
         if stops_agents:
-            chosen += [self._end_agent, self._reset_agent] * (1 + len(chosen) // 8)
+            chosen += [self._end_agent, self._reset_agent, self._pause_agent] * (
+                1 + len(chosen) // 8
+            )
         if only:
             chosen = [kind for kind in kinds if kind.__name__.removeprefix("_") in only]
             assert len(chosen) == len(only), f"unknown among {only}"
@@ -145,7 +147,9 @@ class Faults:
                 host.lose_power()
                 self._record("power_off", Struck((host.name,), Until.RUNNING))
 
-        if name and self._running and self.rng.random() < self._strike_share:
+        if state is Rare.EXPIRY_PROPOSED:
+            host.loop.resume()
+        elif name and self._running and self.rng.random() < self._strike_share:
             self.world.timeline.call_later(self.rng.choice((0.0002, 0.005, 0.05)), strike)
 
     def _record(self, name: str, struck: Struck | None) -> None:
@@ -329,7 +333,9 @@ class Faults:
             self.rng.choice(list(self.world.agents.values())),
             self.rng.choice((SIGTERM, RESTART_SIGNAL)),
         )
-        self.rng.choice((agent.kill, agent.lose_power, lambda: agent.terminate(number)))()
+        self.rng.choice(
+            (agent.kill, agent.lose_power, agent.wipe, lambda: agent.terminate(number))
+        )()
         return Struck((agent.name,), Until.RUNNING)
 
     def _power_off(self) -> Struck:
@@ -345,6 +351,10 @@ class Faults:
     def _pause(self) -> Struck:
         everyone: list[Process] = [*self.world.members(), *self.world.agents.values()]
         return self._stop(self.rng.choice(everyone), self.rng.choice((0.2, 1.0, 4.0)))
+
+    def _pause_agent(self) -> Struck:
+        """Pause an agent until its expiry is proposed, so that its renewal races with that."""
+        return self._stop(self.rng.choice(list(self.world.agents.values())), 4.0)
 
     def _pause_leader(self) -> Struck | None:
         leader = self.world.leader()

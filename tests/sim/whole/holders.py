@@ -64,6 +64,9 @@ class Holders:
             await asyncio.sleep(self._scene.rng.choice((1, 15, 30)))
         except asyncio.CancelledError:
             world.note(f"the program at {host.name} has lost its lock")
+            scene = self._scene
+            if scene.now > scene.steady_since + scene.slack_s and host.name not in scene.impaired:
+                world.timeline.violate(f"the program at the working host {host.name} lost its lock")
             world.witness.reached(Rare.LOCK_LOST)
             world.timeline.call_later(_GRACE_S, lambda: self.running.pop(host))
             raise

@@ -13,13 +13,16 @@ from random import Random
 
 import msgspec
 
+from raftreg.core.lease import restart_lease_s
+from raftreg.model import SERF_HEALTH
 from tests.sim.scheduler import Violation
 from tests.sim.states import Rare
 from tests.sim.whole.churn import Churn
-from tests.sim.whole.deadlines import REAP_AFTER_S, Deadlines
+from tests.sim.whole.deadlines import Deadlines
 from tests.sim.whole.episodes import EPISODES, QUOTA_BYTES, RESTART_LEASE_S, Episode, Episodes
 from tests.sim.whole.faults import Faults
 from tests.sim.whole.holders import Holders
+from tests.sim.whole.leases import REAP_AFTER_S
 from tests.sim.whole.process import Process
 from tests.sim.whole.run import OPERATOR, TRACE_LINES_MAX, running, same_everywhere
 from tests.sim.whole.scene import Scene
@@ -105,6 +108,7 @@ class _Run:
         world.start()
         self._until_healthy()
         self.watchers.begin()
+        scene.demand("PUT", "session/create", {"TTL": "2s"})  # must end again after a restore
         scene.backup = scene.demand("GET", "snapshot")
         self.holders.begin()
         self._keep_checking()
@@ -148,6 +152,8 @@ class _Run:
             or host.name in leases.ended_at
             or not leases.is_renewed(host.name, since)
         ):
+            return False
+        if restart_lease_s(leader.registry.state.catalog.check(host.name, SERF_HEALTH)):
             return False
         if host.name in self.world.servers:
             return True

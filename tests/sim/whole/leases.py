@@ -19,6 +19,7 @@ from tests.sim.states import Rare, Reached
 #: The least share of a term that is kept.
 KEPT_MIN = 0.95
 HOST_TERM_S = 3.0
+REAP_AFTER_S = 8.0
 _RENEW = "/v1/session/renew/"
 
 
@@ -47,6 +48,7 @@ class LeasePromises:
         self.heard_at: dict[str, float] = {}
         self.ended_at: dict[str, float] = {}
         self.restarts_until: dict[str, float] = {}
+        self._restart_at: dict[str, float] = {}
         self._until: dict[str, float] = {}
         self._terms_s: dict[str, float] = {}
 
@@ -70,6 +72,26 @@ class LeasePromises:
         if answer.status == 200 and path.startswith(_RENEW):
             self.renewed(path.removeprefix(_RENEW), sent_at)
 
+    def revived(self, host: str, sent_at: float) -> None:
+        """Check a confirmed renewal that asked to revive its host if necessary."""
+        if self.ended_at.get(host, math.inf) < sent_at + HOST_TERM_S * KEPT_MIN:
+            raise Violation(f"the lease of {host} was renewed, and the host is dead")
+
+    def proposed(self, command: Command, in_term: int | None, state: State, now: float) -> None:
+        """Check a proposal. An expiry is bound to its term, and waits for a planned restart."""
+        if in_term and isinstance(command, Deregister) and not command.service_id:
+            if now - self.ended_at.get(command.node, now) < REAP_AFTER_S * KEPT_MIN:
+                raise Violation(f"the host {command.node} is deregistered too early")
+        elif lease := expired_by(command):
+            host = state.sessions[lease].node if lease in state.sessions else lease
+            restart_s = restart_lease_s(state.catalog.check(host, SERF_HEALTH))
+            if in_term is None:
+                raise Violation(f"the lease of {lease} may end in any term")
+            if host == lease:
+                self._reached(Rare.EXPIRY_PROPOSED, host)
+            elif restart_s and 0 < now - self._restart_at.get(host, now) < restart_s * KEPT_MIN:
+                raise Violation(f"the lease of {lease} ends in a planned restart of {host}")
+
     def committed(self, command: Command, led_s: float) -> None:
         """Check a command that a leader has appended some seconds after its election."""
         if (lease := expired_by(command)) and led_s < self.term_s(lease) * KEPT_MIN:
@@ -89,6 +111,7 @@ class LeasePromises:
         elif isinstance(command, SetLiveness):
             self.heard_at[command.node] = now
             if restart_lease_s(state.catalog.check(command.node, SERF_HEALTH)):
+                self._restart_at[command.node] = now
                 self._reached(Rare.PLANNED_RESTART, command.node)
         self._forget_returned(state)
 

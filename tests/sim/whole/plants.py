@@ -183,7 +183,7 @@ BUGS = (
     Bug(feed_drops_changes, "watch: ", *_under("watch")),
     Bug(view_forgotten, "answers: ", *_under("answers")),
     Bug(blind_cas, "unique: ", *_under("unique")),
-    Bug(snapshot_without_sessions, "has the state|restored|[Ss]napshot", *_under("lock")),
+    Bug(snapshot_without_sessions, "[Ss]napshot", *_under("lock")),
     Bug(reads_without_echo, "no majority has confirmed", *_under("register")),
     Bug(requests_repeated, "once: ", *_under("once", "kill_leader", "resets", "slow_links")),
     Bug(lock_delay_too_short, "under a limit", *_during(Episodes.dead_agent, Episodes.cut_agent)),

@@ -137,6 +137,8 @@ class Process:
     def _ended(self, loop: ProcessLoop, task: asyncio.Task[None]) -> None:
         """Handle the end of a process that ended by itself."""
         fault = None if task.cancelled() else task.exception()
+        if isinstance(fault, ExceptionGroup) and not fault.message:
+            fault = fault.exceptions[0]  # `except*` wraps a raised error before Python 3.11.4
         if fault is not None and not isinstance(fault, RaftregError):
             self.world.broken(f"{self.name} crashed", fault)
         self.world.note(f"{self.name} ends: {fault or 'in order'}")
@@ -190,6 +192,12 @@ class Process:
         with self.world.muted():
             self.loop.kill()
         self.world.process_gone(self)
+
+    def wipe(self) -> None:
+        """Restart the process without its files."""
+        self.kill()
+        shutil.rmtree(self.directory, ignore_errors=True)
+        self.start()
 
     def pause(self, seconds: float) -> None:
         """Suspend the process for some time (SIGSTOP, SIGCONT)."""
@@ -312,8 +320,7 @@ class ServerProcess(Process):
         """Replace the disk by an empty one."""
         self.kill()
         self.disk = self._empty_disk()
-        shutil.rmtree(self.directory, ignore_errors=True)
-        self.start()
+        super().wipe()
 
     @property
     def leads(self) -> bool:

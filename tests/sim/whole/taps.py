@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any
 
+from raftreg.core.changes import Topic
+from raftreg.http.reads.watch import WatchHub
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import Batch, RenewalResponse
 from raftreg_agent.lease import LeaseKeeper
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
 
 #: A class, the name of a method, and its replacement.
 Tap = tuple[type, str, Any]
+_STATES = {"resume": Rare.VIEW_RESUMED, "reset": Rare.VIEW_REPLACED}
 
 
 def of_leases(world: WholeWorld) -> Iterator[Tap]:
@@ -33,29 +36,43 @@ def of_leases(world: WholeWorld) -> Iterator[Tap]:
         witness.leases.heard_at |= dict.fromkeys((*names, *batch.sessions), began)
         response = await of_leader(leases, batch)
         with witness:
-            witness.invariants.reads.check_confirmed("a renewal", began)
-            for session, is_renewed in response.sessions.items():
-                if is_renewed and session not in response.undecided:
-                    witness.leases.renewed(session, began)
+            _confirmed(world, batch, response, began)
         return response
 
     yield LeaseKeeper, "renew", renew_host
     yield Leases, "renew", renew_batch
 
 
+def _confirmed(world: WholeWorld, batch: Batch, response: RenewalResponse, began: float) -> None:
+    witness = world.witness
+    witness.invariants.reads.check_confirmed("a renewal", began)
+    for session, is_renewed in response.sessions.items():
+        if is_renewed and session not in response.undecided:
+            witness.leases.renewed(session, began)
+    for node in batch.nodes:
+        if node.revives and response.nodes.get(node.name, "unknown") != "unknown":
+            witness.leases.revived(node.name, began)
+
+
 def of_views(world: WholeWorld) -> Iterator[Tap]:
     """Check a view whenever its index moves, and at each heartbeat."""
-    witness, real = world.witness, CatalogView._take
+    witness, real_take, real_publish = world.witness, CatalogView._take, WatchHub.publish
+    published: set[Topic] = set()
+
+    def publish(hub: WatchHub, topics: Collection[Topic]) -> None:
+        published.update(topics)
+        real_publish(hub, topics)
 
     def take(view: CatalogView, frame: Frame, address: str) -> None:
         name, before = world.process().name, view.catalog.index
-        real(view, frame, address)
+        published.clear()
+        real_take(view, frame, address)
         if frame.kind == "beat" or view.catalog.index != before:
             with witness:
                 witness.history.check(name, view, before, world.timeline.now)
-        elif before and frame.kind in {"resume", "reset"}:
-            witness.reached(
-                Rare.VIEW_RESUMED if frame.kind == "resume" else Rare.VIEW_REPLACED, name
-            )
+                witness.history.check_woken(name, before, view.catalog.index, published)
+        elif before and frame.kind in _STATES:
+            witness.reached(_STATES[frame.kind], name)
 
     yield CatalogView, "_take", take
+    yield WatchHub, "publish", publish

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftreg.core.access.feed import all_rows
+from raftreg.core.changes import ALL, Topic
 from raftreg.core.config.entries import OF_THE_MESH
 from raftreg.core.state import State
 from raftreg_agent.view import CatalogView
@@ -55,3 +56,17 @@ class History:
                 f"the view of {name} differs at index {index} in {key}: "
                 f"{tables.get(key)!r:.400} instead of {right.get(key)!r:.400}"
             )
+
+    def check_woken(self, name: str, before: int, index: int, published: set[Topic]) -> None:
+        """Check that a view has published the topic of each row that its step has changed."""
+        old, new = self._tables.get(before, {}), self._tables.get(index, {})
+        for key in sorted({*old, *new}) if old and before != index and ALL not in published else ():
+            if old.get(key) != new.get(key) and _topic_of(key) not in published:
+                raise Violation(f"the view of {name} wakes no watch for {key}")
+
+
+def _topic_of(key: tuple[str, ...]) -> Topic:
+    kind, name, *_ = key
+    if kind in OF_THE_MESH:
+        return "config", kind
+    return {"service": "node", "check": "node-checks"}.get(kind, kind), name

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
-from raftreg.core import commands
+from raftreg.core import commands, snapshot
 from raftreg.core.state import State
+from raftreg.raft import membership_changes
 from raftreg.raft.membership import Configuration
 from raftreg.raft.node import Network, RaftNode
 from raftreg.raft.replica import Replica
@@ -18,11 +19,9 @@ from tests.sim.log_model import Entry
 from tests.sim.scheduler import Violation
 from tests.sim.server import SimJournal
 from tests.sim.states import Rare, Reached
-from tests.sim.whole.leases import LeasePromises, expired_by
+from tests.sim.whole.leases import LeasePromises
 from tests.sim.whole.state_rules import StateRules
-from tests.sim.whole.views import History
-
-_PROMOTED_LACKS_MAX = 110
+from tests.sim.whole.views import History, tables_of
 
 
 class Member:
@@ -68,7 +67,7 @@ class RegistryInvariants(Invariants):
         old, new = leader.node.configuration, entry.configuration
         for name in new.voters() - old.voters():
             lacks = entry.changed_at - self._acknowledged_max[name, term]
-            if old.get(name) is None or lacks > _PROMOTED_LACKS_MAX:
+            if old.get(name) is None or lacks > min(membership_changes.CAUGHT_UP_ENTRIES, 100) + 10:
                 raise Violation(f"{name} becomes a voter before it has caught up")
         for name in new.voters() if new.level > old.level else ():
             if (level_max := self._world.servers[name].level_max) and new.level > level_max:
@@ -165,9 +164,14 @@ class WatchedReplica(Replica):
         return super()._make_transport(server_id)
 
     async def propose(self, command: bytes, **options: Any) -> Any:
-        """See `Replica.propose`. An expiry must not reach the log of a later leader."""
-        if options.get("in_term") is None and (lease := expired_by(commands.decode(command))):
-            self.witness.scheduler.violate(f"the lease of {lease} may end in any term")
+        """See `Replica.propose`."""
+        with self.witness:
+            self.witness.leases.proposed(
+                commands.decode(command),
+                options.get("in_term"),
+                self._machine.state,
+                self.witness.scheduler.now,
+            )
         return await super().propose(command, **options)
 
     def _after_tick(self) -> None:
@@ -200,6 +204,13 @@ class WatchedNetwork:
         return self._real.send(peer, message)
 
 
+def _summary(state: State) -> object:
+    delays = {key: ms for key, ms in state.lock_delays.items() if ms > state.time_ms}
+    sessions = {it.id: (it, sorted(state.kv.held.get(it.id, ()))) for it in state.sessions.values()}
+    numbers = (state.index, state.time_ms, state.level, state.size_bytes)
+    return numbers, sessions, delays, dict(state.kv.deadlines)
+
+
 class WatchedMachine(RegistryMachine):
     """Real state machine. Every server must apply the same commands."""
 
@@ -222,10 +233,14 @@ class WatchedMachine(RegistryMachine):
 
     def summary(self) -> object:
         """Return a value that is equal on all servers at one applied index."""
-        state = self.state
-        delays = {key: ms for key, ms in state.lock_delays.items() if ms > state.time_ms}
-        deadlines = sum(state.kv.deadlines.values())
-        return state.index, state.time_ms, state.level, state.size_bytes, deadlines, delays
+        return _summary(self.state)
+
+    def snapshot(self) -> Iterator[bytes]:
+        """See `RegistryMachine.snapshot`. Each one must give the state back."""
+        restored = snapshot.restore(super().snapshot())
+        if (_summary(restored), tables_of(restored)) != (self.summary(), tables_of(self.state)):
+            self._witness.scheduler.violate(f"a snapshot of {self._name} differs from its state")
+        return super().snapshot()
 
     def restore(self, chunks: Any) -> None:
         """See `RegistryMachine.restore`."""

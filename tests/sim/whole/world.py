@@ -49,6 +49,7 @@ _TOLD = frozenset(
         "cluster_begins",
     }
 )
+_UNTOLD = frozenset({"event", "consequence", "remedy"})
 #: Log lines that are a fault of ours wherever they come from.
 _BROKEN = frozenset(
     {
@@ -170,8 +171,10 @@ class WholeWorld:
         if event in _BROKEN or level == "exception":
             self.broken(f"log: {dict(line)}", None)
         if event in _TOLD:
-            details = " ".join(f"{key}={value}" for key, value in line.items() if key != "event")
-            self.note(f"{self.process().name} says {event} {details}")
+            details = " ".join(
+                f"{key}={value}" for key, value in line.items() if key not in _UNTOLD
+            )
+            self.note(f"{self.process().name} says {event} {details}".replace(self._files.name, ""))
 
     @contextmanager
     def muted(self) -> Iterator[None]:
