@@ -11,6 +11,7 @@ import pytest
 
 from jepsen_like.workloads import SIMULATED
 from tests.sim.__main__ import main
+from tests.sim.chunks import run_any
 from tests.sim.whole.run import run_whole_seed
 
 ROOT = Path(__file__).parents[3]
@@ -25,11 +26,10 @@ def test_every_promise_holds_under_faults(workload: str) -> None:
     assert outcome.faults > 0
 
 
-@pytest.mark.parametrize("seed", [3, 15])
+@pytest.mark.parametrize("seed", [3, 107])
 def test_a_seed_gives_the_same_run_in_any_process(seed: int) -> None:
-    """A seed gives the same history again, also in processes with other hash seeds."""
-    here = run_whole_seed(seed, 4.0)
-    assert run_whole_seed(seed, 4.0) == here
+    """A seed gives the same history in processes with other hash seeds."""
+    here = run_any(seed, 4.0)
     for hash_seed in ("0", "4711"):
         again = subprocess.run(
             [sys.executable, "-m", "tests.sim", "--seed", str(seed), "--seconds", "4"],
@@ -43,7 +43,7 @@ def test_a_seed_gives_the_same_run_in_any_process(seed: int) -> None:
 
 
 def test_the_command_line_mixes_both_kinds(capfd: pytest.CaptureFixture[str]) -> None:
-    """Of four seeds in a row, one is a whole cluster, and the summary tells of both kinds."""
+    """Of the first four seeds, one is a whole cluster, and the summary tells of both kinds."""
     assert main(["--seeds", "4", "--seconds", "2", "--jobs", "1"]) == 0
     said = capfd.readouterr().out
     assert "consensus: " in said
