@@ -180,7 +180,11 @@ class Writes:
 
 
 async def propose_in_term(
-    replica: ReplicaAPI, command: Command, term: int, work: int = 1
+    replica: ReplicaAPI,
+    command: Command,
+    term: int,
+    work: int = 1,
+    timeout_s: float = PROPOSAL_TIMEOUT_S,
 ) -> Outcome:
     """Propose a change that a leader makes by itself. It only takes effect in the leader's term.
 
@@ -190,7 +194,7 @@ async def propose_in_term(
         RaftregError: The command was perhaps not applied.
     """
     outcome: Outcome = await replica.propose(
-        commands.encode(command), timeout_s=PROPOSAL_TIMEOUT_S, in_term=term, load=work / ENTRY_MAX
+        commands.encode(command), timeout_s=timeout_s, in_term=term, load=work / ENTRY_MAX
     )
     return outcome
 

@@ -27,7 +27,7 @@ from raftreg.model import Check, ServiceInstance, Status
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.external_checks import external_definition, is_external
-from raftreg.server.expiry.timer import ExpiryTimer, PendingExpiries
+from raftreg.server.expiry.timer import EXPIRY_TIMEOUT_S, ExpiryTimer, PendingExpiries
 from raftreg.server.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.machine import RegistryMachine
 
@@ -258,7 +258,7 @@ class ExternalTtls:
                         row, status=Status.CRITICAL, output=TTL_EXPIRED
                     )
                     try:
-                        if await self._write((_cas(expired),), term):
+                        if await self._write((_cas(expired),), term, EXPIRY_TIMEOUT_S):
                             _log.warning("external_ttl_expired", node=row.node, check=row.check_id)
                         break
                     except UnknownOutcome:
@@ -298,10 +298,15 @@ class ExternalTtls:
             except RaftregError as error:
                 _log.info("external_service_not_deregistered", reason=error.message)
 
-    async def _write(self, operations: tuple[CheckOp | ServiceOp, ...], term: int) -> bool:
+    async def _write(
+        self,
+        operations: tuple[CheckOp | ServiceOp, ...],
+        term: int,
+        timeout_s: float = PROPOSAL_TIMEOUT_S,
+    ) -> bool:
         """Propose a transaction in this term; False when its condition did not hold."""
         outcome = await self._replica.propose(
-            commands.encode(Txn(operations=operations)), timeout_s=PROPOSAL_TIMEOUT_S, in_term=term
+            commands.encode(Txn(operations=operations)), timeout_s=timeout_s, in_term=term
         )
         result = outcome.result if isinstance(outcome, Outcome) else None
         return isinstance(result, TxnResult) and result.ok

@@ -51,7 +51,7 @@ from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.expiry.host_log import HostLog
 from raftreg.server.expiry.renewals import Batch, LeaseStatus, NodeRenewal, Renewal, RenewalResponse
 from raftreg.server.expiry.silence import CENSUS_EVERY_S, SilenceWatch
-from raftreg.server.expiry.timer import OUTCOME_TIMEOUT_S, ExpiryTimer
+from raftreg.server.expiry.timer import EXPIRY_TIMEOUT_S, OUTCOME_TIMEOUT_S, ExpiryTimer
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.writes import propose_in_term
 
@@ -336,7 +336,7 @@ class Leases:
         state = self._machine.state
         for session_id in session_ids:
             session = state.sessions.get(session_id)
-            if session is not None and session.ttl_s > 0:
+            if session is not None and session.ttl_s > 0 and self._term is not None:
                 self._sessions.renew(session_id, self._session_term_s(session), now)
 
     def _is_late(self, node: NodeRenewal) -> bool:
@@ -553,7 +553,8 @@ class Leases:
 
     async def _propose(self, command: Command, term: int) -> None:
         """Propose a command, but only as the leader of this term."""
-        await propose_in_term(self._replica, command, term, effort(self._machine.state, command))
+        work = effort(self._machine.state, command)
+        await propose_in_term(self._replica, command, term, work, EXPIRY_TIMEOUT_S)
 
 
 def _is_owner(node: Node | None, renewal: NodeRenewal) -> bool:

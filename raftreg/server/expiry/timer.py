@@ -12,6 +12,9 @@ from raftreg.errors import NoLeader
 STALL_S = 0.25  #: a timer that fires later than this shows that the process was stalled
 STALL_GRACE_MAX_S = 2.0
 OUTCOME_TIMEOUT_S = 2.0  #: longest time that a renewal waits for a pending expiry
+#: An expiry waits for its outcome or the end of the term. If a slow one were proposed again, the
+#: repetition could hit a host that has returned.
+EXPIRY_TIMEOUT_S = 86_400.0
 
 
 class ExpiryTimer:
