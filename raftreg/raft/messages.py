@@ -97,6 +97,7 @@ _FIELDS: Mapping[str, Mapping[str, Check]] = {
     "apply_command": {"command": _bytes},
     "timeout_now": {"term": _number},
     "stale_term": {"term": _number},
+    "stalled": {"term": _number},
     "pre_vote": {**_LOG_END, "round": _number},
     "pre_vote_reply": {"term": _number, "round": _number, "granted": _flag},
     "read_ping": {"term": _number, "sequence": _number},

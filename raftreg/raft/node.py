@@ -43,7 +43,7 @@ from raftreg.raft.errors import (
     NewerData,
     ProtocolViolation,
 )
-from raftreg.raft.hand_over import SLOW_SYNC_S, successors
+from raftreg.raft.hand_over import SLOW_SYNC_S, is_stall_shared, successors
 from raftreg.raft.linear_reads import LinearReads
 from raftreg.raft.membership import Configuration
 from raftreg.raft.messages import check_fields, first_request_id
@@ -66,7 +66,6 @@ _ENGINE_TYPES = frozenset(
         "apply_command",
         "timeout_now",
         "stale_term",
-        "stalled",
     }
 )
 #: After this time the commit index is stored even if nothing else is written.
@@ -213,7 +212,9 @@ class RaftNode:
             send=network.send,
             clock=clock,
         )
-        self._handlers = self._reads.handlers | self._pre_vote.handlers
+        self._handlers = (
+            self._reads.handlers | self._pre_vote.handlers | {"stalled": self._on_stalled}
+        )
 
     # --- state machine and snapshots
 
@@ -487,16 +488,30 @@ class RaftNode:
     def _leader_heard(self, leader: str, now: float) -> None:
         """Restart the election timer, and send a sign of life while the reply is late.
 
-        A server with a stalled disk only reports that: it must not keep a leader in office that
-        can't commit.
+        A server with a stalled disk only reports that: it must not keep a leader in office while
+        other servers could commit.
         """
         self._election.leader_heard(now)
         if not self._outbox.is_reply_late(now, self.timing.heartbeat_s / 2):
             return
         if self.syncs.is_stalled(now):
-            self._send(leader, {"type": "stalled"})
+            self._send(leader, {"type": "stalled", "term": self._engine.term})
         else:
             self._engine.send_sign_of_life(leader)
+
+    def _on_stalled(self, sender: str, message: Message) -> None:
+        """Note the report of a stalled follower. It is a sign of life if the stall is shared."""
+        now = self._clock()
+        sent_at = self._contacts.heard(sender, message, now)
+        is_shared = self._is_stall_shared(self._contacts.pace(sender).sync_s, now)
+        if is_shared and message["term"] == self._engine.term:
+            self._engine.heard(sender)
+            self._contacts.followed(sender, sent_at)
+
+    def _is_stall_shared(self, sync_s: float, now: float) -> bool:
+        peers = self.configuration.voters() - {self.server.id}
+        voters = [self.syncs.sync_s(now), *(self._contacts.pace(peer).sync_s for peer in peers)]
+        return is_stall_shared(sync_s, voters, self.configuration.majority())
 
     def _can_vote(self) -> bool:
         """Return False while the disk has stalled, or has not stored the last vote yet."""
@@ -611,7 +626,8 @@ class RaftNode:
     def tick(self) -> float:
         """Do everything that is due; return the time of the next tick (monotonic seconds)."""
         now = self._clock()
-        if self.syncs.is_stalled(now) and self._engine.role is Role.LEADER:
+        is_stalled = self.syncs.is_stalled(now) and self._engine.role is Role.LEADER
+        if is_stalled and not self._is_stall_shared(self.syncs.sync_s(now), now):
             # A server with a working disk should lead, since nothing can commit here.
             self._engine.step_down(self._engine.term)
         self._pre_vote.drive(now)

@@ -115,4 +115,4 @@ def test_messages_that_waited_for_a_paused_server_do_not_make_it_current() -> No
 @pytest.mark.parametrize("times", [None, {}, [1.0], [math.nan, 0, 0], [0, "x", 0], [0, 0, -1]])
 def test_invalid_times_are_refused(times: object) -> None:
     with pytest.raises(ProtocolViolation, match="times"):
-        led().nodes["a"].receive("b", {"type": "stalled", "times": times})
+        led().nodes["a"].receive("b", {"type": "stalled", "term": 1, "times": times})

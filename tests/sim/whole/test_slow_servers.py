@@ -168,3 +168,15 @@ def test_status_names_slow_disks_and_paths_while_they_last(make_world):
     assert world.json(leader, "PUT", "kv/k")
     world.run(3)
     assert status_problems(world) == ""
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_leader_outlasts_a_stall_of_all_disks_but_not_for_ever(make_world, size):
+    world = make_world(size=size)
+    leader = world.leader()
+    for server in world.servers.values():
+        server.disk.hang()
+    world.send(leader, "PUT", "kv/k")
+    world.run(8)
+    assert world.request(leader, "GET", "kv/k", consistent="").status == 404
+    world.run_while(lambda: world.leader() is leader, "its end", 10)
