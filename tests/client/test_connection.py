@@ -7,6 +7,7 @@ import gzip
 import io
 import itertools
 import socket
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
@@ -248,17 +249,20 @@ async def test_text_buffers_and_files_are_sent_whole_in_each_attempt(data: Any) 
 
 
 async def test_connections_share_the_look_up_of_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    real, names = socket.getaddrinfo, []
+    real, names, all_began = socket.getaddrinfo, [], threading.Event()
 
     def look_up(host: str, port: int, **options: Any) -> Any:
-        if options.get("flags"):
-            return real(host, port, **options)
         names.append(host)
+        all_began.wait()
         return real("127.0.0.1", port, **options)
 
     async with canned(HELLO) as server, opened() as transport:
         monkeypatch.setattr(socket, "getaddrinfo", look_up)
         url = server.url.replace("127.0.0.1", "registry.test")
-        await asyncio.gather(*(transport.send(url, GET) for _ in range(3)))
+        sending = asyncio.gather(*(transport.send(url, GET) for _ in range(3)))
+        for _ in range(10):
+            await asyncio.sleep(0)
+        all_began.set()
+        await sending
     assert names == ["registry.test"]
     assert b"Host: registry.test:" in server.heads[0]

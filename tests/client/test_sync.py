@@ -174,11 +174,11 @@ async def test_forked_processes_can_use_a_client():
 
 
 def test_both_clients_take_the_same_arguments():
-    """Except for those that connect the async one to other parts of an event loop."""
+    """Except for those that connect the async one to other parts of an agent or event loop."""
     blocking = inspect.signature(sync.RegistryClient).parameters
     asynchronous = inspect.signature(AsyncClient).parameters
     assert all(each.default == asynchronous[name].default for name, each in blocking.items())
-    own = {"clock", "rng", "session", "dial", "tunnel", "may_be_empty"}
+    own = {"clock", "rng", "session", "dial", "tunnel", "may_be_empty", "hedges"}
     assert asynchronous.keys() - own == blocking.keys()
 
 

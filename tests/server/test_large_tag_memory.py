@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tracemalloc
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from random import Random
 from unittest.mock import Mock
 
@@ -71,7 +72,8 @@ class Server:
 async def view_of(frames: Iterable[bytes]) -> Catalog:
     """Return the catalog that an agent builds from frames."""
     view = CatalogView(Mock(), SystemClock(), Random(0))
-    await view.restore_in_slices((each[4:] for each in frames), 0.0)
+    beat = msgspec.msgpack.encode({"kind": "beat", "index": 0})  # completes the last entry
+    await view.restore_in_slices(chain((each[4:] for each in frames), [beat]), 0.0)
     return view.catalog
 
 
