@@ -11,6 +11,7 @@ import msgspec
 
 from raftreg.errors import RaftregError
 from raftreg.raft.api import RequestId, Role
+from raftreg.raft.engine import Peer
 from raftreg.raft.errors import StorageError
 from raftreg.raft.membership import Configuration
 from raftreg.raft.node import Timing
@@ -91,6 +92,7 @@ class Schedule:
             self._full_disk,
             self._crash_in_write,
             self._damage,
+            self._needless_snapshot,
             self._lead_after_install,
             self._lead_after_install,
         ]
@@ -386,6 +388,18 @@ class Schedule:
         yield from until(lambda: self._transfer(far.name), 0.5)
         yield from until(lambda: world.leader() is far, 0.5)
         self._heal()
+
+    def _needless_snapshot(self) -> Script:
+        """Send the snapshot to a follower that has its entries, as after a late reset."""
+        follower = self.world.servers[self._any()]
+        follower.disk.stall(self.rng.choice((0.0, 0.5)))
+        for _ in range(3):
+            yield 0.3
+            if (leader := self.world.leader()) is not None:
+                positions = leader.node._engine._SyncObj__raftNextIndex
+                if Peer(follower.name) in positions:
+                    positions[Peer(follower.name)] = 2
+        follower.disk.stall(0.0)
 
     def _write_up_to(self, leader: SimServer, index: int) -> Script:
         """Append entries one by one, and give a snapshot the time to be written."""

@@ -114,6 +114,8 @@ class SimJournal(DurableJournal):
 
     def reset_to(self, prev_index: int, prev_term: int, index: int, term: int) -> None:
         """See `DurableJournal.reset_to`."""
+        if self.last_index > index and self.term_at(index) in {term, None}:
+            self._world.scheduler.violate(f"{self._name} drops the entries after snapshot {index}")
         self._world.invariants.replacing(self._name, index, term)
         super().reset_to(prev_index, prev_term, index, term)
         self._world.reached(Rare.INSTALLED, self._name)

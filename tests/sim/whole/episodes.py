@@ -156,12 +156,12 @@ class Episodes:
     # --- operations
 
     def planned_restart(self) -> None:
-        """A host is down for longer than its usual lease, perhaps under a new leader."""
+        """A host is down for longer than its usual lease, and the leader changes."""
         host = self._impair(self._rng.choice((self._agent(), self._server())))
+        self._scene.demand("PUT", "session/create", {"TTL": "1s"}, host)
         host.terminate(RESTART_SIGNAL)
         self._world.run_while(lambda: host.running, "the end of a process")
-        if self._rng.random() < 0.7:
-            self._scene.demand("POST", "operator/raft/transfer-leader")
+        self._scene.demand("POST", "operator/raft/transfer-leader")
         self._world.run(4.5)
         if host.name in self._world.witness.leases.ended_at:
             raise Violation(f"the lease of {host.name} ended in a planned restart")

@@ -79,7 +79,8 @@ class LeasePromises:
 
     def proposed(self, command: Command, in_term: int | None, state: State, now: float) -> None:
         """Check a proposal. An expiry is bound to its term, and waits for a planned restart."""
-        if in_term and isinstance(command, Deregister) and not command.service_id:
+        # Only for agents: the host of a removed server is deregistered at once.
+        if in_term and isinstance(command, Deregister) and command.node.startswith("a"):
             if now - self.ended_at.get(command.node, now) < REAP_AFTER_S * KEPT_MIN:
                 raise Violation(f"the host {command.node} is deregistered too early")
         elif lease := expired_by(command):
