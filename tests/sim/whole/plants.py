@@ -18,6 +18,7 @@ from raftreg.http.reads.source_age import LossDetector
 from raftreg.http.reads.watch import WatchHub
 from raftreg.raft.detours import Detours
 from raftreg.server import quota
+from raftreg.server.expiry import leases
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import Renewal
 from raftreg.server.reads import Reads
@@ -166,6 +167,23 @@ def leases_never_end(patch: Patch) -> None:
     patch.setattr(LeaseTable, "promote", lambda self, _terms, now: real(self, {}, now))
 
 
+def deposed_leader_keeps_leases(patch: Patch) -> None:
+    """A renewal that waited gives a deposed leader a lease, for which its loop then spins."""
+    real = Leases._extend_sessions
+
+    def extend(self: Leases, *arguments: Any) -> None:
+        term, self._term = self._term, 0
+        real(self, *arguments)
+        self._term = term
+
+    patch.setattr(Leases, "_extend_sessions", extend)
+
+
+def expiries_repeated(patch: Patch) -> None:
+    """An expiry whose commit is slow is proposed again and again."""
+    patch.setattr(leases, "EXPIRY_TIMEOUT_S", 0.5)
+
+
 def _under(workload: str, *faults: str) -> tuple[Any, range]:
     return partial(run_whole_seed, seconds=10.0, workload=workload, faults=faults), range(40)
 
@@ -195,5 +213,11 @@ BUGS = (
     Bug(instance_stored_alone, "without its failed check", *_during(Episodes.full_store)),
     Bug(keys_crowd_out_sessions, "gives 507", *_during(Episodes.full_store)),
     Bug(no_detours, "declared dead", *_during(Episodes.cut_path)),
+    Bug(
+        deposed_leader_keeps_leases,
+        "in circles",
+        *_during(Episodes.slow_leader, Episodes.hung_disk),
+    ),
+    Bug(expiries_repeated, "the lease of", *_during(Episodes.slow_disks)),
     Bug(leases_never_end, "has not ended", *_during(Episodes.dead_server)),
 )

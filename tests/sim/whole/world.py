@@ -160,13 +160,8 @@ class WholeWorld:
         if self._is_muted:
             return
         event = str(line.get("event"))
-        if event == "expiries_held":
-            self.witness.reached(Rare.HOLD)
-        elif event == "lease_extended":
-            host = self.process()
-            until = host.signalled_at + line["lease_s"] * KEPT_MIN
-            self.witness.leases.restarts_until[host.name] = until
-        elif event == "server_copied" and any(it.is_clone for it in self.servers.values()):
+        self._follow(event, line)
+        if event == "server_copied" and any(it.is_clone for it in self.servers.values()):
             return
         if event in _BROKEN or level == "exception":
             self.broken(f"log: {dict(line)}", None)
@@ -175,6 +170,20 @@ class WholeWorld:
                 f"{key}={value}" for key, value in line.items() if key not in _UNTOLD
             )
             self.note(f"{self.process().name} says {event} {details}".replace(self._files.name, ""))
+
+    def _follow(self, event: str, line: Mapping[str, Any]) -> None:
+        """Show the witness what only the log tells."""
+        if event == "expiries_held":
+            self.witness.reached(Rare.HOLD)
+        elif event == "lease_extended":
+            host = self.process()
+            until = host.signalled_at + line["lease_s"] * KEPT_MIN
+            self.witness.leases.restarts_until[host.name] = until
+        elif event == "replica_stopped" and (member := self.process().member) is not None:
+            if line["kind"] not in {"DiskFailure", "OSError"}:
+                self.broken(f"{member.name} stops with {line['kind']}: {line['error']}", None)
+            with self.witness:
+                self.witness.invariants.observe(member)  # its last tick may have committed
 
     @contextmanager
     def muted(self) -> Iterator[None]:
