@@ -49,6 +49,7 @@ class LeasePromises:
         self.ended_at: dict[str, float] = {}
         self.restarts_until: dict[str, float] = {}
         self._restart_at: dict[str, float] = {}
+        self._expiries: dict[str, int] = {}
         self._until: dict[str, float] = {}
         self._terms_s: dict[str, float] = {}
 
@@ -117,6 +118,9 @@ class LeasePromises:
         self._forget_returned(state)
 
     def _expired(self, lease: str, now: float) -> None:
+        self._expiries[lease] = self._expiries[lease] + 1 if lease in self.ended_at else 1
+        if self._expiries[lease] > 2:
+            raise Violation(f"the lease of {lease} ends again and again")
         self.ended_at[lease] = now
         self._reached(Rare.SESSION_EXPIRED if lease in self._terms_s else Rare.HOST_EXPIRED)
         until = max(self._until.get(lease, 0.0), self.restarts_until.get(lease, 0.0))
