@@ -9,6 +9,7 @@ import pytest
 from tests.e2e.addresses import AddressBlock
 from tests.e2e.api import Api, open_api
 from tests.e2e.cluster import Cluster
+from tests.support.waiting import until
 
 
 @pytest.fixture(scope="session")
@@ -65,7 +66,14 @@ async def cluster(
     """
     cluster = shared_cluster.get()
     failures = request.session.testsfailed
+
+    async def hold_leases() -> bool:
+        """A host that has lost its data looks alive until the lease of its former self ends."""
+        return all([await api.metric(each, "raftreg_agent_lease_held") for each in cluster.members])
+
     try:
+        cluster.start()
+        await until("a lease of each process", hold_leases)
         await api.settled(cluster)
         yield cluster
     finally:
