@@ -30,7 +30,7 @@ class Deadlines:
         """Check all deadlines now."""
         scene, leader = self._scene, self._scene.world.leader()
         for host in scene.working():
-            if self._leases.ended_at.get(host.name, 0.0) > scene.judged_since:
+            if self._leases.last_end_at.get(host.name, 0.0) > scene.judged_since:
                 raise Violation(f"the working host {host.name} was declared dead")
         if leader is None:
             return

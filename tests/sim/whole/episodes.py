@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from itertools import combinations
+from unittest import mock
 
 from raftreg_agent.ending import RESTART_SIGNAL
 from raftreg_cli.processes.survivor import Survivor
@@ -109,6 +110,12 @@ class Episodes:
         """A server reaches agents and clients, but no peer."""
         self._cut_from_peers(self._impair(self._server()))
 
+    def island(self) -> None:
+        """An agent reaches only one server, which reaches no peer."""
+        agent, server = self._impair(self._scene.hosts[-1]), self._impair(self._server())
+        self._cut_from_peers(server)
+        self._world.network.cut_off(agent.name, clients=("clients", server.name))
+
     def empty_server(self) -> None:
         """A server starts without data and reaches no peer."""
         server = self._impair(self._server())
@@ -152,6 +159,61 @@ class Episodes:
         if any(agent.name in ended for agent in dead):
             raise Violation("a mass silence has not delayed the expiry of hosts")
         self._world.run_while(lambda: any(it.name not in ended for it in dead), "their expiry", 50)
+
+    # --- work that is interrupted
+
+    def interrupted_expiry(self) -> None:
+        """A leader is deposed while it proposes the expiry of a host, and then leads again."""
+        world, leader, agent = self._world, self._world.leader(), self._agent()
+        self._scene.judged_since = math.inf
+        agent.pause(6)
+
+        def depose(state: Rare, _host: str) -> None:
+            if state is Rare.EXPIRY_PROPOSED and leader.leads:
+                agent.loop.resume()
+                self._cut_from_peers(leader)
+
+        with mock.patch.object(world.witness.reached, "on_state", depose):
+            world.run_while(lambda: world.leader() in {leader, None}, "another leader")
+        world.network.heal()
+        world.run(2)
+        self._scene.demand("POST", f"operator/raft/transfer-leader?id={leader.server_id}")
+        self._scene.judged_since = self._scene.now
+
+    def interrupted_copy(self) -> None:
+        """A view misses changes. Its copy from a restarted server breaks, and it moves on."""
+        world, agent, server = self._world, self._impair(self._agent()), self._follower()
+        self._scene.judged_since, view = math.inf, agent.app.view
+        world.network.cut_off(agent.name, clients=("clients",))
+        large = [{"Name": name, "Notes": self._rng.randbytes(30_000).hex()} for name in "abc"]
+        rows = {"Node": "missed", "Address": "10.1.2.1", "Checks": large}
+        self._scene.demand("PUT", "catalog/register", rows)
+        for _ in range(world.limits.entries_max):
+            self._scene.demand("PUT", "kv/snapshot", at=server)
+        world.run(0.5)
+        server.kill()
+        server.start()
+        world.run(0.5)
+        world.network.heal()
+        world.network.cut_off(agent.name, clients=("clients", server.name))
+        world.network.slow(agent.name, server.name, bits_per_s=1e6)
+        world.network.reset_host(agent.name)
+        world.run_while(lambda: not (view._building or "missed" in view.catalog.nodes), "a copy")
+        self._impair(server).lose_power()
+        world.network.reset_host(agent.name)
+        world.network.heal()
+
+    def interrupted_restart(self) -> None:
+        """An agent returns from a planned restart and dies. Its usual lease counts again."""
+        agent = self._impair(self._agent())
+        agent.settings["restart_lease_s"] = 60.0
+        for down_s in (0, 4):  # the first restart reads the setting
+            agent.terminate(RESTART_SIGNAL)
+            self._world.run_while(lambda: agent.running, "the end of a process")
+            self._world.run(down_s)
+            agent.start()
+            self._world.run(2)
+        agent.kill()
 
     # --- operations
 

@@ -39,6 +39,7 @@ class LeasePromises:
         multiplier: Number of TTLs for which a session lasts.
         heard_at: When a leader last got a renewal of each lease, or the lease began.
         ended_at: When each lease expired. A host that returns is removed.
+        last_end_at: The same, also for hosts that have returned.
         restarts_until: End of the longer lease of each host that is down for a planned restart.
     """
 
@@ -47,6 +48,7 @@ class LeasePromises:
         self.multiplier = 1.0
         self.heard_at: dict[str, float] = {}
         self.ended_at: dict[str, float] = {}
+        self.last_end_at: dict[str, float] = {}
         self.restarts_until: dict[str, float] = {}
         self._restart_at: dict[str, float] = {}
         self._expiries: dict[str, int] = {}
@@ -121,7 +123,7 @@ class LeasePromises:
         self._expiries[lease] = self._expiries[lease] + 1 if lease in self.ended_at else 1
         if self._expiries[lease] > 2:
             raise Violation(f"the lease of {lease} ends again and again")
-        self.ended_at[lease] = now
+        self.ended_at[lease] = self.last_end_at[lease] = now
         self._reached(Rare.SESSION_EXPIRED if lease in self._terms_s else Rare.HOST_EXPIRED)
         until = max(self._until.get(lease, 0.0), self.restarts_until.get(lease, 0.0))
         if now < until:

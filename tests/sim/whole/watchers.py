@@ -56,6 +56,7 @@ class Watchers:
         scene.demand("PUT", "txn", self._beat())
         scene.world.run(0.5)
         spawn(self._write)
+        spawn(self._come_and_go)
         for host in scene.hosts:
             for paths in _BEATS:
                 spawn(partial(self._watch_beat, host, scene.rng.choice(paths)))
@@ -73,6 +74,15 @@ class Watchers:
         while True:
             await asyncio.sleep(self._scene.rng.uniform(0.5, 3.0))
             await self._scene.call("PUT", "txn", self._beat(), timeout_s=2 + self._scene.slack_s)
+
+    async def _come_and_go(self) -> None:
+        """Let short watches of similar topics end beside the long ones, which must stay."""
+        scene = self._scene
+        while True:
+            await asyncio.sleep(1)
+            path = scene.rng.choice(("kv/any?recurse&", "kv/any/?recurse&", "kv/beat?"))
+            index = max(scene.world.witness.history.applied_at)
+            await scene.call("GET", f"{path}index={index}&wait=50ms", timeout_s=1)
 
     def applied(self, state: State) -> None:
         """Note the newest state."""
