@@ -159,6 +159,8 @@ class RaftNode:
         self._outbox = Outbox(journal, self._transmit)
         self._contacts = Contacts(clock)
         self.catch_up = CatchUp()
+        #: No timeout elects another server this soon, so a leader reports a lower age as 0.
+        self._certain_s = 2 * timing.heartbeat_s
         self._resolved: list[tuple[Pending, Any]] = []
         self._role_callbacks: list[Callable[[Role, int], None]] = []
         self._reported: tuple[Role, int] = (Role.FOLLOWER, 0)
@@ -665,9 +667,9 @@ class RaftNode:
 
     def _note_age(self, now: float) -> None:
         """Bring `catch_up` up to date. A leader is only as current as the replies of a majority."""
-        if self.catch_up.age_s(now) < _FRESH_S:
+        engine, leads = self._engine, self._reported[0] is Role.LEADER
+        if self.catch_up.age_s(now) < (self._certain_s if leads else _FRESH_S):
             return
-        engine = self._engine
         if self.leads:
             at = self._contacts.majority_followed_at(self.configuration, self.server.id, now)
             self.catch_up.committed(engine.commit_index, engine.term, at)
@@ -751,10 +753,10 @@ class RaftNode:
     def state_age_s(self) -> float:
         """See `ReplicaAPI.state_age_s`."""
         now = self._clock()
-        self._note_age(now)  # the next tick may be late
-        age_s = self.catch_up.age_s(now)
-        # No other server is elected within a few heartbeats. Consul's leader reports 0, too.
-        return 0.0 if age_s < 2 * self.timing.heartbeat_s and self.leads else age_s
+        if (age_s := self.catch_up.age_s(now)) >= self._certain_s:
+            self._note_age(now)  # the next tick may be late
+            age_s = self.catch_up.age_s(now)
+        return 0.0 if age_s < self._certain_s and self._reported[0] is Role.LEADER else age_s
 
     def status(self) -> ReplicaStatus:
         """See `ReplicaAPI.status`."""
