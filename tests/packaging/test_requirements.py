@@ -67,7 +67,7 @@ def test_the_oldest_dependencies_are_tested() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     (bound,) = [each for each in project["dependencies"] if each.startswith("aiohttp>=")]
     assert tuple(map(int, bound.removeprefix("aiohttp>=").split("."))) >= (3, 14)
-    assert "beside make test-lowest" in (ROOT / ".ci" / "run").read_text().splitlines()
+    assert "step make test-lowest" in (ROOT / ".ci" / "run").read_text().splitlines()
 
 
 def test_a_plain_installation_has_uvloop() -> None:
