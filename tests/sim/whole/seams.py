@@ -18,7 +18,7 @@ from unittest import mock
 import aiohappyeyeballs
 import structlog
 
-from raftreg import durable
+from raftreg import durable, slices
 from raftreg.config import HTTP_PORT_DEFAULT
 from raftreg.dns import datagram
 from raftreg.http.fastpath import listener as http_listener
@@ -73,6 +73,7 @@ def installed(world: WholeWorld) -> Iterator[None]:
             (replica, "RaftNode", make_node),
             (replica, "new_id", lambda: world.process().new_id()),
             (replica, "pause", lambda _: None),
+            (slices, "perf_counter", lambda: 0.0),  # code takes no time, however busy the machine
             (os, "fsync", sync),
             (durable, "sync_data", sync),
             (listener, "_bind", _bind),
