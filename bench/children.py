@@ -20,22 +20,29 @@ _ERROR_CHARS = 2000
 START_S_MAX = 20.0
 
 
-async def generate(job: AnyJob, tally: type[_T], cores: list[int] | None = None) -> _T:
+async def generate(
+    job: AnyJob, tally: type[_T], cores: list[int] | None = None, turn: asyncio.Lock | None = None
+) -> _T:
     """Run a job in the load generator; return its result.
 
     Args:
         job: The job.
         tally: Type of its result.
         cores: Cores on which the generator may run; None: all.
+        turn: Held during each turn of a job that takes turns.
 
     Raises:
         BenchFailure: The generator failed; the text has its error output.
     """
-    return await run_module("bench.generator", job, tally, cores)
+    return await run_module("bench.generator", job, tally, cores, turn)
 
 
 async def run_module(
-    module: str, job: msgspec.Struct, result: type[_T], cores: list[int] | None = None
+    module: str,
+    job: msgspec.Struct,
+    result: type[_T],
+    cores: list[int] | None = None,
+    turn: asyncio.Lock | None = None,
 ) -> _T:
     """Run a module that reads a job from stdin and writes its result to stdout; see `generate`."""
     process = await asyncio.create_subprocess_exec(
@@ -48,7 +55,10 @@ async def run_module(
     try:
         if cores is not None:
             os.sched_setaffinity(process.pid, cores)
-        output, errors = await process.communicate(msgspec.json.encode(job))
+        text, first = msgspec.json.encode(job) + b"\n", b""
+        if turn is not None:
+            text, first = b"", await _give_turns(process, text, turn)
+        output, errors = await process.communicate(text)
     finally:
         if process.returncode is None:
             process.kill()
@@ -56,7 +66,20 @@ async def run_module(
     if process.returncode != 0:
         said = errors.decode("utf-8", "replace")[-_ERROR_CHARS:]
         raise BenchFailure(f"the load generator failed: {job}\n{said}")
-    return msgspec.json.decode(output, type=result)
+    return msgspec.json.decode(first + output, type=result)
+
+
+async def _give_turns(process: asyncio.subprocess.Process, job: bytes, turn: asyncio.Lock) -> bytes:
+    """Send a job, and answer each `bursts.wait_for_turn`. Return the first byte of the result."""
+    assert process.stdin is not None
+    assert process.stdout is not None
+    process.stdin.write(job)
+    byte = await process.stdout.read(1)
+    while byte == b"\n":
+        async with turn:
+            process.stdin.write(b"\n")
+            byte = await process.stdout.read(1)
+    return byte
 
 
 class Responder(msgspec.Struct, frozen=True):

@@ -12,12 +12,13 @@ from pathlib import Path
 from typing import TypeVar
 
 import aiohttp
+import msgspec
 import orjson
 import psutil
 
 from bench.children import generate
 from bench.failure import BenchFailure, check_running
-from bench.generator.jobs import AnyJob, DnsJob, Job, Tally, WatchJob, WatchTally
+from bench.generator.jobs import DnsJob, Job, Tally, WatchJob, WatchTally
 from bench.systems import Raftreg, System
 from bench.targets import files
 from jepsen_like.environment import loopback
@@ -42,6 +43,9 @@ class Cluster:
         system: The system under test.
         layout: Addresses and files.
         session: For requests outside the load.
+
+    Attributes:
+        turn: If set, loads alternate with those of the other clusters that have this lock.
     """
 
     def __init__(self, system: System, layout: Plan, session: aiohttp.ClientSession) -> None:
@@ -50,6 +54,7 @@ class Cluster:
         self.session = session
         self.servers = {host.name: host for host in layout.servers}
         self.agents = {host.name: host for host in layout.agents}
+        self.turn: asyncio.Lock | None = None
         self._load_cores: list[int] | None = None
         self.processes: dict[str, Process] = {}
         for host in layout.servers:
@@ -265,9 +270,10 @@ class Cluster:
         """
         return await self._generate(job, WatchTally)
 
-    async def _generate(self, job: AnyJob, tally: type[_T]) -> _T:
+    async def _generate(self, job: Job | DnsJob | WatchJob, tally: type[_T]) -> _T:
+        job = msgspec.structs.replace(job, takes_turns=self.turn is not None)
         try:
-            return await generate(job, tally, self._load_cores)
+            return await generate(job, tally, self._load_cores, self.turn)
         except BenchFailure as error:
             raise BenchFailure(f"{self.system.name}: {error.message}{self.log_tails()}") from error
 

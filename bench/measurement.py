@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import enum
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
@@ -79,6 +80,14 @@ class Figures(msgspec.Struct, frozen=True):
     note: str = ""
 
 
+class Sharing(enum.Enum):
+    """How the systems of a measurement share the machine."""
+
+    TURNS = enum.auto()  #: one turn after the other
+    BURSTS = enum.auto()  #: their loads alternate within each turn, see `Cluster.turn`
+    TOGETHER = enum.auto()  #: their loads run at the same time
+
+
 class Measurement(msgspec.Struct, frozen=True, kw_only=True):
     """A measurement that is repeated on each system in turn.
 
@@ -87,14 +96,14 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
         turn: Measures once, given the cluster and the number of the turn; returns figures by line.
         repeats: Number of turns; None: that of the settings.
         restarts: It ends processes, so the CPU time of the clusters is unknown.
-        together: The turns of all systems run at the same time.
+        sharing: How the systems share the machine beside an earlier commit.
     """
 
     lines: tuple[Line, ...]
     turn: Callable[[Cluster, int], Awaitable[Sequence[Figures]]]
     repeats: int | None = None
     restarts: bool = False
-    together: bool = False
+    sharing: Sharing = Sharing.TURNS
 
 
 async def side_by_side(
@@ -107,7 +116,7 @@ async def side_by_side(
 ) -> list[Row]:
     """Measure raftreg and the other systems in alternation, within the same minutes.
 
-    All clusters run all the time. Only one at a time is under load, but see `Measurement.together`.
+    All clusters run all the time. Only one at a time is under load, but see `Sharing`.
 
     Args:
         settings: Settings of the run.
@@ -172,9 +181,13 @@ async def _measure(
     turns = measurement.repeats or settings.repeats
     watch = OtherLoad(lambda: sum(one.all_cpu_s() for one in clusters))
     taken = _Taken(settings, tuple(one.system for one in clusters))
+    sharing = measurement.sharing if settings.earlier else Sharing.TURNS
+    lock = asyncio.Lock() if sharing is Sharing.BURSTS else None
+    for one in clusters:
+        one.turn = lock
     for turn in range(turns):
         ordered = clusters[::-1] if turn % 2 else clusters  # no system is always first
-        for group in [ordered] if measurement.together else [[one] for one in ordered]:
+        for group in [[one] for one in ordered] if sharing is Sharing.TURNS else [ordered]:
             names = " and ".join(one.system.name for one in group)
             settings.say(f"{measurement.lines[0].name}: {names}, {turn + 1} of {turns}")
             await asyncio.gather(

@@ -35,7 +35,7 @@ def run(job: AnyJob) -> Tally | WatchTally:
 
 def main() -> None:
     """Read the job, execute it, and write the result."""
-    job = msgspec.json.decode(sys.stdin.buffer.read(), type=AnyJob)
+    job = msgspec.json.decode(sys.stdin.buffer.readline(), type=AnyJob)
     gc.freeze()
     gc.disable()  # garbage collection would distort the results; the run is short
     sys.stdout.buffer.write(msgspec.json.encode(run(job)))

@@ -7,6 +7,7 @@ core; the scenario `generator` measures that with a server that has a fixed resp
 from __future__ import annotations
 
 import contextlib
+import math
 import select
 import socket
 import time
@@ -15,7 +16,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from bench.generator import http_response, requests
+from bench.generator import bursts, http_response, requests
 from bench.generator.jobs import Job, Tally, tally_of
 
 CONNECT_S_MAX = 10.0
@@ -96,6 +97,8 @@ class _Loop:
         self.failures: Counter[str] = Counter()
         self.answers_total = 0
         self.failed_last_s = 0.0
+        self._pauses_at_s = math.inf
+        self._paused = 0
         for source in sources:
             sock = connect(address)
             self._connections[sock.fileno()] = Connection(sock, source)
@@ -107,10 +110,27 @@ class _Loop:
             self._send_next(connection, time.perf_counter())
 
     def run_until(self, end_s: float) -> None:
-        """Continue until a time, or until all connections have sent all their requests."""
-        while self._connections and time.perf_counter() < end_s:
+        """Continue until a time, or until no connection has an open request."""
+        while len(self._connections) > self._paused and time.perf_counter() < end_s:
             for handle, _ in self._poll.poll(_POLL_S):
                 self._read(self._connections[handle])
+
+    def measure(self, warmup_s: float, seconds: float) -> float:
+        """Send the load without a pause; return the seconds after the warm-up."""
+        self.start()
+        if warmup_s:
+            self.run_until(time.perf_counter() + warmup_s)
+        self.latencies_s.clear()
+        began_s = time.perf_counter()
+        self.run_until(began_s + seconds)
+        self.run_until_response()
+        return time.perf_counter() - began_s
+
+    def burst(self, end_s: float) -> None:
+        """See `bursts.Loop` and `drain`."""
+        self._paused = 0
+        self.start()
+        self.drain(end_s)
 
     def run_until_response(self) -> None:
         """Continue until the sample has a response, at most for `DRAIN_S_MAX`.
@@ -123,17 +143,16 @@ class _Loop:
                 return
             self.run_until(now_s + _POLL_S)
 
-    def drain(self) -> None:
-        """Wait for the open requests without sending new ones.
+    def drain(self, end_s: float) -> None:
+        """Send no new request from a time on, and wait for the open ones.
 
         Raises:
             TimeoutError: Some were never answered.
         """
-        for connection in self._connections.values():
-            connection.messages = iter(())
-        self.run_until(time.perf_counter() + DRAIN_S_MAX)
-        if self._connections:
-            raise TimeoutError(f"{len(self._connections)} requests were never answered")
+        self._pauses_at_s = end_s
+        self.run_until(end_s + DRAIN_S_MAX)
+        if unanswered := len(self._connections) - self._paused:
+            raise TimeoutError(f"{unanswered} requests were never answered")
 
     def close(self) -> None:
         """Close all connections."""
@@ -163,7 +182,10 @@ class _Loop:
             self.latencies_s.append(now_s - connection.sent_at_s)
         else:
             self._fail(connection.status.decode("latin-1"), now_s)
-        self._send_next(connection, now_s)
+        if now_s < self._pauses_at_s:
+            self._send_next(connection, now_s)
+        else:
+            self._paused += 1
 
     def _fail(self, how: str, now_s: float) -> None:
         self.failures[how] += 1
@@ -215,17 +237,10 @@ def run(job: Job) -> Tally:
         sources = [requests.messages_of(job, number) for number in range(job.connections)]
         warmup_s, seconds_max = job.warmup_s, job.seconds
     with contextlib.closing(_Loop(job.address, sources)) as loop:
-        loop.start()
-        if warmup_s:
-            loop.run_until(time.perf_counter() + warmup_s)
-        loop.latencies_s.clear()
-        began_s = time.perf_counter()
-        loop.run_until(began_s + seconds_max)
-        loop.run_until_response()
-        seconds = time.perf_counter() - began_s
+        seconds = bursts.run(loop, job) if job.takes_turns else loop.measure(warmup_s, seconds_max)
         latencies_s, failures = loop.latencies_s.copy(), dict(loop.failures)
         failed_last_s = loop.failed_last_s
-        loop.drain()
+        loop.drain(time.perf_counter())
         total = loop.answers_total
     tally = tally_of(latencies_s, failures, seconds, total, time.process_time())
     return msgspec.structs.replace(tally, failed_last_s=failed_last_s)

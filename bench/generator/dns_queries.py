@@ -11,6 +11,7 @@ from collections import Counter
 import dns.message
 import dns.rdatatype
 
+from bench.generator import bursts
 from bench.generator.jobs import DnsJob, Tally, tally_of
 
 ANSWER_BYTES_MAX = 65_535
@@ -65,6 +66,21 @@ class _Loop:
             if now_s > look_s:
                 look_s = now_s + LOST_AFTER_S
                 self._ask_lost_again(now_s)
+
+    def measure(self, warmup_s: float, seconds: float) -> float:
+        """Query without a pause; return the seconds after the warm-up."""
+        self.run_until(time.perf_counter() + warmup_s)
+        self.latencies_s.clear()
+        began_s = time.perf_counter()
+        self.run_until(began_s + seconds)
+        return time.perf_counter() - began_s
+
+    def burst(self, end_s: float) -> None:
+        """See `bursts.Loop`. The last responses stay in their sockets until the next burst."""
+        now_s = time.perf_counter()
+        for socket_ in self._sockets.values():
+            socket_.sent_at_s = now_s
+        self.run_until(end_s)
 
     def close(self) -> None:
         for socket_ in self._sockets.values():
@@ -125,11 +141,9 @@ def run(job: DnsJob) -> Tally:
     """
     with contextlib.closing(_Loop(job)) as loop:
         loop.start()
-        loop.run_until(time.perf_counter() + job.warmup_s)
-        loop.latencies_s.clear()
-        began_s = time.perf_counter()
-        loop.run_until(began_s + job.seconds)
-        seconds = time.perf_counter() - began_s
+        seconds = (
+            bursts.run(loop, job) if job.takes_turns else loop.measure(job.warmup_s, job.seconds)
+        )
     return tally_of(
         loop.latencies_s, dict(loop.failures), seconds, loop.answers_total, time.process_time()
     )

@@ -25,6 +25,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, tag="http"):
         instances: Number of instances that "fill-service" and "fill-catalog" register.
         per_service: Number of instances of a service that "fill-catalog" registers.
         tokens: Secrets that the requests have in turn; none: requests without a token.
+        takes_turns: Alternate with another generator, see `bench.generator.bursts`.
     """
 
     kind: str
@@ -39,6 +40,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, tag="http"):
     instances: int = 0
     per_service: int = 100
     tokens: tuple[str, ...] = ()
+    takes_turns: bool = False
 
 
 class PacedJob(msgspec.Struct, frozen=True, kw_only=True, tag="paced"):
@@ -68,7 +70,7 @@ class DnsJob(msgspec.Struct, frozen=True, kw_only=True, tag="dns"):
         name: Name to query.
         rdtype: "A" or "SRV".
         sockets: Number of sockets, and so of open queries.
-        seconds, warmup_s: See `Job`.
+        seconds, warmup_s, takes_turns: See `Job`.
     """
 
     address: str
@@ -77,6 +79,7 @@ class DnsJob(msgspec.Struct, frozen=True, kw_only=True, tag="dns"):
     sockets: int = 32
     seconds: float = 3.0
     warmup_s: float = 0.5
+    takes_turns: bool = False
 
 
 class WatchJob(msgspec.Struct, frozen=True, kw_only=True, tag="watch"):
@@ -89,6 +92,7 @@ class WatchJob(msgspec.Struct, frozen=True, kw_only=True, tag="watch"):
         watchers: Number of connections, each with one blocking query.
         rounds: Number of changes.
         settle_s: Time between the last watcher's query and the change.
+        takes_turns: See `Job`.
     """
 
     address: str
@@ -97,6 +101,7 @@ class WatchJob(msgspec.Struct, frozen=True, kw_only=True, tag="watch"):
     watchers: int = 1000
     rounds: int = 10
     settle_s: float = 0.5
+    takes_turns: bool = False
 
 
 class Tally(msgspec.Struct, frozen=True, kw_only=True):

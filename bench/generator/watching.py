@@ -14,7 +14,7 @@ import time
 
 import orjson
 
-from bench.generator import http_response, requests
+from bench.generator import bursts, http_response, requests
 from bench.generator.closed_loop import READ_BYTES, connect
 from bench.generator.jobs import WatchJob, WatchTally, percentile
 
@@ -85,12 +85,14 @@ class _Watchers:
         Raises:
             TimeoutError: A watcher was not notified in time.
         """
+        self._wait_for_turn()
         mark = f"round-{time.perf_counter_ns()}"  # differs from all earlier ones
         query = self._query(_index_of(self._job))
         for watcher in self._watchers.values():
             watcher.ask(query)
         self._wait_until(time.perf_counter() + self._job.settle_s, mark, set(self._watchers))
         waiting = set(self._watchers)
+        self._wait_for_turn()  # so that the changes of both systems follow each other closely
         began_s = time.perf_counter()
         self._changes.send(mark)
         self._wait_until(began_s + ROUND_S_MAX, mark, waiting)
@@ -98,6 +100,10 @@ class _Watchers:
             raise TimeoutError(f"{len(waiting)} watchers were not notified in {ROUND_S_MAX:.0f} s")
         self._changes.confirm()
         return sorted(watcher.told_at_s - began_s for watcher in self._watchers.values())
+
+    def _wait_for_turn(self) -> None:
+        if self._job.takes_turns:
+            bursts.wait_for_turn()
 
     def _wait_until(self, end_s: float, mark: str, waiting: set[int]) -> None:
         """Read responses until a time, or until no watcher is left in `waiting`."""

@@ -10,7 +10,7 @@ import msgspec
 from bench.cluster import Cluster
 from bench.failure import BenchFailure
 from bench.generator.jobs import DnsJob, Job
-from bench.measurement import Figures, Line, Measurement, RunSettings, side_by_side, timed
+from bench.measurement import Figures, Line, Measurement, RunSettings, Sharing, side_by_side, timed
 from bench.report import Row
 from bench.scenarios.discovery import fill
 from bench.scenarios.rates import KEYS, at_agent, at_leader, fill_keys, register_ttl
@@ -96,7 +96,6 @@ def _cost(
     Beside an earlier commit, both processes are under load at the same time and share one core. The
     speed of a core may vary by 20 % from one second to the next; so it is the same for both.
     """
-    together = settings.earlier is not None
 
     async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
         del number  # all turns are equal
@@ -104,13 +103,13 @@ def _cost(
         job = job_for(servers.host(name))
         if isinstance(servers.system, RaftregWithAccess):
             job = msgspec.structs.replace(job, tokens=secrets)
-        if together:
+        if settings.earlier:
             servers.isolate(name)
         tally, cpu_s = await timed(servers, name, job)
         return [Figures([cpu_s / tally.answers_total * 1e6], f"at {tally.per_s:,.0f}/s")]
 
     line = Line(name=f"CPU time per response: {what}", unit="µs", more_is_better=False)
-    return Measurement(lines=(line,), turn=turn, together=together)
+    return Measurement(lines=(line,), turn=turn, sharing=Sharing.TOGETHER)
 
 
 async def tokens(settings: RunSettings) -> list[Row]:

@@ -7,7 +7,16 @@ from collections.abc import Sequence
 from bench.cluster import Cluster
 from bench.generator.jobs import DnsJob, Job, WatchJob
 from bench.generator.watching import SERVICE as WATCHED
-from bench.measurement import Figures, Line, Measurement, RunSettings, rate, side_by_side, timed
+from bench.measurement import (
+    Figures,
+    Line,
+    Measurement,
+    RunSettings,
+    Sharing,
+    rate,
+    side_by_side,
+    timed,
+)
 from bench.report import Row, Times, published
 from bench.scenarios.rates import at_agent, at_leader, load
 from raftreg.config import join_host_port
@@ -106,7 +115,7 @@ def _questions(
         consul=published(consul) if rdtype == "A" else None,
         goal=Times(10 if agent else 3),
     )
-    return Measurement(lines=(line,), turn=turn)
+    return Measurement(lines=(line,), turn=turn, sharing=Sharing.BURSTS)
 
 
 async def watchers(settings: RunSettings) -> list[Row]:
@@ -168,5 +177,6 @@ def _watch(
             ),
         ),
         turn=turn,
-        repeats=1 if settings.quick else 2,
+        repeats=2 * settings.repeats // 3 or 1,
+        sharing=Sharing.BURSTS,
     )

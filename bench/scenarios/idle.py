@@ -7,7 +7,15 @@ import time
 from collections.abc import Sequence
 
 from bench.cluster import Cluster
-from bench.measurement import Figures, Line, Measurement, RunSettings, milliseconds, side_by_side
+from bench.measurement import (
+    Figures,
+    Line,
+    Measurement,
+    RunSettings,
+    Sharing,
+    milliseconds,
+    side_by_side,
+)
 from bench.report import Row, published
 from raftreg_cli.demo.plan import Host
 
@@ -61,28 +69,32 @@ def _latency(what: str, times: int, *, leads: bool, write: bool, query: str) -> 
         del number
         leader = await servers.leader()
         follower = next(name for name in servers.servers if name != leader)
-        taken_s = await _ask(servers.servers[leader if leads else follower], request, times)
+        host = servers.servers[leader if leads else follower]
+        taken_s = await _ask(host, request, times, servers.turn or asyncio.Lock())
         p50, p99 = milliseconds(taken_s, 0.5), milliseconds(taken_s, 0.99)
         return [Figures([p50], f"p99 {p99:.2f} ms")]
 
     line = Line(name=what, unit="ms", more_is_better=False)
-    return Measurement(lines=(line,), turn=turn, repeats=1)
+    return Measurement(lines=(line,), turn=turn, repeats=1, sharing=Sharing.BURSTS)
 
 
-async def _ask(host: Host, request: bytes, times: int) -> list[float]:
-    """Send a request `times` times; return the seconds of each, sorted."""
+async def _ask(host: Host, request: bytes, times: int, own_turn: asyncio.Lock) -> list[float]:
+    """Send a request `times` times, each in its own turn; return their seconds, sorted."""
     reader, writer = await asyncio.open_connection(host.address, host.http_port)
     taken_s = []
     try:
         for turn in range(times + WARMUP):
-            began = time.perf_counter()
-            writer.write(request)
-            head_bytes = await reader.readuntil(b"\r\n\r\n")
-            length = int(head_bytes.lower().partition(b"content-length: ")[2].partition(b"\r")[0])
-            await reader.readexactly(length)
-            if turn >= WARMUP:
-                taken_s.append(time.perf_counter() - began)
-            await asyncio.sleep(PAUSE_S)
+            async with own_turn:
+                began = time.perf_counter()
+                writer.write(request)
+                head_bytes = await reader.readuntil(b"\r\n\r\n")
+                length = int(
+                    head_bytes.lower().partition(b"content-length: ")[2].partition(b"\r")[0]
+                )
+                await reader.readexactly(length)
+                if turn >= WARMUP:
+                    taken_s.append(time.perf_counter() - began)
+                await asyncio.sleep(PAUSE_S)
     finally:
         writer.close()
     return sorted(taken_s)

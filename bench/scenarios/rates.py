@@ -7,7 +7,16 @@ from typing import Protocol
 
 from bench.cluster import Cluster
 from bench.generator.jobs import Job
-from bench.measurement import Figures, Line, Measurement, RunSettings, rate, side_by_side, timed
+from bench.measurement import (
+    Figures,
+    Line,
+    Measurement,
+    RunSettings,
+    Sharing,
+    rate,
+    side_by_side,
+    timed,
+)
 from bench.report import Goal, Row, Times, published
 
 #: Number of connections; goal; results of Consul and etcd.
@@ -60,7 +69,7 @@ def load(
         )
         return [rate(*await timed(servers, name, job))]
 
-    return Measurement(lines=(line,), turn=turn)
+    return Measurement(lines=(line,), turn=turn, sharing=Sharing.BURSTS)
 
 
 async def puts(settings: RunSettings) -> list[Row]:
