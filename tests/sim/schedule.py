@@ -224,7 +224,7 @@ class Schedule:
             gone = sorted(set(self.world.gone) & {server.id for server in now.servers})
             if gone:
                 self._append(leader, now.without(gone[0]))
-            return bool(gone)
+            return bool(gone) or not leader.node.configuration_tracker.committed
 
         self.world.run_while(remains, "removing wiped servers")
 
@@ -503,6 +503,7 @@ class Schedule:
             node.change_configuration(after, done)
         except RaftregError:
             return
+        leader.configuration_seen = after  # a paused leader does not tick, but `_can_spare` asks
         leader.poke()
 
     def _next_configuration(self, now: Configuration, leader: str) -> Configuration:
