@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -40,6 +41,7 @@ class NodeRunner:
         self._tasks: set[asyncio.Task[None]] = set()
         self._waits: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_due = math.inf
         self._tick_scheduled = False
 
     def start(self, node: RaftNode) -> None:
@@ -96,9 +98,14 @@ class NodeRunner:
             self.fail(error)
             return
         self._check_waits()
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer = self._loop.call_later(due - self.now(), self.wake)
+        if due < self._timer_due:  # an early tick costs less than a new timer after each message
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_due = self._loop.call_later(due - self.now(), self._ring), due
+
+    def _ring(self) -> None:
+        self._timer_due = math.inf
+        self.wake()
 
     async def until(self, condition: Callable[[], bool], timeout_s: float) -> None:
         """Wait until a condition on the node holds. It is checked after each tick.
