@@ -1,4 +1,4 @@
-"""Snapshots of the state machine: writes, sends, receives and restores them; shortens the log.
+"""Snapshots of the state machine: writes and restores them, and shortens the log.
 
 The state is copied (shallowly) in one step on the event loop. A worker thread then encodes and
 writes it in small parts, so that the event loop does not stall while a million keys are saved. The
@@ -16,16 +16,17 @@ import errno
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
 from raftreg.raft.dedup import AppliedRequests, Row
-from raftreg.raft.errors import CorruptLog, CorruptSnapshot, ProtocolViolation
+from raftreg.raft.errors import CorruptLog, CorruptSnapshot
 from raftreg.raft.membership import Configuration, decode_configuration, encode_configuration
+from raftreg.raft.snapshot_transfers import SnapshotTransfers
 from raftreg.raft.storage.disk import UNLIMITED, Space
 from raftreg.raft.storage.journal import DurableJournal
-from raftreg.raft.storage.snapshots import SnapshotMeta, SnapshotReceiver, SnapshotStore
+from raftreg.raft.storage.snapshots import SnapshotMeta, SnapshotStore, Worker
 
 FORMAT = 1
 #: First byte of a chunk: header, rows of `AppliedRequests`, or data of the state machine.
@@ -41,22 +42,7 @@ _LOG_BYTES_MIN = 256 * 1024
 _REWRITE_BYTES_MAX = 8 * 1024 * 1024
 #: Size of an entry on disk without its command, rounded up.
 _RECORD_BYTES = 64
-#: The entries after a snapshot stay for this long after a part of it was sent, within
-#: `trailing_bytes`. Without them its receiver would need the next snapshot, and never catch up.
-CATCH_UP_S = 60.0
 _NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
-
-
-class Worker(Protocol):
-    """Thread beside the event loop, or its simulation."""
-
-    def run(self, job: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
-        """Run `job` in the thread, then `done` on the event loop with the job's error or None."""
-        ...
-
-    def pause(self) -> None:
-        """Called by a job after each chunk, to let the event loop run."""
-        ...
 
 
 class CompactionLimits(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,15 +87,6 @@ class Header(msgspec.Struct, frozen=True):
     time_ms: int
 
 
-class Peer(Protocol):
-    """Receiver of a snapshot, as PySyncObj names it."""
-
-    @property
-    def id(self) -> str:
-        """Id of the server."""
-        ...
-
-
 class LoadedSnapshot:
     """Snapshot that is being restored. Read the parts in order: `read_requests`, `machine_chunks`.
 
@@ -150,20 +127,10 @@ class LoadedSnapshot:
             self._next = next(self._chunks, None)
 
 
-class _Sending:
-    """Position in a snapshot that is being sent to a peer."""
-
-    __slots__ = ("meta", "offset")
-
-    def __init__(self, meta: SnapshotMeta) -> None:
-        self.meta = meta
-        self.offset = 0
-
-
 class Compaction:
-    """Keeps the log short. Also implements PySyncObj's interface for snapshots (`SnapshotPort`).
+    """Keeps the log short.
 
-    `RaftNode` calls `start_if_due` in each tick.
+    `RaftNode` calls `adopt_received` and `start_if_due` in each tick.
 
     Args:
         journal: The log.
@@ -180,6 +147,7 @@ class Compaction:
         skipped: Errors of damaged snapshots, if an older one or the whole log was used instead.
         last_index: Index of the newest snapshot; 0 if there is none.
         configuration: Configuration of the newest snapshot; None if there is none.
+        transfers: Sends the newest snapshot, and receives those of leaders.
     """
 
     def __init__(
@@ -200,7 +168,6 @@ class Compaction:
         self._given_limits = self._limits = limits
         self._space = UNLIMITED
         self._clock = clock
-        self._buffered_bytes = buffered_bytes
         self._capture = capture
         self._state_bytes = state_bytes
         self.skipped: list[CorruptSnapshot] = []
@@ -212,10 +179,15 @@ class Compaction:
         self._failed = False
         self._lacks_space = False
         self._newest: SnapshotMeta | None = None
-        self._sending: dict[str, _Sending] = {}
-        #: Time at which a part of a snapshot was last sent, by the snapshot's index.
-        self._sent_at_s: dict[int, float] = {}
-        self._receiver: SnapshotReceiver | None = None
+        self.transfers = SnapshotTransfers(
+            store=store,
+            worker=worker,
+            newest=lambda: self._newest,
+            buffered_bytes=buffered_bytes,
+            clock=clock,
+            part_bytes=limits.part_bytes,
+            window_bytes=limits.window_bytes,
+        )
         self.last_index = 0
         self.failures_total = 0
         self.written_total = 0
@@ -223,11 +195,21 @@ class Compaction:
 
     # --- restoring
 
-    @property
-    def received(self) -> SnapshotMeta:
-        """Snapshot that was received last."""
-        assert self._newest is not None
-        return self._newest
+    def adopt_received(self) -> SnapshotMeta | None:
+        """Return a snapshot that has arrived, if log and state must be reset to it.
+
+        Raises:
+            OSError: See `SnapshotTransfers.take_received`.
+        """
+        meta = self.transfers.take_received()
+        if meta is None or meta.index <= max(self.last_index, self._journal.commit_floor):
+            return None
+        if self._journal.term_at(meta.index) == meta.term:
+            # The log has these entries. It must stay, since later ones may have been acknowledged.
+            return None
+        self._adopt(meta)
+        self._bytes_at_last = 0
+        return meta
 
     def load_newest(self) -> LoadedSnapshot | None:
         """Open the newest usable snapshot, and reset the log to it if it ends before or differs.
@@ -365,16 +347,8 @@ class Compaction:
         if grown < 2 or self._clock() < self._not_before:
             return False
         grown_bytes = self._journal.size_bytes - self._bytes_at_last
-        has_many = grown >= limits.entries_max and not self._is_sending()
+        has_many = grown >= limits.entries_max and not self.transfers.is_sending()
         return has_many or grown_bytes >= limits.log_bytes_max or self._lacks_space
-
-    def _is_sending(self) -> bool:
-        """Return True during a transfer. A former leader's transfers lapse after `CATCH_UP_S`."""
-        since_s = self._clock() - CATCH_UP_S
-        return any(
-            self._sent_at_s.get(sending.meta.index, since_s) > since_s
-            for sending in self._sending.values()
-        )
 
     def _write(
         self, meta: SnapshotMeta, chunks: Iterator[bytes], last: SnapshotMeta | None, *, frees: bool
@@ -446,89 +420,14 @@ class Compaction:
             left_bytes: Limit for the size of the entries before these two.
         """
         first = snapshot_index - 1
-        since_s = self._clock() - CATCH_UP_S
-        self._sent_at_s = {sent: at_s for sent, at_s in self._sent_at_s.items() if at_s > since_s}
-        oldest = min([snapshot_index - self._limits.trailing_entries, *self._sent_at_s]) - 1
+        sent = self.transfers.recent_indexes()
+        oldest = min([snapshot_index - self._limits.trailing_entries, *sent]) - 1
         for command, index, _ in reversed(self._journal.entries(oldest, first - 1)):
             left_bytes -= len(command)
             if left_bytes < 0:
                 break
             first = index
         return first
-
-    # --- sending and receiving, called by PySyncObj
-
-    def checkSerializing(self) -> tuple[int, int | None]:  # noqa: N802 - PySyncObj's name
-        """Return that no snapshot is being written: PySyncObj writes none itself."""
-        return 0, None
-
-    def cancelTransmisstion(self, peer: Peer) -> None:  # noqa: N802 - PySyncObj's name
-        """Forget the position of a disconnected peer: the snapshot is sent from the start again."""
-        self._sending.pop(peer.id, None)
-
-    def getTransmissionData(self, peer: Peer) -> list[Any] | None:  # noqa: N802
-        """Return the next part for a peer: [bytes, is first, is last, file name].
-
-        The next call continues after it. None if there is no snapshot, if too much data already
-        waits to be sent, or if the snapshot was pruned; the newest one then follows from its start.
-        """
-        if self._newest is None or self._buffered_bytes(peer.id) > self._limits.window_bytes:
-            return None
-        sending = self._sending.get(peer.id)
-        if sending is None:
-            sending = self._sending[peer.id] = _Sending(self._newest)
-        try:
-            part = self._store.read_raw(sending.meta, sending.offset, self._limits.part_bytes)
-            size = self._store.size(sending.meta)
-        except FileNotFoundError:
-            del self._sending[peer.id]  # pruned: start again with the newest snapshot
-            return None
-        self._sent_at_s[sending.meta.index] = self._clock()
-        first = sending.offset == 0
-        sending.offset += len(part)
-        last = sending.offset >= size
-        if last:
-            del self._sending[peer.id]
-        return [part, first, last, sending.meta.name]
-
-    def setTransmissionData(self, data: list[Any] | None) -> bool:  # noqa: N802
-        """Process a received part; return True when a snapshot is complete, verified and durable.
-
-        Parts out of order are dropped: the leader starts again if this server makes no progress.
-
-        Raises:
-            ProtocolViolation: The snapshot is damaged.
-        """
-        if data is None:
-            return False
-        part, first, last, name = data
-        try:
-            if first:
-                self._drop_receiver()
-                self._receiver = self._store.receiver(name)
-            if self._receiver is None:
-                return False
-            self._receiver.write(part)
-            if not last:
-                return False
-            receiver, self._receiver = self._receiver, None
-            meta = receiver.finish()
-        except CorruptSnapshot as error:
-            self._drop_receiver()
-            raise ProtocolViolation(f"snapshot from the leader refused: {error}") from error
-        if meta.index <= max(self.last_index, self._journal.commit_floor):
-            return False  # this server already has everything in it
-        if self._journal.term_at(meta.index) == meta.term:
-            # The log has these entries. It must stay, since later ones may have been acknowledged.
-            return False
-        self._adopt(meta)
-        self._bytes_at_last = 0
-        return True
-
-    def _drop_receiver(self) -> None:
-        if self._receiver is not None:
-            self._receiver.abort()
-            self._receiver = None
 
 
 def snapshot_chunks(

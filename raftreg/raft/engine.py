@@ -28,6 +28,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, Protocol
 
 import msgspec
@@ -90,6 +91,10 @@ class Peer(Node):
         return self._hash
 
 
+#: Returns one object for each id, which dictionaries then find without `__eq__`.
+_peer = lru_cache(maxsize=256)(Peer)
+
+
 class EnginePort(Transport):
     """Transport of PySyncObj that passes each message to the node.
 
@@ -121,7 +126,9 @@ class EnginePort(Transport):
 
 
 class SnapshotPort(Protocol):
-    """PySyncObj's interface for sending and receiving snapshots; see `compaction.py`."""
+    """PySyncObj's interface for sending and receiving snapshots (`snapshot_transfers.py`)."""
+
+    is_storing: bool
 
     def checkSerializing(self) -> tuple[int, int | None]:  # noqa: N802
         """Return the state of a snapshot that PySyncObj itself writes; there is never one."""
@@ -132,7 +139,7 @@ class SnapshotPort(Protocol):
         ...
 
     def setTransmissionData(self, data: Any) -> bool:  # noqa: N802
-        """Process a received part; return True when the snapshot is complete."""
+        """Queue a received part. Return False: the node installs the snapshot."""
         ...
 
     def cancelTransmisstion(self, peer: Node) -> None:  # noqa: N802
@@ -158,7 +165,6 @@ class Engine(SyncObj):
         clock: Monotonic seconds.
         apply: Called with (index, term, entry) for every committed entry, once and in order;
             returns its number of proposals.
-        install: Called when a whole snapshot has arrived; it must reset log and state to it.
         heartbeat_s: Period of empty appends, in seconds.
         fallback_s: A leader steps down after this time without responses from a majority, in
             seconds.
@@ -174,7 +180,6 @@ class Engine(SyncObj):
         snapshots: SnapshotPort,
         clock: Callable[[], float],
         apply: Callable[[int, int, bytes], int],
-        install: Callable[[], None],
         heartbeat_s: float,
         fallback_s: float,
         applied_index: int,
@@ -185,12 +190,11 @@ class Engine(SyncObj):
         self._fallback_s = fallback_s
         self._reset_again_s = heartbeat_s / 2
         self._apply = apply
-        self._install = install
         self._commit = 0
         self._proved = 0  #: highest index that appends have proved to be committed
         self._diverged_in = 0  #: term whose leader has different entries at the end of this log
-        self._reset_asked = (0, 0)  #: (term, next index) that was last requested by a reset
-        self._reset_asked_at = 0.0
+        #: Term and next index of the last reply, and whether it was a reset; and its time.
+        self._replied, self._replied_at = (0, 0, False), 0.0
         self._ready = False
         self._voters_heard: set[tuple[int, str]] = set()  #: (term, voter)
         # PySyncObj's constructor reads every attribute, including the property `heartbeat_due`.
@@ -208,7 +212,7 @@ class Engine(SyncObj):
             commandsWaitLeader=False,
             dynamicMembershipChange=False,
         )
-        super().__init__(Peer(server_id), [], conf, nodeClass=Peer, transport=port)
+        super().__init__(_peer(server_id), [], conf, nodeClass=Peer, transport=port)
         self._poller = _NoPoller()
         self._SyncObj__serializer = snapshots
         self._SyncObj__raftLastApplied = applied_index
@@ -258,11 +262,6 @@ class Engine(SyncObj):
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802
         """Do nothing: the node writes snapshots."""
-
-    def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:  # noqa: N802, N803
-        """Install a snapshot whose last part has arrived and was verified."""
-        del clearJournal
-        self._install()
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         """Send each peer the entries that it lacks, or the snapshot if the log no longer has them.
@@ -315,21 +314,26 @@ class Engine(SyncObj):
 
         Entries up to the commit index are in the log of every later leader (Leader Completeness,
         Raft paper section 5.4), so it is enough to request all entries after it once. All replies
-        are the same until an append fits. Identical replies are limited in rate, because each one
-        makes the leader send all the entries again.
+        are the same until an append fits. There is none while a snapshot is being stored: the
+        leader would send it again.
+
+        Identical replies are limited in rate. Each reset makes the leader send all the entries
+        again, and each write would be acknowledged twice: also when its commit index arrives.
         """
-        if not reset:
-            if success:
-                self._diverged_in = 0
-            super()._SyncObj__sendNextNodeIdx(node, reset, nextNodeIdx, success)
-            return
-        if nextNodeIdx is not None:
-            self._diverged_in = self.term
-        agreed = self._commit if self._diverged_in == self.term else self._log.last_index
-        asked, now = (self.term, agreed + 1), self._clock()
-        if asked != self._reset_asked or now - self._reset_asked_at >= self._reset_again_s:
-            self._reset_asked, self._reset_asked_at = asked, now
-            super()._SyncObj__sendNextNodeIdx(node, reset, agreed + 1, success)
+        if reset:
+            if self._SyncObj__serializer.is_storing:
+                return
+            if nextNodeIdx is not None:
+                self._diverged_in = self.term
+            agreed = self._commit if self._diverged_in == self.term else self._log.last_index
+            next_index, again_s = agreed + 1, self._reset_again_s
+        else:
+            self._diverged_in = 0
+            next_index, again_s = nextNodeIdx or self._log.last_index + 1, self._heartbeat_s / 2
+        reply, now = (self.term, next_index, reset), self._clock()
+        if reply != self._replied or now - self._replied_at >= again_s:
+            self._replied, self._replied_at = reply, now
+            super()._SyncObj__sendNextNodeIdx(node, reset, next_index, success)
 
     def _SyncObj__parseChangeClusterRequest(self, command: bytes) -> None:  # noqa: N802
         """Do nothing: PySyncObj would unpickle the command."""
@@ -364,11 +368,11 @@ class Engine(SyncObj):
 
     def send_sign_of_life(self, leader: str) -> None:
         """Send the leader a reply that acknowledges nothing."""
-        self._SyncObj__sendNextNodeIdx(Peer(leader), nextNodeIdx=1, success=False)
+        super()._SyncObj__sendNextNodeIdx(_peer(leader), nextNodeIdx=1, success=False)
 
     def heard(self, server_id: str) -> None:
         """Count a peer as alive although no whole reply has arrived."""
-        if (peer := Peer(server_id)) in self._SyncObj__lastResponseTime:
+        if (peer := _peer(server_id)) in self._SyncObj__lastResponseTime:
             self._SyncObj__lastResponseTime[peer] = self._clock()
 
     def allow_for(self, round_trip_s: float) -> None:
@@ -380,18 +384,18 @@ class Engine(SyncObj):
 
     def connected(self, server_id: str) -> None:
         """Note that messages can be sent to a peer."""
-        self._SyncObj__connectedNodes.add(Peer(server_id))
+        self._SyncObj__connectedNodes.add(_peer(server_id))
 
     def disconnected(self, server_id: str) -> None:
         """Note that messages can no longer be sent to a peer."""
-        self._SyncObj__connectedNodes.discard(Peer(server_id))
-        self._SyncObj__serializer.cancelTransmisstion(Peer(server_id))
+        self._SyncObj__connectedNodes.discard(_peer(server_id))
+        self._SyncObj__serializer.cancelTransmisstion(_peer(server_id))
 
     def adopt(self, configuration: Configuration) -> None:
         """Use a new configuration. It is in force as soon as it is in the log."""
         me = self.selfNode.id
-        voters: set[Node] = {Peer(i) for i in sorted(configuration.voters()) if i != me}
-        non_voters: set[Node] = {Peer(i) for i in sorted(configuration.non_voters()) if i != me}
+        voters: set[Node] = {_peer(i) for i in sorted(configuration.voters()) if i != me}
+        non_voters: set[Node] = {_peer(i) for i in sorted(configuration.non_voters()) if i != me}
         known = self._SyncObj__otherNodes | self._SyncObj__readonlyNodes
         for peer in known - voters - non_voters:
             for table in (self._SyncObj__raftNextIndex, self._SyncObj__raftMatchIndex):
@@ -405,10 +409,15 @@ class Engine(SyncObj):
         self._SyncObj__readonlyNodes = non_voters
 
     def installed(self, index: int) -> None:
-        """Set the applied index after a durable snapshot was restored."""
+        """Set the applied index after a durable snapshot was restored, and acknowledge it.
+
+        Its entries are committed, so the leader has them even if an earlier one sent the snapshot.
+        """
         self._SyncObj__raftLastApplied = index
         self._commit = max(self._commit, index)
         self._log.setRaftCommitIndex(self._commit)
+        if self._SyncObj__raftLeader is not None:
+            self._SyncObj__sendNextNodeIdx(self._SyncObj__raftLeader, success=True)
 
     def step_down(self, term: int) -> None:
         """Become a follower, and take over `term` if it is newer."""
@@ -428,7 +437,7 @@ class Engine(SyncObj):
     def transfer_to(self, server_id: str) -> bool:
         """Ask a follower to start an election now; return False if it has not caught up."""
         accepted: list[bool] = []
-        self.transferLeadership(Peer(server_id), lambda _, error: accepted.append(error == 0))
+        self.transferLeadership(_peer(server_id), lambda _, error: accepted.append(error == 0))
         return accepted == [True]
 
     # State.
@@ -484,11 +493,11 @@ class Engine(SyncObj):
 
     def match_index(self, server_id: str) -> int:
         """Return the highest index that a peer is known to have on disk. For leaders only."""
-        return self._SyncObj__raftMatchIndex.get(Peer(server_id), 0)
+        return self._SyncObj__raftMatchIndex.get(_peer(server_id), 0)
 
     def response_age_s(self, server_id: str) -> float | None:
         """Return the seconds since a peer's last response, or None. For leaders only."""
-        at = self._SyncObj__lastResponseTime.get(Peer(server_id))
+        at = self._SyncObj__lastResponseTime.get(_peer(server_id))
         return None if at is None else self._clock() - at
 
     # Received messages.
@@ -514,10 +523,10 @@ class Engine(SyncObj):
 
     def _deliver(self, sender: str, message: Message) -> None:
         """Pass a message to PySyncObj."""
-        self._SyncObj__onMessageReceived(Peer(sender), message)
+        self._SyncObj__onMessageReceived(_peer(sender), message)
 
     def _reply(self, sender: str, message: Message) -> None:
-        self._SyncObj__transport.send(Peer(sender), message)
+        self._SyncObj__transport.send(_peer(sender), message)
 
     def _on_stale_term(self, sender: str, message: Message) -> None:
         """Step down if a peer reports a newer term."""
@@ -550,12 +559,10 @@ class Engine(SyncObj):
             _check_entries(message, entries)
             proved = (message["prevLogIdx"] or 0) + len(entries)
             message["commit_index"] = min(message["commit_index"], proved)
-            self._deliver(sender, message)
         else:
             # A part of a snapshot proves nothing about this server's log.
             message["commit_index"] = min(message["commit_index"], self._commit)
-            self._deliver(sender, message)
-            self.send_sign_of_life(sender)
+        self._deliver(sender, message)
         if not self.transfer_pending:
             self.disable_election_timer()
 
@@ -567,7 +574,7 @@ class Engine(SyncObj):
         if message["term"] > self.term:
             self.step_down(message["term"])
             return
-        peer = Peer(sender)
+        peer = _peer(sender)
         next_index = self._SyncObj__raftNextIndex
         if message["term"] != self.term or peer not in next_index:
             return
@@ -603,7 +610,7 @@ class Engine(SyncObj):
     def _on_vote(self, sender: str, message: Message) -> None:
         """Count a vote once, and only if it is from a voter and for the current term."""
         voters = self._SyncObj__otherNodes
-        if message["term"] != self.term or Peer(sender) not in voters:
+        if message["term"] != self.term or _peer(sender) not in voters:
             return
         if (self.term, sender) not in self._voters_heard:
             # Votes of other terms are no longer needed.

@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from random import Random
-from typing import Any, Protocol
+from typing import Protocol
 
 import msgspec
 
@@ -21,10 +21,10 @@ from raftreg.errors import NoLeader, StoreFull, TooLarge
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
 from raftreg.raft.catch_up import LAG_S_MAX, CatchUp
 from raftreg.raft.cluster_clock import ClusterClock
-from raftreg.raft.compaction import Compaction, CompactionLimits, Worker
+from raftreg.raft.compaction import Compaction, CompactionLimits
 from raftreg.raft.configuration_tracker import Changed, ConfigurationTracker
 from raftreg.raft.contacts import Contacts
-from raftreg.raft.dedup import AppliedRequests, of_server
+from raftreg.raft.dedup import of_server
 from raftreg.raft.election import Election, PreVote
 from raftreg.raft.engine import Engine, EnginePort
 from raftreg.raft.entries import (
@@ -32,7 +32,6 @@ from raftreg.raft.entries import (
     COMMAND_BYTES_MAX,
     CONFIGURATION,
     Batch,
-    decode_batch,
     decode_configuration_entry,
     encode_batch,
     stamped,
@@ -50,11 +49,12 @@ from raftreg.raft.messages import check_fields, first_request_id
 from raftreg.raft.metrics import NodeMetrics
 from raftreg.raft.network.wire import Message
 from raftreg.raft.outbox import Outbox
-from raftreg.raft.proposals import Key, Pending, ProposalDone, ProposalQueue
+from raftreg.raft.proposals import Key, ProposalDone, ProposalQueue
 from raftreg.raft.read_index import ReadDone, ReadRequests
+from raftreg.raft.replicated_state import ReplicatedState
 from raftreg.raft.storage.disk import Space
 from raftreg.raft.storage.journal import DurableJournal
-from raftreg.raft.storage.snapshots import SnapshotStore
+from raftreg.raft.storage.snapshots import SnapshotMeta, SnapshotStore, Worker
 from raftreg.raft.storage.sync_timer import SyncTimer
 
 _ENGINE_TYPES = frozenset(
@@ -122,7 +122,7 @@ class RaftNode:
         base: Configuration in force if neither log nor snapshot has one. None: this server waits
             until a leader adds it.
         network: Sends messages.
-        worker: Writes snapshots in another thread.
+        worker: Reads and writes snapshots in other threads.
         clock: Monotonic seconds.
         rng: Source of the election timeouts.
         timing: See `Timing`.
@@ -152,16 +152,15 @@ class RaftNode:
         self._machine = machine
         self._network = network
         self._clock = clock
-        self._applied_requests = AppliedRequests()
         self._time = ClusterClock(clock)
         self._election = Election(timing.election_min_s, timing.election_max_s, rng, clock())
         self._proposals = ProposalQueue(of_server(incarnation), timing.retry_s)
+        self.state = ReplicatedState(machine, self._time, self._proposals, self.metrics)
         self._outbox = Outbox(journal, self._transmit)
         self._contacts = Contacts(clock)
         self.catch_up = CatchUp()
         #: No timeout elects another server this soon, so a leader reports a lower age as 0.
         self._certain_s = 2 * timing.heartbeat_s
-        self._resolved: list[tuple[Pending, Any]] = []
         self._role_callbacks: list[Callable[[Role, int], None]] = []
         self._reported: tuple[Role, int] = (Role.FOLLOWER, 0)
         self._seen_leader: tuple[str | None, int] = (None, 0)
@@ -176,7 +175,7 @@ class RaftNode:
             limits=limits,
             clock=clock,
             buffered_bytes=network.buffered_bytes,
-            capture=self.capture,
+            capture=self.state.capture,
             state_bytes=lambda: machine.size_bytes,
         )
         applied = self._restore_newest()
@@ -184,10 +183,9 @@ class RaftNode:
             server_id=server.id,
             journal=journal,
             port=EnginePort(self._send),
-            snapshots=self._compaction,
+            snapshots=self._compaction.transfers,
             clock=clock,
             apply=self._apply,
-            install=self._install,
             heartbeat_s=timing.heartbeat_s,
             fallback_s=timing.fallback_s,
             applied_index=applied,
@@ -243,9 +241,7 @@ class RaftNode:
         covered, newest = self._compaction.configuration, self._machine.newest_level
         if covered is not None and covered.level > newest:
             raise NewerData(covered.level, newest)
-        self._time.applied(loaded.header.time_ms)
-        self._applied_requests = loaded.read_requests(self._machine.decode_result)
-        self._machine.restore(loaded.machine_chunks())
+        self.state.restore(loaded)
         return loaded.meta.index
 
     def fit(self, space: Space) -> None:
@@ -267,18 +263,12 @@ class RaftNode:
             )
         return True
 
-    def capture(self) -> tuple[int, Any, Any]:
-        """Copy cluster time, applied requests and machine for a snapshot at the applied index."""
-        rows = self._applied_requests.rows(self._machine.encode_result)
-        return self._time.stamp_ms, rows, self._machine.snapshot()
-
-    def _install(self) -> None:
+    def _install(self, meta: SnapshotMeta) -> None:
         """Take over a snapshot of the leader, which is complete and durable.
 
         Raises:
             InvariantViolation: It can't be restored; the node must stop.
         """
-        meta = self._compaction.received
         self._journal.reset_to(meta.prev_index, meta.prev_term, meta.index, meta.term)
         try:
             applied = self._restore_newest()
@@ -291,17 +281,10 @@ class RaftNode:
         self.metrics.snapshots_installed_total += 1
 
     def _apply(self, index: int, term: int, entry: bytes) -> int:
-        """Apply a committed entry and return its number of proposals, for the engine.
-
-        Callers get their results after watchers were notified.
-        """
+        """Apply a committed entry and return its number of proposals, for the engine."""
         proposals = 0
         if entry[0] == BATCH:
-            proposals = self._apply_batch(entry)
-            self._machine.entry_applied(index)
-            resolved, self._resolved = self._resolved, []
-            for pending, result in resolved:
-                pending.finish(result, None)
+            proposals = self.state.apply_batch(index, entry)
         elif entry[0] == CONFIGURATION:
             self._machine.raise_level(decode_configuration_entry(entry).level)
             self.configuration_tracker.applied(index, term)
@@ -313,33 +296,6 @@ class RaftNode:
         first, last = self._engine.applied_index + 1, self._journal.last_index
         for entry, index, term in self._journal.entries(first, last):
             self._apply(index, term, entry)
-
-    def _apply_batch(self, entry: bytes) -> int:
-        """Apply the proposals of a batch, without those that were applied before.
-
-        Results for callers of this server are added to `_resolved`.
-        """
-        try:
-            batch = decode_batch(entry)
-        except msgspec.DecodeError:
-            # Every server has the same bytes, so every server skips them.
-            self.metrics.bad_entries_total += 1
-            return 0
-        self._time.applied(batch.time_ms)
-        requests, machine, time_ms = self._applied_requests, self._machine, self._time.stamp_ms
-        for proposal in batch.proposals:
-            proposer, sequence = proposal.proposer, proposal.sequence
-            known, result = requests.seen(proposer, sequence)
-            if not known:
-                result = machine.apply(proposal.command, time_ms)
-                requests.record(
-                    proposer, sequence, proposal.low, result, machine.result_bytes(result)
-                )
-            pending = self._proposals.applied(proposer, sequence)
-            if pending is not None:
-                self._resolved.append((pending, result))
-        self.metrics.proposals_applied_total += len(batch.proposals)
-        return len(batch.proposals)
 
     def cluster_time_ms(self) -> int:
         """See `ReplicaAPI.cluster_time_ms`."""
@@ -498,7 +454,7 @@ class RaftNode:
             return
         if self.syncs.is_stalled(now):
             self._send(leader, {"type": "stalled", "term": self._engine.term})
-        else:
+        elif not self._compaction.transfers.is_stalled(now):
             self._engine.send_sign_of_life(leader)
 
     def _on_stalled(self, sender: str, message: Message) -> None:
@@ -627,6 +583,8 @@ class RaftNode:
 
     def tick(self) -> float:
         """Do everything that is due; return the time of the next tick (monotonic seconds)."""
+        if (received := self._compaction.adopt_received()) is not None:
+            self._install(received)
         now = self._clock()
         is_stalled = self.syncs.is_stalled(now) and self._engine.role is Role.LEADER
         if is_stalled and not self._is_stall_shared(self.syncs.sync_s(now), now):

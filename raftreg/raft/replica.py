@@ -54,13 +54,13 @@ _LOG_POLL_S = 0.01
 _WARN_EVERY_S = 60.0
 
 
-class _SnapshotThread:
-    """Thread that writes snapshots; implements `Worker`."""
+class _SnapshotThreads:
+    """Threads that write, send and receive snapshots, side by side; implements `Worker`."""
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self._loop = asyncio.get_running_loop()
         self._wake = wake
-        self._executor = ThreadPoolExecutor(1, "raftreg-snapshot")
+        self._executor = ThreadPoolExecutor(3, "raftreg-snapshot")
 
     def run(self, job: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
         """See `Worker.run`."""
@@ -81,7 +81,7 @@ class _SnapshotThread:
         pause(_SNAPSHOT_PAUSE_S)
 
     def stop(self) -> None:
-        """Wait for the current job."""
+        """Wait for the current jobs."""
         self._executor.shutdown(wait=True, cancel_futures=True)
 
 
@@ -147,13 +147,13 @@ class Replica:
         self.failed = self.runner.failed
         call_soon = asyncio.get_running_loop().call_soon_threadsafe
         self._disk = RealDisk.open(Path(self.settings.data_dir), call_soon)
-        self._snapshot_thread = _SnapshotThread(self.runner.wake)
+        self._snapshot_threads = _SnapshotThreads(self.runner.wake)
         try:
             self._open_parts()
             await self.transport.start()
         except BaseException as error:
             self.runner.running = False
-            self._snapshot_thread.stop()
+            self._snapshot_threads.stop()
             self._disk.close()
             if isinstance(error, OSError):
                 raise DiskFailure.of(error) from error
@@ -204,7 +204,7 @@ class Replica:
             machine=self._machine,
             base=pin.configuration if pin.begun else None,
             network=self._detours,
-            worker=self._snapshot_thread,
+            worker=self._snapshot_threads,
             clock=self._clock.monotonic,
             rng=self._rng,
             timing=self.settings.timing,
@@ -276,7 +276,7 @@ class Replica:
         await self._hand_over()
         await self.runner.stop()
         await self.transport.stop()
-        self._snapshot_thread.stop()
+        self._snapshot_threads.stop()
         if not self.failed.done():
             self._journal.note_commit()
             self._journal.close()

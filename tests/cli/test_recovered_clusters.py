@@ -111,7 +111,7 @@ async def test_a_repeated_request_does_not_shorten_the_lock_delay(servers: Serve
     await _recovered(servers, "a")
     machine = RegistryMachine()
     with locked(raft_directory(servers.settings["a"].data_dir)) as disk:
-        time_ms, _, _ = replay(disk, machine).capture()
+        time_ms, _, _ = replay(disk, machine).state.capture()
     assert machine.state.lock_delays[ALL_KEYS] - time_ms == 60_000
 
 

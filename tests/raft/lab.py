@@ -12,6 +12,7 @@ import msgspec
 from raftreg.raft.api import Role, Server
 from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.entries import Batch, Proposal, encode_batch
+from raftreg.raft.errors import CorruptSnapshot
 from raftreg.raft.membership import Configuration
 from raftreg.raft.network.wire import decode_message, encode_message
 from raftreg.raft.node import RaftNode, Timing
@@ -74,7 +75,7 @@ class _Worker:
     def run(self, job: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
         try:
             job()
-        except OSError as error:
+        except (OSError, CorruptSnapshot) as error:
             done(error)
         else:
             done(None)

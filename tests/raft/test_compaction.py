@@ -8,10 +8,11 @@ from collections.abc import Callable
 
 import pytest
 
-from raftreg.raft.compaction import CATCH_UP_S, Compaction, CompactionLimits
-from raftreg.raft.errors import CorruptLog, CorruptSnapshot, ProtocolViolation
+from raftreg.raft.compaction import Compaction, CompactionLimits
+from raftreg.raft.errors import CorruptLog, CorruptSnapshot
 from raftreg.raft.membership import Configuration, encode_configuration
 from raftreg.raft.network.wire import decode_message
+from raftreg.raft.snapshot_transfers import CATCH_UP_S, STALL_S
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore
 from tests.raft.lab import EnvelopeLab
@@ -41,10 +42,15 @@ class Jobs:
         job, done = self.waiting.pop()
         try:
             job()
-        except OSError as fault:
+        except (OSError, CorruptSnapshot) as fault:
             done(fault)
         else:
             done(None)
+
+    def finish_all(self) -> None:
+        """Run jobs until none waits."""
+        while self.waiting:
+            self.finish()
 
 
 class Room:
@@ -84,6 +90,19 @@ class Room:
         self.jobs.finish()
         self.sync()
 
+    def send(self):
+        """Return the next piece for a peer, after the worker has read it."""
+        piece = self.compaction.transfers.getTransmissionData(To())
+        self.jobs.finish_all()
+        return piece or self.compaction.transfers.getTransmissionData(To())
+
+    def receive(self, *sent):
+        """Store pieces; return the snapshot that must be installed, or None."""
+        for piece in sent:
+            self.compaction.transfers.setTransmissionData(piece)
+        self.jobs.finish_all()
+        return self.compaction.adopt_received()
+
     def restarted(self) -> Room:
         """After kill -9, another process on the same disk."""
         self.disk.kill()
@@ -102,7 +121,7 @@ def pieces(room: Room) -> list[list[object]]:
     """All pieces of the newest snapshot."""
     sent: list[list[object]] = []
     while not sent or not sent[-1][2]:
-        piece = room.compaction.getTransmissionData(To())
+        piece = room.send()
         assert piece is not None
         sent.append(piece)
     return sent
@@ -141,8 +160,7 @@ def test_a_crash_between_snapshot_and_log_leaves_both_usable() -> None:
     room.fill(20)
     room.snapshot(18)
     other.fill(4)
-    for piece in pieces(room):
-        other.compaction.setTransmissionData(piece)
+    other.receive(*pieces(room))
     again = other.restarted()  # before `reset_to` was called
     loaded = again.compaction.load_newest()
     assert loaded is not None
@@ -157,8 +175,7 @@ def test_a_log_that_conflicts_with_the_snapshot_gives_way() -> None:
     room.snapshot(18)
     other.fill(1)
     other.fill(25, term=2)
-    for piece in pieces(room):
-        other.compaction.setTransmissionData(piece)
+    other.receive(*pieces(room))
     again = other.restarted()
     assert again.compaction.load_newest() is not None
     assert (again.journal.last_index, again.journal.last_term) == (18, 3)
@@ -170,8 +187,7 @@ def test_a_late_snapshot_removes_nothing_that_is_in_the_log() -> None:
     room.fill(20)
     room.snapshot(18)
     other.fill(25)
-    results = [other.compaction.setTransmissionData(piece) for piece in pieces(room)]
-    assert not any(results)
+    assert other.receive(*pieces(room)) is None
     assert other.journal.last_index == 25
     again = other.restarted()
     assert again.compaction.load_newest() is not None
@@ -265,35 +281,33 @@ def test_pieces_out_of_order_or_damaged_install_nothing() -> None:
     room.snapshot(18)
     sent = pieces(room)
     assert len(sent) > 3
-    assert not any(other.compaction.setTransmissionData(piece) for piece in sent[1:])
+    assert other.receive(*sent[1:]) is None
     piece, *rest = sent[1]
     assert isinstance(piece, bytes)
     damaged = [sent[0], [piece[:-1] + b"\x00", *rest], *sent[2:]]
-    with pytest.raises(ProtocolViolation, match="refused"):
-        [other.compaction.setTransmissionData(part) for part in damaged]
-    assert other.store.names() == []
-    assert [other.compaction.setTransmissionData(piece) for piece in sent][-1]
-    assert not other.compaction.setTransmissionData(sent[-1])
-    assert other.compaction.received.index == 18
-    assert other.compaction.received.configuration == encode_configuration(Configuration())
+    assert other.receive(*damaged) is None
+    assert not any("snapshot" in name for name in other.disk.list())
+    received = other.receive(*sent[:2], *sent)
+    assert (received.index, received.configuration) == (18, encode_configuration(Configuration()))
+    assert other.receive(sent[-1]) is None
 
 
 def test_no_piece_is_sent_while_the_window_is_full() -> None:
     """The network's buffer bounds what is on its way; then the next piece follows."""
     room = Room()
-    assert room.compaction.getTransmissionData(To()) is None  # there is none yet
+    assert room.send() is None  # there is none yet
     room.fill(20)
     room.snapshot(18)
-    first = room.compaction.getTransmissionData(To())
+    first = room.send()
     room.buffered_bytes = LIMITS.window_bytes + 1
-    assert room.compaction.getTransmissionData(To()) is None
+    assert room.send() is None
     room.buffered_bytes = 0
-    second = room.compaction.getTransmissionData(To())
+    second = room.send()
     assert first is not None
     assert second is not None
     assert (first[1], second[1]) == (True, False)
-    room.compaction.cancelTransmisstion(To())
-    assert room.compaction.getTransmissionData(To()) == first
+    room.compaction.transfers.cancelTransmisstion(To())
+    assert room.send() == first
 
 
 def test_a_snapshot_that_cannot_be_written_is_tried_again_later() -> None:
@@ -327,8 +341,10 @@ def test_the_entries_after_a_sent_snapshot_stay_for_a_while(is_sent_whole: bool)
     room = Room()
     room.fill(30)
     room.snapshot(10)
-    assert pieces(room) if is_sent_whole else room.compaction.getTransmissionData(To())
-    room.compaction.cancelTransmisstion(To())  # a follower that installs may lose its connection
+    assert pieces(room) if is_sent_whole else room.send()
+    room.compaction.transfers.cancelTransmisstion(
+        To()
+    )  # a follower that installs may lose its connection
     room.snapshot(20)
     assert room.journal.first_index == 9
     room.scheduler.run_until(room.scheduler.now + CATCH_UP_S)
@@ -351,7 +367,7 @@ def test_a_snapshot_arrives_although_newer_ones_are_due() -> None:
     leader.fill(200)
     leader.snapshot(10)
     for applied in range(20, 200, 10):
-        if follower.compaction.setTransmissionData(leader.compaction.getTransmissionData(To())):
+        if follower.receive(leader.send()):
             break
         leader.compaction.start_if_due(applied, lambda _: Configuration())
         if leader.jobs.waiting:
@@ -363,7 +379,7 @@ def test_snapshots_resume_when_a_transfer_is_abandoned() -> None:
     room = Room()
     room.fill(30)
     room.snapshot(10)
-    room.compaction.getTransmissionData(To())
+    room.send()
     room.scheduler.run_until(room.scheduler.now + CATCH_UP_S)
     room.snapshot(20)
     assert room.compaction.last_index == 20
@@ -373,7 +389,7 @@ def test_a_transfer_does_not_let_the_log_outgrow_its_size() -> None:
     room = Room()
     room.fill(30)
     room.snapshot(10)
-    room.compaction.getTransmissionData(To())
+    room.send()
     for index in range(31, 96):
         room.journal.add(bytes(LIMITS.log_bytes_max // 64), index, 1)
     room.compaction.start_if_due(95, lambda _: Configuration())
@@ -399,7 +415,9 @@ def test_a_full_window_costs_one_heartbeat(monkeypatch: pytest.MonkeyPatch) -> N
     lab.deliver("C", "A")
     lab.drop("A", "C")
     buffered = [2**30]  # a second question raises an error
-    monkeypatch.setattr(lab.nodes["A"]._compaction, "_buffered_bytes", lambda _: buffered.pop())
+    monkeypatch.setattr(
+        lab.nodes["A"]._compaction.transfers, "_buffered_bytes", lambda _: buffered.pop()
+    )
     lab.nodes["A"]._engine.send_appends()
     assert [decode_message(body)["serialized"] for body in lab.queues["A", "C"]] == [None]
     monkeypatch.undo()
@@ -420,7 +438,7 @@ def test_a_transfer_ends_when_the_follower_no_longer_needs_it(
 
     compaction = lab.nodes["A"]._compaction
     buffered = itertools.chain([0], itertools.repeat(2**30))  # room for one part
-    monkeypatch.setattr(compaction, "_buffered_bytes", lambda _: next(buffered))
+    monkeypatch.setattr(compaction.transfers, "_buffered_bytes", lambda _: next(buffered))
     lab.queues["C", "A"].insert(0, reset)
     lab.deliver("C", "A", 1)
     lab.tick("A")
@@ -430,3 +448,56 @@ def test_a_transfer_ends_when_the_follower_no_longer_needs_it(
         lab.flow("ABC", rounds=2)
     assert lab.values("C") == lab.values("A")
     assert compaction.last_index > before
+
+
+@pytest.mark.parametrize("slow", "AC")
+def test_a_transfer_waits_for_a_slow_disk_in_the_worker_only(slow, monkeypatch):
+    """The server goes on with heartbeats or signs of life, and the snapshot is sent once."""
+    lab, jobs, firsts = with_a_follower_behind(), Jobs(), []
+    lab.nodes[slow]._compaction.transfers._worker = jobs
+    for method in ("read_raw", "receiver"):
+        monkeypatch.setattr(lab.nodes[slow]._compaction._store, method, None)
+    for _ in range(20):
+        lab.deliver("C", "A")
+        lab.tick("A")
+        sent = [decode_message(body).get("serialized") for body in lab.queues["A", "C"]]
+        firsts += [piece for piece in sent if piece and piece[1]]
+        assert lab.deliver("A", "C")
+    assert lab.nodes["A"]._engine.response_age_s("C") < 0.2
+    assert len(firsts) == (slow == "C")
+    monkeypatch.undo()
+    jobs.finish_all()
+    lab.flow("ABC")
+    assert lab.values("C") == lab.values("A")
+
+
+def test_a_follower_whose_snapshot_is_never_stored_keeps_no_leader_in_office():
+    lab = with_a_follower_behind()
+    lab.nodes["C"]._compaction.transfers._worker = Jobs()
+    lab.flow("AC")
+    lab.tick("A", dt=STALL_S)
+    lab.flow("AC")
+    assert lab.nodes["A"]._engine.response_age_s("C") > STALL_S
+
+
+def test_a_disk_error_in_a_transfer_stops_the_server():
+    room, other = Room(), Room()
+    room.fill(20)
+    room.snapshot(18)
+    other.disk.fail_next_sync()
+    with pytest.raises(OSError, match="injected"):
+        other.receive(*pieces(room))
+
+
+def test_a_pruned_snapshot_is_replaced_by_the_newest_one():
+    room = Room()
+    room.fill(40)
+    room.snapshot(10)
+    assert room.compaction.transfers.getTransmissionData(To()) is None
+    read = room.jobs.waiting.pop()
+    room.scheduler.run_until(room.scheduler.now + CATCH_UP_S)
+    room.snapshot(20)
+    room.snapshot(30)
+    room.jobs.waiting.append(read)
+    room.jobs.finish()
+    assert Room().receive(*pieces(room)).index == 30

@@ -43,7 +43,6 @@ PINNED = {
     "getCurrentLogTerm": "daa87aeaa96c7703",
     "getEntries": "1f23c5808a406790",
     "getPrevLogIndexTerm": "040d554ae129ca23",
-    "loadDumpFile": "e0716a416435b41f",
     "onBecomeLeader": "e00cd0ed1cb9235e",
     "onLeaderChanged": "9210cfbca691062f",
     "onMessageReceived": "613637a32c678616",
@@ -58,7 +57,6 @@ PINNED = {
 #: Replaced by a method of the same private name in `Engine`: what calls them matters, not they.
 REPLACED = {
     "applyLogEntries",
-    "loadDumpFile",
     "parseChangeClusterRequest",
     "sendNextNodeIdx",
     "tryLogCompaction",

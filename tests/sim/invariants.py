@@ -148,7 +148,7 @@ class Invariants:
             raise Violation(f"{name} applied {applied} or committed {commit} beyond its log")
         if applied != server.applied_seen:
             server.applied_seen = applied
-            requests = node._applied_requests._proposers.values()
+            requests = node.state._requests._proposers.values()
             state = (node._machine.summary(), sum(it.floor + len(it.results) for it in requests))
             if (known := self._states.setdefault(applied, state)) != state:
                 raise Violation(f"{name} has the state {state} at index {applied}, others {known}")

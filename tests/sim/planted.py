@@ -12,7 +12,7 @@ from raftreg.raft.catch_up import CatchUp
 from raftreg.raft.cluster_clock import ClusterClock
 from raftreg.raft.dedup import AppliedRequests
 from raftreg.raft.election import Election
-from raftreg.raft.engine import Engine, Peer
+from raftreg.raft.engine import Engine
 from raftreg.raft.membership import Configuration
 from raftreg.raft.network.wire import Message
 from raftreg.raft.read_index import ReadRequests, ReadRounds
@@ -29,8 +29,6 @@ def commit_not_clamped(patch: pytest.MonkeyPatch) -> None:
             self._reply(sender, {"type": "stale_term", "term": self.term})
             return
         self._deliver(sender, message)
-        if "prevLogIdx" not in message:
-            self._SyncObj__sendNextNodeIdx(Peer(sender), nextNodeIdx=1, success=False)
         self.disable_election_timer()
 
     patch.setattr(Engine, "_on_append", on_append)

@@ -10,7 +10,7 @@ import msgspec
 
 from raftreg.raft.api import Server
 from raftreg.raft.compaction import CompactionLimits
-from raftreg.raft.errors import DiskFailure
+from raftreg.raft.errors import CorruptSnapshot, DiskFailure
 from raftreg.raft.membership import Configuration
 from raftreg.raft.node import RaftNode
 from raftreg.raft.storage.disk import Space
@@ -131,7 +131,7 @@ class SimJournal(DurableJournal):
 
 
 class SimWorker:
-    """Thread beside a server; its jobs take simulated time."""
+    """Thread beside a server; its jobs take simulated time, and wait for a stalled disk."""
 
     def __init__(self, server: SimServer) -> None:
         self._server = server
@@ -144,15 +144,18 @@ class SimWorker:
         def later() -> None:
             if not server.runs(self._incarnation):
                 return
+            if server.disk._hung:
+                server.later(0.1, later)
+                return
             fault: BaseException | None = None
             try:
                 job()
-            except OSError as error:
+            except (OSError, CorruptSnapshot) as error:  # a late part spoils the next snapshot
                 fault = error
             done(fault)
             server.poke()
 
-        server.later(server.world.rng.uniform(0.001, 0.2), later)
+        server.later(server.world.rng.uniform(0.001, 0.2) + server.disk._stall_s, later)
 
     def pause(self) -> None:
         """Do nothing: simulated threads do not compete."""

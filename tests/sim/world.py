@@ -62,7 +62,6 @@ class World:
         self.invariants = Invariants(self)
         self.network = SimNetwork(self)
         self.writes = 0
-        self.late_pieces = 0
         self.restart_mean_s: float | None = None
         self.gone: dict[str, SimServer] = {}
         names = [f"n{number}" for number in range(size + spares)]
@@ -147,10 +146,7 @@ class World:
         try:
             self.servers[target].receive(source, message)
         except ProtocolViolation as violation:
-            # A piece of a snapshot that comes late spoils the next one, and is found out.
-            if "serialized" not in message:
-                raise Violation(f"a correct server was accused: {violation}") from violation
-            self.late_pieces += 1
+            raise Violation(f"a correct server was accused: {violation}") from violation
 
     def kill(self, name: str) -> None:
         """Kill a server (kill -9): memory is lost, written files stay."""

@@ -71,7 +71,7 @@ class Survivor:
     def write(self) -> None:
         """Write the recovered cluster. After a crash the directory has that or the former one."""
         state = self._machine.state
-        _, requests, chunks = self._node.capture()
+        _, requests, chunks = self._node.state.capture()
         offline.found(
             self._disk,
             self.server,

@@ -19,7 +19,8 @@ import contextlib
 import errno
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Protocol
 
 import msgspec
 from crc32c import crc32c
@@ -51,6 +52,18 @@ _FOOTER_TAG = 0xFFFFFFFF
 FOOTER_BYTES = _FOOTER_BODY.size + _CRC.size
 
 _NAME = re.compile(r"snapshot-(\d{20})-(\d{20})\.snap", re.ASCII)
+
+
+class Worker(Protocol):
+    """Thread beside the event loop, or its simulation."""
+
+    def run(self, job: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
+        """Run `job` in the thread, then `done` on the event loop with the job's error or None."""
+        ...
+
+    def pause(self) -> None:
+        """Called by a job after each chunk, to let the event loop run."""
+        ...
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True):
