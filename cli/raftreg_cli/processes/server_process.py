@@ -28,6 +28,7 @@ from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access import DnsIdentity
 from raftreg_agent.api.routes import agent_routes
+from raftreg_agent.checks.written_statuses import WrittenStatuses
 from raftreg_agent.ending import RESTART_SIGNAL, Ending, ending_of
 from raftreg_agent.fastpath import local_endpoints
 from raftreg_agent.host_problems import host_problems
@@ -203,6 +204,9 @@ async def _start(
     agent.problems.add_source(
         partial(host_problems, agent, why_no_leader=lambda: replica.status().why_no_leader)
     )
+    statuses = WrittenStatuses(parts.catalog, servers_probe=settings.external_checks.enabled)
+    replica.on_role_change(lambda role, _: statuses.restart(leads=role is Role.LEADER))
+    machine.on_change(statuses.changed)
     # `begin` forms or joins a cluster after all ports are open: a failed start changes no data.
     await _start_part(stack, partial(replica.start, begin=False), replica.stop)
     await _start_part(stack, partial(server.start, tasks), server.stop)
