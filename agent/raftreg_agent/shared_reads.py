@@ -34,7 +34,7 @@ from raftreg.http.fastpath.router import Caller, FastRoute
 from raftreg.http.params import ReadOptions, query_from
 from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.reads.discovery import CatalogSource
-from raftreg.http.reads.watch import ALL, NEEDS_CURRENT
+from raftreg.http.reads.watch import NEEDS_CURRENT
 from raftreg.http.reply import GZIP_HEAD, gzip_bytes, is_worth_packing
 from raftreg_agent.proxy import forwarded_head
 
@@ -85,6 +85,7 @@ class SharedRead:
     Attributes:
         gate: Clients that join it are called back with the next response.
         response: That response while the clients are called back, else None.
+        index: Its index; 0 if it has none.
         version_before: The view's version when the last request was sent. If the view still has it,
             the response is current.
     """
@@ -100,6 +101,7 @@ class SharedRead:
     ) -> None:
         self.gate = ReadGate(self._send, spawn)
         self.response: Response | None = None
+        self.index = 0
         self.view_version = view_version
         self.version_before: object = None
         self._servers = servers
@@ -107,11 +109,6 @@ class SharedRead:
         self._params = params
         self._secret = secret
         self._answers: dict[bool, PreparedResponse] = {}
-
-    @property
-    def index(self) -> int:
-        """Index of the response; 0 if it has none."""
-        return 0 if self.response is None else self.response.index
 
     def answer(self, *, gzip: bool) -> PreparedResponse:
         """Return the response as bytes, which all clients share."""
@@ -124,6 +121,7 @@ class SharedRead:
     async def _send(self) -> None:
         self.version_before = self.view_version()
         self.response = await self._servers.read(self._path, self._params, self._secret)
+        self.index = self.response.index
         # The gate calls all clients back before the event loop runs this callback. A later client
         # must not get this response, so there is no use in keeping it.
         asyncio.get_running_loop().call_soon(self._forget)
@@ -233,7 +231,7 @@ class SharedReadRoute:
         self.label = label
         self.options = options
         self.query = query
-        self.topics = (*query.topics, (ALL, ""), NEEDS_CURRENT)
+        self.topics = (*query.topics, NEEDS_CURRENT)
         self.target = target
         path, params = target
         self.content = {name: params[name] for name in params if name not in _WAITING}

@@ -22,7 +22,7 @@ from raftreg.http.fastpath.router import Caller
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import blocking_index, source_topics
-from raftreg.http.reads.watch import ALL, WatchHub
+from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import JSON, head_bytes, header
 from raftreg.http.turns import TurnBudget
 
@@ -109,7 +109,7 @@ class ReadRoute(ABC):
         reads: Objects shared with the other routes.
         label: Path pattern, for metrics.
         options: Options of the request.
-        topics: Topics that the answer depends on.
+        topics: Topics that the answer depends on; at least one.
     """
 
     __slots__ = ("_gate", "_label", "_options", "_reads", "topics")
@@ -122,7 +122,7 @@ class ReadRoute(ABC):
         self._options = options
         may_be_old = options.cached or options.consistency is Consistency.STALE
         self._gate = None if may_be_old else reads.gate
-        self.topics = (*topics, (ALL, ""), *source_topics(options))
+        self.topics = (*topics, *source_topics(options))
 
     @abstractmethod
     def require(self, access: Authorization) -> None:

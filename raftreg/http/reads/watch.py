@@ -30,7 +30,7 @@ class Waiter(Protocol):
     """A blocking query.
 
     Attributes:
-        topics: Topics that it waits for. They must include `(ALL, "")`.
+        topics: Topics that it waits for; at least one. `ALL` wakes every waiter.
     """
 
     topics: tuple[Topic, ...]
