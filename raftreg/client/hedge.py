@@ -43,7 +43,9 @@ class Hedge(Generic[T]):
 
     async def __aexit__(self, *_: object) -> None:
         self._cancel_others()
-        await asyncio.gather(*self._servers, return_exceptions=True)
+        ended = asyncio.gather(*self._servers, return_exceptions=True)  # retrieves the errors
+        if not all(task.done() for task in self._servers):  # it would cost two turns of the loop
+            await ended
 
     async def add(self, server: str, wait_s: float) -> T:
         """Start an attempt if the server has room for one, and return the first result of any.

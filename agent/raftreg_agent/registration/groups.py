@@ -7,8 +7,10 @@ an instance without its checks counts as healthy.
 from __future__ import annotations
 
 from collections.abc import Container, Mapping
-from typing import Final, NamedTuple
+from itertools import filterfalse
+from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from raftreg.core.commands import NodeSync
@@ -24,14 +26,14 @@ _MOVED: Final = Check(
 )
 
 
-class GroupId(NamedTuple):
+class GroupId(Struct, frozen=True):
     """The id of an instance, or that of a check of the host."""
 
     service_id: str
     check_id: str = ""
 
 
-class Group(NamedTuple):
+class Group(Struct, frozen=True):
     """The rows of a group, on this host or in the registry."""
 
     service: ServiceInstance | None
@@ -69,7 +71,7 @@ def difference(node: Node, own: Group, held: Group, due: Container[str]) -> Node
         services=(own.service,) if own.service and own.service != held.service else (),
         checks=tuple(filter(differs, own.checks.values())),
         remove_services=(held.service.id,) if held.service and not own.service else (),
-        remove_checks=tuple(key for key in held.checks if key not in own.checks),
+        remove_checks=tuple(filterfalse(own.checks.__contains__, held.checks)),
     )
 
 

@@ -265,7 +265,7 @@ class SyncLedger:
         Refused rows are sent again when their group changes, or after `retry_denied`.
         """
         self._hold(batch.command, now_s)
-        if not batch.is_health:
+        if self.refused and not batch.is_health:
             self._forget_refusals(batch.services, batch.checks)
         if groups := [group for row in refused for group in self._keep_refused(row)]:
             self._after_refusal(batch, groups)
@@ -309,9 +309,8 @@ class SyncLedger:
         self._services, self._checks, self._groups, self._digest = {}, {}, {}, None
 
     def _forget_refusals(self, service_ids: Iterable[str], check_ids: Iterable[str]) -> None:
-        if self.refused:
-            for key in (*map(service_key, service_ids), *map(check_key, check_ids)):
-                self.refused.pop(key, None)
+        for key in (*map(service_key, service_ids), *map(check_key, check_ids)):
+            self.refused.pop(key, None)
 
     def _keep_refused(self, row: RefusedRow) -> list[GroupId]:
         """Record a refusal, and what the registry holds instead. Return the groups of both rows."""
@@ -415,7 +414,7 @@ class SyncLedger:
 
         A check that has moved belongs only to its new group.
         """
-        service_id, check_id = group
+        service_id, check_id = group.service_id, group.check_id
         rows = host.checks_of(service_id) if service_id else [host.check_row(check_id)]
         own = {row.check_id: row for row in rows if row and row.service_id == service_id}
         held = {
@@ -434,7 +433,7 @@ class SyncLedger:
         while self._health_due:
             group, may_grow = next(iter(self._health_due.items()))
             command = health_only(node, *self._versions(host, group), may_grow=may_grow)
-            if any(_ids(command)):
+            if _count(command):
                 return replace(_batch(node, {group: command}), is_health=True)
             del self._health_due[group]
         return None
@@ -455,8 +454,8 @@ class SyncLedger:
         for group in self._dirty_groups(host):
             own, held = self._versions(host, group)
             part = difference(host.node, own, held, self._dirty_checks)
-            services, checks = _ids(part)
-            rows += len(services) + len(checks)
+            more = _count(part)
+            rows += more
             size_bytes += encoded_bytes((part.services, [*map(without_tags, part.checks)]))
             if parts and (rows > rows_max or size_bytes > SYNC_BYTES_MAX):
                 return _batch(host.node, parts)
@@ -464,13 +463,21 @@ class SyncLedger:
             self._dirty_services.pop(group.service_id, None)
             for check_id in members:
                 self._dirty_checks.pop(check_id, None)
-            self._forget_refusals({group.service_id} - {*services}, members - {*checks})
-            if services or checks:
+            if self.refused:
+                services, checks = _ids(part)
+                self._forget_refusals({group.service_id} - {*services}, members - {*checks})
+            if more:
                 parts[group] = part
                 if size_bytes > SYNC_BYTES_MAX:
                     first = _first_part(part)
                     return replace(_batch(host.node, parts), command=first, is_partial=True)
         return _batch(host.node, parts, self.revision)
+
+
+def _count(sync: NodeSync) -> int:
+    """Return the number of rows that a sync names."""
+    written = len(sync.services) + len(sync.checks)
+    return written + len(sync.remove_services) + len(sync.remove_checks)
 
 
 def _ids(command: NodeSync) -> tuple[tuple[str, ...], tuple[str, ...]]:

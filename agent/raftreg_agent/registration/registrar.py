@@ -32,7 +32,7 @@ SYNC_PATH = "/v1/internal/node-sync"
 MSGPACK = {"Content-Type": "application/msgpack"}
 ROWS_MAX = 4096
 DEADLINE_S = 12.0  #: more than a server waits for a commit
-GATHER_S = 0.005
+GATHER_S = 0.003
 #: Wait for further outputs before a sync: one sync for each output would load the registry.
 SOON_S = 1.0
 #: A batch with more rows than one registration has shows that many arrive at once.
@@ -143,14 +143,14 @@ class Registrar:
             return True
         if self._is_released:
             return False
-        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        loop = asyncio.get_running_loop()
+        waiter: asyncio.Future[None] = loop.create_future()
         self._waiters[waiter] = revision
+        timer = loop.call_later(timeout_s, _end, waiter)  # far cheaper than `asyncio.timeout`
         try:
-            async with asyncio.timeout(timeout_s):
-                await waiter
-        except TimeoutError:
-            return False
+            await waiter
         finally:
+            timer.cancel()
             del self._waiters[waiter]
         return self._ledger.synced >= revision
 
@@ -320,5 +320,10 @@ class Registrar:
 
     def _wake_waiters(self, synced: float) -> None:
         for waiter, revision in self._waiters.items():
-            if revision <= synced and not waiter.done():
-                waiter.set_result(None)
+            if revision <= synced:
+                _end(waiter)
+
+
+def _end(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
+        waiter.set_result(None)

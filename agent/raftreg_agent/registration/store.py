@@ -114,6 +114,14 @@ class StoredRegistrations(msgspec.Struct, frozen=True):
         )
 
 
+class _Write:
+    """A write in the thread. It is decided when it has ended, or has taken too long."""
+
+    def __init__(self) -> None:
+        self.is_decided = asyncio.Event()
+        self.error: BaseException | None = None
+
+
 class Store:
     """Files of an agent.
 
@@ -134,7 +142,7 @@ class Store:
         # Number of changes so far, and number of those on disk.
         self._changes = 0
         self._written = 0
-        self._writing = asyncio.Lock()
+        self._writing: _Write | None = None
         self._closed = False
         # One thread, so that groups reach the disk in the order in which they were formed.
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="agent-store")
@@ -254,34 +262,38 @@ class Store:
         """Wait until all changes made before are on disk.
 
         Raises:
-            OSError: They could not be written, or not within `WRITE_S`. The next call tries again.
+            OSError: A write has failed, or takes longer than `WRITE_S`. The next call tries again.
         """
-        try:
-            async with asyncio.timeout(WRITE_S):
-                await self._write_pending()
-        except TimeoutError:
-            self.error = OSError(errno.ETIMEDOUT, "the disk does not answer")
-            raise self.error from None
-
-    async def _write_pending(self) -> None:
         wanted = self._changes
-        async with self._writing:
-            # The changes were in the group that another caller has just written.
-            if self._written >= wanted:
-                return
-            group, self._pending = self._pending, {}
-            upto = self._changes
-            loop = asyncio.get_running_loop()
-            try:
-                await loop.run_in_executor(
-                    self._writer, _write_group, self._log, self._results, group
-                )
-            except (OSError, asyncio.CancelledError) as error:
+        while self._written < wanted:
+            write = self._writing = self._writing or self._write_pending()
+            await write.is_decided.wait()
+            if write.error is not None:
+                raise write.error.with_traceback(None)
+
+    def _write_pending(self) -> _Write:
+        """Start to write all changes as one group."""
+        loop, group, upto = asyncio.get_running_loop(), self._pending, self._changes
+        job = loop.run_in_executor(self._writer, _write_group, self._log, self._results, group)
+        write, self._pending = _Write(), {}
+
+        def decide(error: BaseException | None) -> None:
+            write.error, self.error = error, error if isinstance(error, OSError) else None
+            write.is_decided.set()
+
+        def ended(_: object) -> None:
+            timer.cancel()
+            self._writing = None
+            if job.exception():
                 self._pending = group | self._pending
-                if isinstance(error, OSError):
-                    self.error = error
-                raise
-            self._written, self.error = upto, None
+            else:
+                self._written = upto
+            decide(job.exception())
+
+        late = OSError(errno.ETIMEDOUT, "the disk does not answer")
+        timer = loop.call_later(WRITE_S, decide, late)
+        job.add_done_callback(ended)
+        return write
 
     async def close(self) -> None:
         """Write the remaining changes and end the thread. Further calls do nothing."""
@@ -292,7 +304,7 @@ class Store:
             await self.flush()
         except OSError as error:
             log.warning("registrations_not_written", dir=str(self.directory), error=str(error))
-        # The thread may still write a group whose caller was cancelled.
+        # The thread may still write a group that took too long.
         await asyncio.get_running_loop().run_in_executor(self._writer, _nothing)
         self._writer.shutdown(wait=False)
 
