@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import signal
 import time
 from collections.abc import AsyncIterator, Iterator
@@ -229,6 +230,32 @@ class Cluster:
             if process.running:
                 await self.until_answers(name)
         return await self.leader()
+
+    async def lead_at_agent(self) -> None:
+        """Make the server leader that the first agent has chosen at random. For raftreg only.
+
+        Two clusters differ by a tenth if only one of them has a follower between agent and leader.
+
+        Raises:
+            BenchFailure: The transfer failed.
+        """
+        agent = self.layout.agents[0]
+        for port in range(1, 10):
+            body = orjson.dumps({"Name": "first", "Port": port})
+            await self.put(agent, "/v1/agent/service/register", body)
+        syncs = {name: await self._syncs_at(host) for name, host in self.servers.items()}
+        chosen = self.servers[max(syncs, key=syncs.__getitem__)]
+        if chosen.name != await self.leader():
+            _, body, _ = await self.get(chosen, "/v1/operator/raft/configuration")
+            ids = {server["Node"]: server["ID"] for server in orjson.loads(body)["Servers"]}
+            path = f"/v1/operator/raft/transfer-leader?id={ids[chosen.name]}"
+            if not await self.put(chosen, path, b"", READY_S_MAX):
+                raise BenchFailure(f"{chosen.name} does not take over{self.log_tails()}")
+            await self.ready()
+
+    async def _syncs_at(self, server: Host) -> float:
+        _, page, _ = await self.get(server, "/v1/agent/metrics?format=prometheus")
+        return sum(map(float, re.findall(rb"http_requests_total.*node-sync.* (.+)", page)))
 
     async def until_rows(self, host: Host, path: str, rows: int) -> None:
         """Wait until a list at a host has a number of rows.

@@ -137,6 +137,8 @@ async def side_by_side(
                 made = await stack.enter_async_context(
                     cluster(settings.directory, agents, system=each)
                 )
+                if agents and settings.earlier:
+                    await made.lead_at_agent()
                 if prepare is not None:
                     await prepare(made)
             except BenchFailure as error:
