@@ -32,11 +32,8 @@ SYNC_PATH = "/v1/internal/node-sync"
 MSGPACK = {"Content-Type": "application/msgpack"}
 ROWS_MAX = 4096
 DEADLINE_S = 12.0  #: more than a server waits for a commit
-GATHER_S = 0.003
 #: Wait for further outputs before a sync: one sync for each output would load the registry.
 SOON_S = 1.0
-#: A batch with more rows than one registration has shows that many arrive at once.
-CROWD_ROWS = 4
 #: Retries never end. The longest wait is the longest delay of changes after an outage.
 BACKOFF = Backoff(first_s=0.1, max_s=3.0)
 
@@ -80,7 +77,6 @@ class Registrar:
         self._rng = rng
         self._tokens = tokens
         self._rows_max = ROWS_MAX
-        self._rows_last = 0
         self._wake = asyncio.Event()
         self._retry = asyncio.Event()
         self._soon = False
@@ -162,8 +158,7 @@ class Registrar:
     async def run(self) -> None:
         """Sync until cancelled."""
         while True:
-            # A single change is sent at once. If many arrive, wait a moment and send them together.
-            await asyncio.sleep(GATHER_S if self._rows_last > CROWD_ROWS else 0.0)
+            await asyncio.sleep(0)  # the changes of this turn of the loop join the batch
             await self.may_send.wait()
             self._wake.clear()
             try:
@@ -188,7 +183,6 @@ class Registrar:
         if self._ledger.full:
             await self._fetch_tags()
         batch = self._ledger.next_batch(self._host, rows_max=self._rows_max)
-        self._rows_last = batch.rows if batch is not None else 0
         if batch is None:
             self._wake_waiters(self._ledger.synced)
             return

@@ -114,11 +114,12 @@ class StoredRegistrations(msgspec.Struct, frozen=True):
         )
 
 
-class _Write:
-    """A write in the thread. It is decided when it has ended, or has taken too long."""
+class _Wait:
+    """The wait of all callers for the write in progress. The timer ends it with an error."""
 
-    def __init__(self) -> None:
-        self.is_decided = asyncio.Event()
+    def __init__(self, timer: asyncio.TimerHandle) -> None:
+        self.timer = timer
+        self.ended = asyncio.Event()
         self.error: BaseException | None = None
 
 
@@ -142,7 +143,8 @@ class Store:
         # Number of changes so far, and number of those on disk.
         self._changes = 0
         self._written = 0
-        self._writing: _Write | None = None
+        self._is_writing = False
+        self._wait: _Wait | None = None
         self._closed = False
         # One thread, so that groups reach the disk in the order in which they were formed.
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="agent-store")
@@ -266,34 +268,40 @@ class Store:
         """
         wanted = self._changes
         while self._written < wanted:
-            write = self._writing = self._writing or self._write_pending()
-            await write.is_decided.wait()
-            if write.error is not None:
-                raise write.error.with_traceback(None)
+            if not self._is_writing:
+                self._write_pending()
+            if self._wait is None:
+                late = OSError(errno.ETIMEDOUT, "the disk does not answer")
+                self._wait = _Wait(asyncio.get_running_loop().call_later(WRITE_S, self._end, late))
+            wait = self._wait
+            await wait.ended.wait()
+            if wait.error is not None:
+                raise wait.error
 
-    def _write_pending(self) -> _Write:
+    def _write_pending(self) -> None:
         """Start to write all changes as one group."""
         loop, group, upto = asyncio.get_running_loop(), self._pending, self._changes
         job = loop.run_in_executor(self._writer, _write_group, self._log, self._results, group)
-        write, self._pending = _Write(), {}
+        self._is_writing, self._pending = True, {}
 
-        def decide(error: BaseException | None) -> None:
-            write.error, self.error = error, error if isinstance(error, OSError) else None
-            write.is_decided.set()
-
-        def ended(_: object) -> None:
-            timer.cancel()
-            self._writing = None
+        def written(_: object) -> None:
+            self._is_writing = False
             if job.exception():
                 self._pending = group | self._pending
             else:
                 self._written = upto
-            decide(job.exception())
+            self._end(job.exception())
 
-        late = OSError(errno.ETIMEDOUT, "the disk does not answer")
-        timer = loop.call_later(WRITE_S, decide, late)
-        job.add_done_callback(ended)
-        return write
+        job.add_done_callback(written)
+
+    def _end(self, error: BaseException | None) -> None:
+        """End the wait of the present callers."""
+        self.error = error if isinstance(error, OSError) else None
+        wait, self._wait = self._wait, None
+        if wait is not None:
+            wait.timer.cancel()
+            wait.error = error
+            wait.ended.set()
 
     async def close(self) -> None:
         """Write the remaining changes and end the thread. Further calls do nothing."""
