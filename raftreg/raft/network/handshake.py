@@ -116,8 +116,9 @@ class KeyedChannel:
     __slots__ = ("_open_key", "_opened", "_seal_key", "_sealed")
 
     def __init__(self, *, seal_key: bytes, open_key: bytes) -> None:
-        self._seal_key = seal_key
-        self._open_key = open_key
+        # A copy of a keyed HMAC takes half the time of a new one.
+        self._seal_key = hmac.new(seal_key, digestmod="sha256")
+        self._open_key = hmac.new(open_key, digestmod="sha256")
         self._sealed = 0
         self._opened = 0
 
@@ -143,8 +144,10 @@ class KeyedChannel:
         return memoryview(payload)
 
 
-def _frame_mac(key: bytes, sequence: int, payload: bytes) -> bytes:
-    return hmac.digest(key, _SEQUENCE.pack(sequence) + payload, "sha256")[:MAC_BYTES]
+def _frame_mac(key: hmac.HMAC, sequence: int, payload: bytes) -> bytes:
+    mac = key.copy()
+    mac.update(_SEQUENCE.pack(sequence) + payload)
+    return mac.digest()[:MAC_BYTES]
 
 
 class _Step(enum.Enum):
