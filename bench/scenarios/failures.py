@@ -29,7 +29,8 @@ async def leader_lost(settings: RunSettings) -> list[Row]:
     The kernel closes the connections of a killed process at once. A paused process keeps them and
     sends nothing, so the others notice it only by a timeout.
     """
-    rounds = 3 if settings.quick else 20
+    # Election timeouts are random, so a difference of a few percent needs many rounds.
+    kills, pauses = (3, 1) if settings.quick else (60, 150) if settings.earlier else (20, 10)
     return await side_by_side(
         settings,
         [
@@ -45,7 +46,7 @@ async def leader_lost(settings: RunSettings) -> list[Row]:
                     ),
                 ),
                 turn=_kill_leader,
-                repeats=rounds,
+                repeats=kills,
                 restarts=True,
             ),
             Measurement(
@@ -57,7 +58,7 @@ async def leader_lost(settings: RunSettings) -> list[Row]:
                     ),
                 ),
                 turn=_silence_leader,
-                repeats=rounds // 2,
+                repeats=pauses,
                 restarts=True,
             ),
         ],
