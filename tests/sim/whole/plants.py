@@ -24,6 +24,7 @@ from raftreg.server.expiry.renewals import Renewal
 from raftreg.server.reads import Reads
 from raftreg.server.viewfeed import ViewFeed
 from raftreg_agent.registration import ledger
+from raftreg_agent.registration.groups import Group
 from raftreg_agent.view import CatalogView
 from tests.sim.chunks import LASTING_DIGIT
 from tests.sim.hunt import Bug
@@ -146,7 +147,7 @@ def instance_stored_alone(patch: Patch) -> None:
     """After the refusal of an instance with its checks, the agent sends the instance alone."""
 
     def alone(node: Any, own: Any, held: Any, **_: Any) -> Any:
-        return ledger.difference(node, own._replace(checks={}), held, ())
+        return ledger.difference(node, Group(own.service, {}), held, ())
 
     patch.setattr(ledger, "health_only", alone)
 
