@@ -78,3 +78,24 @@ class LazyGroup(click.Group):
                     if command is not None and not command.hidden
                 ]
             )
+
+
+class CreatingGroup(LazyGroup):
+    """Group that runs its command `create` in its own place, unless a word names a command."""
+
+    def make_context(
+        self,
+        info_name: str | None,
+        args: list[str],
+        parent: click.Context | None = None,
+        **extra: Any,
+    ) -> click.Context:
+        """See `click.Command.make_context`."""
+        create = self.commands["create"]
+        if not args:
+            is_own = bool(extra.get("resilient_parsing"))  # a shell completes the next word
+        elif any(isinstance(param, click.Argument) for param in create.params):
+            is_own = args[0] in self.commands
+        else:
+            is_own = not args[0].startswith("-")
+        return (super() if is_own else create).make_context(info_name, args, parent, **extra)

@@ -25,7 +25,7 @@ from raftreg.core import (
     shared_key_writes,
     txn,
 )
-from raftreg.core.access import invitation_writes
+from raftreg.core.access import host_writes, invitation_writes
 from raftreg.core.access import writes as access_writes
 from raftreg.core.access.commands import (
     AclBootstrap,
@@ -37,7 +37,14 @@ from raftreg.core.access.commands import (
     AclTokenDelete,
     AclTokenSet,
 )
-from raftreg.core.access.invitations import HostAdmit, InvitationCreate, InvitationRevoke
+from raftreg.core.access.invitations import (
+    GrantSet,
+    HostAdmit,
+    HostForget,
+    InvitationCreate,
+    InvitationRevoke,
+    PersonAdmit,
+)
 from raftreg.core.changes import ALL, Changes, Topic
 from raftreg.core.commands import (
     Command,
@@ -189,4 +196,7 @@ _HANDLERS: dict[type[Any], Callable[[State, Any, Changes], Result]] = {
     InvitationCreate: invitation_writes.create,
     InvitationRevoke: invitation_writes.revoke,
     HostAdmit: invitation_writes.admit,
+    PersonAdmit: invitation_writes.admit_person,
+    GrantSet: host_writes.grant,
+    HostForget: host_writes.forget,
 }

@@ -23,7 +23,14 @@ from raftreg.core.access.commands import (
     AclTokenDelete,
     AclTokenSet,
 )
-from raftreg.core.access.invitations import HostAdmit, InvitationCreate, InvitationRevoke
+from raftreg.core.access.invitations import (
+    GrantSet,
+    HostAdmit,
+    HostForget,
+    InvitationCreate,
+    InvitationRevoke,
+    PersonAdmit,
+)
 from raftreg.core.config.entry_history import UNSIGNED, Stamp
 from raftreg.core.connect_ca import AuthoritySet
 from raftreg.core.events import Event
@@ -442,6 +449,9 @@ Command = (
     | InvitationCreate
     | InvitationRevoke
     | HostAdmit
+    | PersonAdmit
+    | GrantSet
+    | HostForget
 )
 
 

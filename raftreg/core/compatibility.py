@@ -18,10 +18,19 @@ from raftreg.core.access.commands import (
     AclTokenDelete,
     AclTokenSet,
 )
-from raftreg.core.access.invitations import HostAdmit, InvitationCreate, InvitationRevoke
+from raftreg.core.access.invitations import (
+    GrantSet,
+    HostAdmit,
+    HostForget,
+    Invitation,
+    InvitationCreate,
+    InvitationRevoke,
+    PersonAdmit,
+)
+from raftreg.core.access.records import AclToken
 from raftreg.core.commands import KeysCopy, KVOp, RequestClaim, RestoreChunk, SharedKeysSet
 from raftreg.core.connect_ca import AuthoritySet
-from raftreg.core.levels import FIRST, INVITATIONS, READABLE_TREES
+from raftreg.core.levels import FIRST, GRANTS, INVITATIONS, READABLE_TREES
 
 _T = TypeVar("_T")
 _NESTED = (tuple, msgspec.Struct)
@@ -36,16 +45,22 @@ COMMANDS: Final[Mapping[type[msgspec.Struct], int]] = {
     AclRoleSet: 1,
     AclTokenDelete: 1,
     AclTokenSet: 1,
+    GrantSet: GRANTS,
     HostAdmit: INVITATIONS,
+    HostForget: GRANTS,
     InvitationCreate: INVITATIONS,
     InvitationRevoke: INVITATIONS,
     KeysCopy: 1,
+    PersonAdmit: GRANTS,
     RequestClaim: 1,
     SharedKeysSet: 1,
 }
 #: New fields of commands and of replicated rows, by type and name, each with its level.
 FIELDS: Final[Mapping[type[msgspec.Struct], Mapping[str, int]]] = {
+    AclToken: {"origin": GRANTS},
     AuthoritySet: {"passive": 1},
+    HostAdmit: {"keys_policy": GRANTS},
+    Invitation: {"keys": GRANTS, "user": GRANTS, "read_only": GRANTS},
     KVOp: {"ranges": READABLE_TREES},
     RestoreChunk: {"keep_acl": 1},
 }
@@ -55,6 +70,8 @@ ALL_FIELDS: Final = max(level for fields in FIELDS.values() for level in fields.
 
 def level_of(command: msgspec.Struct) -> int:
     """Return the lowest feature level at which a command may be proposed."""
+    if isinstance(command, InvitationCreate) and command.invitation.user:
+        return GRANTS  # without that field it would admit a host
     return COMMANDS.get(type(command), FIRST)
 
 

@@ -31,7 +31,7 @@ NEWEST: Final = 3
 FEATURES: Final = {
     1: "access control",
     2: "invitations, limits of rows, request ids by token",
-    3: "lock delays for semaphores and after a restore",
+    3: "grants, invitations for people, lock delays for semaphores and after a restore",
 }
 #: What a cluster lacks at the level before `NEWEST`.
 NEWEST_FEATURES: Final = FEATURES[NEWEST]
@@ -63,3 +63,5 @@ INVITATIONS: Final = 2
 RESTORE_DELAYS: Final = 3
 #: The permit of a semaphore stays taken for the lock delay of its lost holder.
 PERMIT_DELAYS: Final = 3
+#: Hosts give tokens to their users, people join, and `forget_after_s` also ends a host's tokens.
+GRANTS: Final = 3

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from raftreg.core import levels, sessions
+from raftreg.core.access import host_writes
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Changes
 from raftreg.core.commands import Deregister, NodeSync, Register, SetLiveness
@@ -64,6 +65,8 @@ def deregister(state: State, command: Deregister, changes: Changes) -> bool:
     elif command.check_id:
         catalog.delete_check(command.node, command.check_id, state.index, changes)
     else:
+        if state.level >= levels.GRANTS:
+            host_writes.before_removal(state, command.node, changes)
         catalog.delete_node(command.node, state.index, changes)
     sessions.end_orphaned(state, changes)
     return True

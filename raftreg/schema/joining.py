@@ -20,11 +20,16 @@ CA_PATH: Final = "/v1/acl/join/ca"
 JOIN_PATH: Final = "/v1/acl/join"
 INVITATIONS_PATH: Final = "/v1/acl/invitations"
 HOSTS_PATH: Final = "/v1/acl/hosts"
+#: Name of a person, or of a user of a host.
+USER_PATTERN: Final = r"^\w[\w.@-]{0,63}$"
+SERVICE_PATTERN: Final = r"^[A-Za-z0-9_.-]{1,256}$"
 _CHECK_BYTES: Final = 4
 
 #: "host[:port]" of an HTTPS listener.
 Address = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9_.:\[\]-]{1,261}$")]
 _Service = Annotated[str, msgspec.Meta(pattern=r"^([A-Za-z0-9_.-]{1,256}\*?|\*)$")]
+_User = Annotated[str, msgspec.Meta(pattern=USER_PATTERN)]
+_Name = Annotated[str, msgspec.Meta(pattern=SERVICE_PATTERN)]
 _Secret = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f-]{32,36}$")]
 
 
@@ -38,6 +43,7 @@ class Word(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
         ca_sha256: Hash of the certificate of their CA, in DER.
         secret: Sent only to a server that has a certificate of this CA.
         is_exclusive: An operator has named the addresses; the host may have no route to others.
+        user: Name of the person whom it admits; "" for hosts.
     """
 
     server: bool
@@ -46,6 +52,7 @@ class Word(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     ca_sha256: bytes
     secret: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
     is_exclusive: bool = False
+    user: str = ""
 
     def __repr__(self) -> str:
         return "Word(…)"
@@ -85,7 +92,12 @@ def _check(data: bytes) -> bytes:
 
 
 class InviteBody(
-    msgspec.Struct, frozen=True, kw_only=True, rename="pascal", forbid_unknown_fields=True
+    msgspec.Struct,
+    frozen=True,
+    kw_only=True,
+    rename="pascal",
+    forbid_unknown_fields=True,
+    omit_defaults=True,
 ):
     """Terms of a new invitation.
 
@@ -96,6 +108,9 @@ class InviteBody(
         services: Services that its hosts may register: names, and prefixes with `*`. Default: all.
         may_replace: A host may take the name of one whose lease has expired. A server always may.
         addresses: Addresses at which the hosts reach servers. Default: those of the servers.
+        keys: Its hosts may use their own sessions, and the keys below `app/SERVICE/`.
+        user: Name of a person. It then admits no host, and gives one management token.
+        read_only: That person's token may read everything, and change nothing.
     """
 
     server: bool = False
@@ -106,6 +121,9 @@ class InviteBody(
     services: Annotated[tuple[_Service, ...], msgspec.Meta(max_length=SERVICES_MAX)] = ()
     may_replace: bool = False
     addresses: Annotated[tuple[Address, ...], msgspec.Meta(max_length=ADDRESSES_MAX)] = ()
+    keys: bool = True
+    user: _User | None = None
+    read_only: bool = False
 
 
 class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
@@ -114,6 +132,7 @@ class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
     Attributes:
         expires: Seconds since the Unix epoch; 0: never.
         invitation: The text for `raftreg join`; only the response to its creation has it.
+        used_by: Names of the hosts, or of the person, that have a token from it.
     """
 
     id: str = msgspec.field(name="ID")
@@ -125,20 +144,24 @@ class InvitationJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal")
     may_replace: bool
     expires: float
     invitation: str = ""
+    keys: bool = False
+    user: str = ""
+    read_only: bool = False
+    used_by: tuple[str, ...] = ()
 
 
 class JoinBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """Request of a host to join.
+    """Request of a host or a person to join.
 
     Attributes:
         secret: Secret of the invitation, in hexadecimal digits.
-        node: Name of the host.
+        node: Name of the host; null for a person.
         token: Secret that the host has chosen for its token. With it a request can be retried.
         dry_run: Only check whether the host would be admitted.
     """
 
     secret: _Secret
-    node: Label
+    node: Label | None
     token: _Secret
     dry_run: bool = False
 
@@ -169,3 +192,38 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
     def __repr__(self) -> str:
         return f"Welcome({self.datacenter!r})"
+
+
+class GrantBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """Request of a host for the token of a local user.
+
+    Attributes:
+        user: Name of the user.
+        services: All services as which the user may act.
+        token: A new secret that the host has chosen.
+        present: The secret that the user has. If it is still valid, it stays in place of `Token`.
+    """
+
+    user: _User
+    services: Annotated[tuple[_Name, ...], msgspec.Meta(min_length=1, max_length=SERVICES_MAX)]
+    token: _Secret
+    present: str = ""
+
+    def __repr__(self) -> str:
+        return f"GrantBody({self.user!r})"
+
+
+class GrantJson(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """The token of a local user of a host.
+
+    Attributes:
+        services: Services as which the user may act, as far as the host may.
+        keys: Prefixes of the keys that the user may write.
+        has_new_secret: The request has set the secret to its `Token`.
+    """
+
+    user: str
+    accessor: str = msgspec.field(name="AccessorID")
+    services: tuple[str, ...]
+    keys: tuple[str, ...]
+    has_new_secret: bool = False

@@ -13,7 +13,7 @@ from raftreg.core.access.records import hash_secret
 from raftreg.schema.joining import INVITATIONS_PATH, PREFIX, InvitationJson, InviteBody, parse_word
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration, duration_text
-from raftreg_cli.lazy import LazyGroup
+from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.output import Output, columns, counted
 
 
@@ -32,6 +32,8 @@ def _uses(ctx: click.Context, param: click.Parameter, text: str | None) -> int |
 
 @click.command()
 @click.option("--server", is_flag=True, help="Invite a server, which gets all secrets.")
+@click.option("--user", metavar="NAME", help="Invite a person, who may then do everything.")
+@click.option("--read-only", is_flag=True, help="With --user: the person may only read.")
 @click.option(
     "--uses",
     callback=_uses,
@@ -52,6 +54,9 @@ def _uses(ctx: click.Context, param: click.Parameter, text: str | None) -> int |
     metavar="NAME",
     help="Service that its hosts may register, or 'PREFIX*'. Repeatable.  [default: any]",
 )
+@click.option(
+    "--no-keys", is_flag=True, help="Its hosts get no sessions, and no keys below app/SERVICE/."
+)
 @click.option("--may-replace", is_flag=True, help="A host may take the name of one that is down.")
 @click.option(
     "--address",
@@ -62,55 +67,30 @@ def _uses(ctx: click.Context, param: click.Parameter, text: str | None) -> int |
 )
 @with_client
 async def create(
-    call: Call,
-    server: bool,
-    uses: int | None,
-    ttl_s: float | None,
-    services: tuple[str, ...],
-    may_replace: bool,
-    addresses_in_word: tuple[str, ...],
+    call: Call, /, no_keys: bool, addresses_in_word: tuple[str, ...], **terms: Any
 ) -> None:
-    """Print an invitation, with which `raftreg join` adds a host to this cluster.
+    """Print an invitation, with which `raftreg join` adds a host or a person to this cluster.
 
     The invitation is a secret, shown only once. `raftreg invite list` shows the invitations, and
     `raftreg invite revoke ID` revokes one.
     """
-    body = InviteBody(
-        server=server,
-        uses=uses,
-        ttl_s=ttl_s,
-        services=services,
-        may_replace=may_replace,
-        addresses=addresses_in_word,
-    )
+    body = InviteBody(keys=not no_keys, addresses=addresses_in_word, **terms)
     response = await call.client.request("PUT", INVITATIONS_PATH, json=body)
     made: InvitationJson = response.json(InvitationJson)
     if call.output is Output.TABLE:
-        kind = "server" if server else "host"
+        kind = "server" if made.server else "host"
         hosts = counted(made.uses_max, kind) if made.uses_max else f"any number of {kind}s"
-        text = f"Invitation {made.id} is for {hosts}, and expires {_end(made)}."
-        click.echo(f"{text} On each, run `sudo raftreg join` with this word:", err=True)
+        text = f"Invitation {made.id} is for {_person(made) or hosts}, and expires {_end(made)}."
+        step = (
+            "On their machine, run `raftreg join`"
+            if made.user
+            else "On each, run `sudo raftreg join`"
+        )
+        click.echo(f"{text} {step} with this word:", err=True)
     call.show(made, made.invitation)
 
 
-class _InviteGroup(LazyGroup):
-    """Group that runs `create` in its own place unless the first word names a command."""
-
-    def make_context(
-        self,
-        info_name: str | None,
-        args: list[str],
-        parent: click.Context | None = None,
-        **extra: Any,
-    ) -> click.Context:
-        """See `click.Command.make_context`."""
-        is_completing = not args and extra.get("resilient_parsing")
-        if is_completing or (args and not args[0].startswith("-")):
-            return super().make_context(info_name, args, parent, **extra)
-        return create.make_context(info_name, args, parent, **extra)
-
-
-@click.group(cls=_InviteGroup)
+@click.group(cls=CreatingGroup)
 def invite() -> None:
     """Print an invitation, with which `raftreg join` adds a host; list or revoke invitations."""
 
@@ -124,23 +104,28 @@ invite.add_command(create)
 )
 @with_client
 async def list_invitations(call: Call, with_ended: bool) -> None:
-    """List the valid invitations."""
+    """List the valid invitations, and those by which people have a token."""
     response = await call.client.request("GET", INVITATIONS_PATH)
     listed: list[InvitationJson] = response.json(list[InvitationJson])
-    found = [each for each in listed if with_ended or each.status == "valid"]
+    found = [
+        each
+        for each in listed
+        if with_ended or each.status == "valid" or (each.user and each.used_by)
+    ]
     rows = [
         (
             each.id,
-            "server" if each.server else "agent",
+            _person(each) or ("server" if each.server else "agent"),
             each.status,
             f"{each.uses} of {each.uses_max or 'any'}",
             _end(each) if each.status == "valid" else "-",
             " ".join(each.services) or "any",
             "yes" if each.may_replace else "no",
+            " ".join(each.used_by) or "-",
         )
         for each in found
     ]
-    headers = ("ID", "FOR", "STATUS", "USES", "EXPIRES", "SERVICES", "MAY REPLACE")
+    headers = ("ID", "FOR", "STATUS", "USES", "EXPIRES", "SERVICES", "MAY REPLACE", "USED BY")
     call.show(found, columns(headers, rows, "There are no invitations."))
 
 
@@ -148,13 +133,20 @@ async def list_invitations(call: Call, with_ended: bool) -> None:
 @click.argument("invitation_id", metavar="ID")
 @with_client
 async def revoke(call: Call, invitation_id: str) -> None:
-    """Revoke an invitation, given by its ID or its full text. Hosts that have used it stay."""
+    """Revoke an invitation, given by its ID or its full text.
+
+    Hosts that have used it stay. A person loses the token.
+    """
     if invitation_id.lower().startswith(PREFIX):  # its secret must not be in a URL
         invitation_id = invitations.invitation_id(
             hash_secret(parse_word(invitation_id).secret.hex())
         )
     await call.client.request("DELETE", f"{INVITATIONS_PATH}/{segment(invitation_id)}")
     call.show({"id": invitation_id, "revoked": True}, f"Revoked invitation {invitation_id}.")
+
+
+def _person(invitation: InvitationJson) -> str:
+    return invitation.user + (" (read-only)" if invitation.read_only else "")
 
 
 def _end(invitation: InvitationJson) -> str:

@@ -16,12 +16,18 @@ from raftreg.core.access.records import (
 )
 from raftreg.core.access.rights import UNNAMED, Level, Resource, Rule
 from raftreg.core.access.rules_text import rules_text
+from raftreg.core.changes import fold
 
 MANAGEMENT_NAME: Final = "global-management"
 READ_ONLY_NAME: Final = "builtin/global-read-only"
 #: Templates for the two tokens of a host that has joined by an invitation.
 HOST: Final = "builtin/host"
 HOST_LOOKUP: Final = "builtin/host-lookup"
+#: Templates for the sessions of a host, and for the keys of a service.
+HOST_SESSIONS: Final = "builtin/host-sessions"
+SERVICE_KEYS: Final = "builtin/service-keys"
+#: The keys of a service are below this prefix and its name, as in `app/web/`.
+APP_KEYS: Final = "app/"
 #: Stands for the name in a template.
 _NAME: Final = "${name}"
 
@@ -114,6 +120,8 @@ TEMPLATES: Final[Mapping[str, tuple[Rule, ...]]] = {
         *_STATUS,
     ),
     HOST_LOOKUP: (Rule(Resource.AGENT, _NAME, False, Level.READ), *_STATUS),
+    HOST_SESSIONS: (Rule(Resource.SESSION, _NAME, False, Level.WRITE),),
+    SERVICE_KEYS: (Rule(Resource.KEY, f"{APP_KEYS}{_NAME}/", True, Level.WRITE),),
 }
 
 
@@ -123,13 +131,13 @@ def expanded(grants: Grants, datacenter: str) -> Iterator[Rule]:
     Those that are for other datacenters are left out, and so are unknown templates.
     """
     for service in grants.service_identities:
-        if _is_valid(service.datacenters, datacenter):
+        if is_valid_in(service.datacenters, datacenter):
             yield from _service(service.name)
     for node in grants.node_identities:
-        if node.datacenter == datacenter:
+        if is_valid_in((node.datacenter,), datacenter):
             yield from _node(node.name)
     for templated in grants.templated_policies:
-        if _is_valid(templated.datacenters, datacenter):
+        if is_valid_in(templated.datacenters, datacenter):
             yield from rules_of_template(templated)
 
 
@@ -140,5 +148,6 @@ def rules_of_template(templated: TemplatedPolicy) -> Iterator[Rule]:
         yield msgspec.structs.replace(rule, name=name)
 
 
-def _is_valid(datacenters: tuple[str, ...], datacenter: str) -> bool:
-    return not datacenters or datacenter in datacenters
+def is_valid_in(datacenters: tuple[str, ...], datacenter: str) -> bool:
+    """Return whether a grant for some datacenters counts in this one; an empty list means all."""
+    return not datacenters or fold(datacenter) in map(fold, datacenters)

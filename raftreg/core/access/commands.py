@@ -50,7 +50,7 @@ class AclTokenSet(
 
     Attributes:
         token: The row. Its own indexes are ignored.
-        update: Replace an existing token, which keeps its secret, times and `local`.
+        update: Replace an existing token, which keeps its secret, times, origin and `local`.
     """
 
     token: AclToken

@@ -1,4 +1,4 @@
-"""Tokens of the hosts that `raftreg init` and `raftreg join` set up.
+"""Tokens of the hosts that `raftreg init` and `raftreg join` set up, and of their users.
 
 Their accessors follow from the name of the host. So the table of tokens tells which names are
 taken, also while a host is stopped and not in the catalog.
@@ -10,13 +10,16 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from raftreg.core.access.builtin import HOST, HOST_LOOKUP
-from raftreg.core.access.invitations import HostAdmit, Invitation
+from raftreg.core.access.builtin import APP_KEYS, HOST, HOST_LOOKUP, HOST_SESSIONS, SERVICE_KEYS
+from raftreg.core.access.invitations import HostAdmit, Invitation, PersonAdmit
 from raftreg.core.access.records import (
     MANAGEMENT_ID,
+    READ_ONLY_ID,
     AclPolicy,
     AclToken,
     Grants,
+    Origin,
+    ServiceIdentity,
     TemplatedPolicy,
     hash_secret,
 )
@@ -33,6 +36,16 @@ def accessors_of(node: str) -> tuple[str, str]:
     return _id_of(f"host {fold(node)}"), _id_of(f"look-ups {fold(node)}")
 
 
+def grant_accessor(node: str, user: str) -> str:
+    """Return the accessor of the token that a host gives to a local user."""
+    return _id_of(f"grant {fold(node)} {user}")
+
+
+def person_accessor(invitation_id: str) -> str:
+    """Return the accessor of the token that a person gets by an invitation."""
+    return _id_of(f"person {invitation_id}")
+
+
 def lookup_secret(secret: str) -> str:
     """Return the secret for the look-ups of a host. It tells nothing about the host's `secret`."""
     return _id_of(f"look-ups of {secret.lower()}")
@@ -47,7 +60,10 @@ def host_admit(invitation: Invitation, node: str, secret: str, now_ms: int) -> H
         secret: Secret that the host has chosen for its own token.
         now_ms: Milliseconds since the Unix epoch.
     """
-    policy = None if invitation.server else _policy(invitation.services)
+    names = sorted(set(invitation.services)) or ["*"]
+    policy = None if invitation.server else _policy(names)
+    keys = _keys_policy(policy, names) if policy and invitation.keys else None
+    templates = (HOST, HOST_SESSIONS) if keys else (HOST,)
     own, lookup = accessors_of(node)
     return HostAdmit(
         secret_hash=invitation.secret_hash,
@@ -58,8 +74,12 @@ def host_admit(invitation: Invitation, node: str, secret: str, now_ms: int) -> H
             description=f"{'server' if policy is None else 'host'} {node}",
             grants=Grants(policies=(MANAGEMENT_ID,))
             if policy is None
-            else Grants(policies=(policy.id,), templated_policies=(TemplatedPolicy(HOST, node),)),
+            else Grants(
+                policies=tuple(each.id for each in (policy, keys) if each),
+                templated_policies=tuple(TemplatedPolicy(each, node) for each in templates),
+            ),
             created_ms=now_ms,
+            origin=Origin(holder=node, invitation=invitation.id),
         ),
         lookup_token=AclToken(
             accessor=lookup,
@@ -69,12 +89,46 @@ def host_admit(invitation: Invitation, node: str, secret: str, now_ms: int) -> H
             created_ms=now_ms,
         ),
         policy=policy,
+        keys_policy=keys,
     )
 
 
-def _policy(services: Sequence[str]) -> AclPolicy:
-    """Return the policy of all hosts that may register these services; empty: all services."""
-    names = sorted(set(services)) or ["*"]
+def person_admit(invitation: Invitation, secret: str, now_ms: int) -> PersonAdmit:
+    """Return the command that admits the person of an invitation; see `host_admit`."""
+    token = AclToken(
+        accessor=person_accessor(invitation.id),
+        secret_hash=hash_secret(secret),
+        description=f"person {invitation.user}",
+        grants=Grants(policies=(READ_ONLY_ID if invitation.read_only else MANAGEMENT_ID,)),
+        created_ms=now_ms,
+        origin=Origin(holder=invitation.user, invitation=invitation.id),
+    )
+    return PersonAdmit(secret_hash=invitation.secret_hash, token=token)
+
+
+def granted_token(
+    node: str, user: str, services: Sequence[str], secret: str, now_ms: int
+) -> AclToken:
+    """Return the token by which a local user of a host acts as some services."""
+    return AclToken(
+        accessor=grant_accessor(node, user),
+        secret_hash=hash_secret(secret),
+        description=f"user {user} on {node}",
+        grants=Grants(
+            service_identities=tuple(map(ServiceIdentity, services)),
+            templated_policies=(
+                TemplatedPolicy(HOST_LOOKUP, node),
+                TemplatedPolicy(HOST_SESSIONS, node),
+                *(TemplatedPolicy(SERVICE_KEYS, name) for name in services),
+            ),
+        ),
+        created_ms=now_ms,
+        origin=Origin(holder=user, parent=accessors_of(node)[0]),
+    )
+
+
+def _policy(names: list[str]) -> AclPolicy:
+    """Return the policy of all hosts that may register these services."""
     policy_id = _id_of(f"services {' '.join(names)}")
     # The instances of this service tell agents where the servers are.
     servers = Rule(Resource.SERVICE, SERVER_SERVICE, False, Level.READ)
@@ -83,6 +137,22 @@ def _policy(services: Sequence[str]) -> AclPolicy:
         name=POLICY_NAME if names == ["*"] else f"{POLICY_NAME}-{policy_id[:8]}",
         description="Services that invited hosts may register",
         rules=rules_text((*_service_rules(names), servers)),
+    )
+
+
+def _keys_policy(services: AclPolicy, names: Sequence[str]) -> AclPolicy:
+    """Return the policy for the keys of these services.
+
+    It is apart from the policy for `services`, which hosts without a right to keys link to.
+    """
+    prefixes = (name[:-1] if name.endswith("*") else f"{name}/" for name in names)
+    return AclPolicy(
+        id=_id_of(f"keys {services.id}"),
+        name=f"{services.name}-keys",
+        description="Keys that invited hosts may use",
+        rules=rules_text(
+            Rule(Resource.KEY, APP_KEYS + each, True, Level.WRITE) for each in prefixes
+        ),
     )
 
 

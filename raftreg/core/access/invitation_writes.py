@@ -1,4 +1,4 @@
-"""Rules for invitations: which host is admitted, and under which name."""
+"""Rules for invitations: which host or person is admitted, and under which name."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from msgspec.structs import replace
 
 from raftreg.core.access import writes
 from raftreg.core.access.commands import AclPolicySet, AclTokenDelete, AclTokenSet
+from raftreg.core.access.host_tokens import person_accessor
 from raftreg.core.access.invitations import (
     HostAdmit,
     Invitation,
     InvitationCreate,
     InvitationRevoke,
+    PersonAdmit,
     Standing,
     invitation_id,
 )
@@ -25,7 +27,7 @@ from raftreg.model import SERF_HEALTH, Status
 INVITATIONS_MAX: Final = 1_000
 #: Time for which a host that was admitted counts as alive before it has registered.
 ARRIVAL_MS: Final = 30_000
-NEW_INVITATION: Final = "get a new one with `raftreg invite` on a server"
+NEW_INVITATION: Final = "get a new one with `sudo raftreg invite` on a server"
 _ENDED: Final = {
     Standing.REVOKED: "was revoked",
     Standing.USED: "is used up",
@@ -41,7 +43,9 @@ def create(state: State, command: InvitationCreate, changes: Changes) -> str | R
         return Refused("conflict", f"invitation {new.id} exists already", 409)
     if len(rows) >= INVITATIONS_MAX:
         ended = (row.id for row in rows.values() if row.standing(new.created_ms) in _ENDED)
-        if (oldest := next(ended, None)) is None:
+        # The invitation of a person stays, since its revocation ends that person's token.
+        unused = (each for each in ended if person_accessor(each) not in state.acl.tokens)
+        if (oldest := next(unused, None)) is None:
             text = f"there are {INVITATIONS_MAX} valid invitations: see `raftreg invite list`"
             return Refused("too_many", f"{text}, and revoke some", 400)
         del rows[oldest]
@@ -50,11 +54,14 @@ def create(state: State, command: InvitationCreate, changes: Changes) -> str | R
 
 
 def revoke(state: State, command: InvitationRevoke, changes: Changes) -> bool:
-    """End an invitation; return False if it is unknown."""
-    del changes
+    """End an invitation, and the token of its person; return False if it is unknown."""
     row = state.invitations.get(command.id)
     if row is not None:
         state.invitations[row.id] = replace(row, revoked=True)
+        if row.user:
+            writes.delete_tokens(
+                state, AclTokenDelete(accessors=(person_accessor(row.id),)), changes
+            )
     return row is not None
 
 
@@ -71,33 +78,59 @@ def admit(state: State, command: HostAdmit, changes: Changes) -> bool | Refused:
         return True
     if refused := admit_refusal(state, command):
         return refused
-    if command.policy is not None and command.policy.id not in state.acl.policies:
-        written = writes.write_policy(state, AclPolicySet(policy=command.policy), changes)
-        if isinstance(written, Refused):
-            return written
+    for policy in (command.policy, command.keys_policy):
+        if policy is not None and policy.id not in state.acl.policies:
+            written = writes.write_policy(state, AclPolicySet(policy=policy), changes)
+            if isinstance(written, Refused):
+                return written
     tokens = (command.token, command.lookup_token)
     former = AclTokenDelete(accessors=tuple(token.accessor for token in tokens))
     writes.delete_tokens(state, former, changes)
     for token in tokens:
         writes.write_token(state, AclTokenSet(token=token), changes, is_limited=False)
-    row = state.invitations[invitation_id(command.secret_hash)]
-    state.invitations[row.id] = replace(row, uses=row.uses + 1)
+    _count_use(state, command.secret_hash)
     return True
 
 
-def admit_refusal(state: State, command: HostAdmit) -> Refused | None:
-    """Return why a new host is not admitted; None if it is."""
+def admit_person(state: State, command: PersonAdmit, changes: Changes) -> bool | Refused:
+    """Count a use of an invitation, and give the person a token."""
+    own = state.acl.tokens.get(command.token.accessor)
+    if own is not None and own.secret_hash == command.token.secret_hash:
+        return True
+    written = admit_refusal(state, command) or writes.write_token(
+        state, AclTokenSet(token=command.token), changes
+    )
+    if isinstance(written, Refused):
+        return written
+    _count_use(state, command.secret_hash)
+    return True
+
+
+def _count_use(state: State, secret_hash: bytes) -> None:
+    row = state.invitations[invitation_id(secret_hash)]
+    state.invitations[row.id] = replace(row, uses=row.uses + 1)
+
+
+def admit_refusal(state: State, command: HostAdmit | PersonAdmit) -> Refused | None:
+    """Return why a new host or person is not admitted; None if it is."""
     row = invitation_with(state, command.secret_hash)
     if row is None:
         return unknown_invitation()
     if ended := _ENDED.get(row.standing(command.token.created_ms)):
         return Refused("forbidden", f"invitation {row.id} {ended}: {NEW_INVITATION}", 403)
-    if why := _why_name_is_taken(state, command, row):
+    if bool(row.user) != isinstance(command, PersonAdmit):
+        kind = "a person, who needs raftreg 0.4 or newer" if row.user else "hosts"
+        return Refused("forbidden", f"invitation {row.id} is for {kind}", 403)
+    return _host_refusal(state, command, row) if isinstance(command, HostAdmit) else None
+
+
+def _host_refusal(state: State, command: HostAdmit, invitation: Invitation) -> Refused | None:
+    if why := _why_name_is_taken(state, command, invitation):
         return Refused("conflict", f"the name {quoted(command.node)} {why}", 409)
     table = state.acl
     for token in (command.token, command.lookup_token):
         if table.token_with(token.secret_hash) not in (None, table.tokens.get(token.accessor)):
-            text = "this host has joined under another name: use that one, or `raftreg leave`"
+            text = "this host has joined under another name: use that one, or `sudo raftreg leave`"
             return Refused("conflict", text, 409)
     if command.token.accessor not in table.tokens and len(table.tokens) + 2 > writes.TOKENS_MAX:
         text = f"there are {writes.TOKENS_MAX} tokens: `raftreg forget` hosts that are gone"
@@ -131,6 +164,7 @@ def _why_name_is_taken(state: State, command: HostAdmit, invitation: Invitation)
     if not invitation.may_replace:
         return (
             "is taken by a host that is down: choose another with --node, remove that host with "
-            "`raftreg forget`, or use an invitation with --may-replace"
+            f"`sudo raftreg forget {command.node}` on a server, or use an invitation with "
+            "--may-replace"
         )
     return ""

@@ -1,4 +1,4 @@
-"""Invitations, by which new hosts get their tokens: rows and commands."""
+"""Invitations, by which hosts and people get their tokens: rows and commands."""
 
 from __future__ import annotations
 
@@ -32,6 +32,9 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         services: Services that these hosts may register: names, and prefixes with `*` at the end.
             Empty: all.
         may_replace: A host may take the name of one whose lease has ended.
+        keys: These hosts may use their own sessions, and the keys of their services.
+        user: Name of the person whom it admits in place of hosts.
+        read_only: That person may only read.
         created_ms, expires_ms: Milliseconds since the Unix epoch; `expires_ms` 0: never.
     """
 
@@ -41,6 +44,9 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     uses: int = 0
     services: tuple[str, ...] = ()
     may_replace: bool = False
+    keys: bool = False
+    user: str = ""
+    read_only: bool = False
     revoked: bool = False
     created_ms: int = 0
     expires_ms: int = 0
@@ -75,7 +81,10 @@ class InvitationCreate(
 class InvitationRevoke(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="invitation-revoke"
 ):
-    """Ends an invitation; hosts that have used it stay. The result is False if it is unknown."""
+    """Ends an invitation. The result is False if it is unknown.
+
+    Hosts that have used it stay; the token of a person is deleted.
+    """
 
     id: str
 
@@ -90,7 +99,7 @@ class HostAdmit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, t
         node: Name of the host.
         token: The host's own token. Its `created_ms` is the time of the request.
         lookup_token: The token for programs on the host that have none.
-        policy: Policy that `token` links to; it is created unless one has its id.
+        policy, keys_policy: Policies that `token` links to; each is created unless one has its id.
     """
 
     secret_hash: bytes
@@ -98,3 +107,31 @@ class HostAdmit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, t
     token: AclToken
     lookup_token: AclToken
     policy: AclPolicy | None = None
+    keys_policy: AclPolicy | None = None
+
+
+class PersonAdmit(msgspec.Struct, frozen=True, kw_only=True, tag="person-admit"):
+    """Uses an invitation, and creates the token of a person; otherwise like `HostAdmit`."""
+
+    secret_hash: bytes
+    token: AclToken
+
+
+class GrantSet(msgspec.Struct, frozen=True, kw_only=True, tag="grant-set"):
+    """Creates or replaces the token that a host gives to a local user. The result is True.
+
+    Attributes:
+        token: The token, whose parent is that of the host.
+        parent_index, former_index: Condition: `modify_index` of the parent, and of the token that
+            is replaced (0: there is none). So no revoked secret becomes valid again.
+    """
+
+    token: AclToken
+    parent_index: int
+    former_index: int
+
+
+class HostForget(msgspec.Struct, frozen=True, kw_only=True, tag="host-forget"):
+    """Deletes the tokens of a stopped host with `forget_after_s`; False if it has returned."""
+
+    node: str

@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from raftreg.core.access.builtin import expanded
+from raftreg.core.access.builtin import expanded, is_valid_in
 from raftreg.core.access.records import (
     ANONYMOUS_ID,
     ANONYMOUS_SECRET,
@@ -59,7 +59,7 @@ class _Known(msgspec.Struct):
     """A principal with the rows from which it was made.
 
     Attributes:
-        rows: The settings, the token, and its roles and policies; None for deleted ones.
+        rows: The settings, the token and its parent, their roles and policies; None if deleted.
         generation: Last generation of the tables in which they were the present rows.
     """
 
@@ -130,11 +130,6 @@ class Principals:
             self._rules.clear()
 
     def _made(self, table: AclTable, token: AclToken, rows: _Rows) -> Principal:
-        links = (
-            ("token", token.accessor),
-            *(("role", id_) for id_ in token.roles),
-            *(("policy", id_) for id_ in _policy_ids(table, token)),
-        )
         return Principal(
             accessor=token.accessor,
             description=token.description,
@@ -143,7 +138,7 @@ class Principals:
             changed_index=max(
                 table.removed_index if row is None else row.modify_index for row in rows
             ),
-            topics=tuple(row_topic(kind, row_id) for kind, row_id in links),
+            topics=_topics_of(table, token),
         )
 
     def _rights_of(self, table: AclTable, token: AclToken) -> Rights:
@@ -152,6 +147,12 @@ class Principals:
         # tokens link to costs little.
         rules = parts[0] if len(parts) == 1 else frozenset[Rule]().union(*parts)
         default = Level.WRITE if table.settings.allow_by_default else Level.DENY
+        if token.origin.parent:
+            parent = table.tokens.get(token.origin.parent)
+            most = (
+                Rights(NOTHING_RULES, default) if parent is None else self._rights_of(table, parent)
+            )
+            rules = frozenset(Rights(rules, default).common_rules(most))
         found = self._rights.get((rules, default))
         if found is None:
             found = self._rights[rules, default] = Rights(rules, default)
@@ -168,7 +169,7 @@ class Principals:
 
     def _rules_of(self, policy: AclPolicy) -> frozenset[Rule]:
         """Return the rules of a policy; none if it is only for other datacenters."""
-        if policy.datacenters and self._datacenter not in policy.datacenters:
+        if not is_valid_in(policy.datacenters, self._datacenter):
             return frozenset()
         text, rules = self._rules.get(policy.id, (None, NOTHING_RULES))
         if text == policy.rules:
@@ -196,11 +197,24 @@ def _policy_ids(table: AclTable, token: AclToken) -> tuple[str, ...]:
 
 def _rows_of(table: AclTable, token: AclToken) -> _Rows:
     """Return the rows from which the principal of a token is made; see `_Known`."""
+    parent = table.tokens.get(token.origin.parent)
     return (
         table.settings,
         token,
         *(table.roles.get(id_) for id_ in token.roles),
         *(table.policies.get(id_) for id_ in _policy_ids(table, token)),
+        *(() if parent is None else _rows_of(table, parent)),
+    )
+
+
+def _topics_of(table: AclTable, token: AclToken) -> tuple[Topic, ...]:
+    """Return the topics of the rows of `_rows_of`, except for the settings."""
+    parent = table.tokens.get(token.origin.parent)
+    return (
+        row_topic("token", token.accessor),
+        *(row_topic("role", id_) for id_ in token.roles),
+        *(row_topic("policy", id_) for id_ in _policy_ids(table, token)),
+        *(() if parent is None else _topics_of(table, parent)),
     )
 
 

@@ -92,6 +92,26 @@ class Grants(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     templated_policies: tuple[TemplatedPolicy, ...] = ()
 
 
+class Origin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Source of a token that an invitation or a grant has created.
+
+    Attributes:
+        holder: Name of the host, the person or the local user.
+        invitation: Id of the invitation.
+        parent: Accessor of the host's token, for a grant. The token has no right that its parent
+            lacks, and is deleted with it.
+        forget_after_s: Seconds for which a host's token outlasts its node; 0: for ever.
+    """
+
+    holder: str = ""
+    invitation: str = ""
+    parent: str = ""
+    forget_after_s: float = 0.0
+
+
+NO_ORIGIN: Final = Origin()
+
+
 class AclToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A token. Its secret is not stored, only a hash.
 
@@ -111,6 +131,7 @@ class AclToken(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     local: bool = False
     created_ms: int = 0
     expires_ms: int = 0
+    origin: Origin = NO_ORIGIN
     create_index: int = 0
     modify_index: int = 0
 

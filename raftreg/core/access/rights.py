@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import enum
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import chain, zip_longest
 from typing import Final
 
@@ -234,6 +234,16 @@ class Rights:
     def allows_any(self, resource: Resource, level: Level) -> bool:
         """Return whether the rules allow access to at least one name."""
         return self._rules[resource].most >= level
+
+    def common_rules(self, other: Rights) -> Iterator[Rule]:
+        """Return rules that allow exactly what both rights allow, given the same default."""
+        for resource in Resource:
+            both = first, second = self._rules[resource], other._rules[resource]
+            for name in first.prefixes | second.prefixes:
+                yield Rule(resource, name, True, min(each.level_of_prefix(name) for each in both))
+            for name in first.exact | second.exact:
+                level = min(each.exact.get(name, each.level_of_prefix(name)) for each in both)
+                yield Rule(resource, name, False, level)
 
 
 def _stronger(old: Level | None, new: Level) -> Level:

@@ -56,6 +56,7 @@ class AclTable:
         self.removed_index = 0
         self.size_bytes = 0
         self._accessors: dict[bytes, str] = {_ANONYMOUS.secret_hash: ANONYMOUS_ID}
+        self._children: dict[str, set[str]] = {}
         self._policy_ids = {row.name.lower(): row.id for row in self.policies.values()}
         self._role_ids: dict[str, str] = {}
 
@@ -67,6 +68,10 @@ class AclTable:
     def token_with(self, secret_hash: bytes) -> AclToken | None:
         """Return the token whose secret has this hash, whether or not it has expired."""
         return self.tokens.get(self._accessors.get(secret_hash, ""))
+
+    def children(self, accessor: str) -> list[AclToken]:
+        """Return the tokens whose parent is this token, sorted by accessor."""
+        return [self.tokens[each] for each in sorted(self._children.get(accessor, ()))]
 
     def policy_named(self, name: str) -> AclPolicy | None:
         """Return a policy by name; letter case is ignored."""
@@ -85,7 +90,9 @@ class AclTable:
         """Write a token; replaces the one with the same accessor."""
         old = self.tokens.get(row.accessor)
         if old is not None:
-            _unlink(self._accessors, old.secret_hash, row.accessor)
+            self._unlink_token(old)
+        if row.origin.parent:
+            self._children.setdefault(row.origin.parent, set()).add(row.accessor)
         self.tokens[row.accessor] = row
         self.size_bytes += size_of(row) - (0 if old is _ANONYMOUS else size_of(old))
         self._accessors[row.secret_hash] = row.accessor
@@ -94,8 +101,15 @@ class AclTable:
     def remove_token(self, accessor: str) -> None:
         """Delete an existing token, other than the anonymous one."""
         self.size_bytes -= size_of(self.tokens[accessor])
-        _unlink(self._accessors, self.tokens.pop(accessor).secret_hash, accessor)
+        self._unlink_token(self.tokens.pop(accessor))
         self.generation = next(_generations)
+
+    def _unlink_token(self, row: AclToken) -> None:
+        _unlink(self._accessors, row.secret_hash, row.accessor)
+        if parent := row.origin.parent:
+            self._children[parent].remove(row.accessor)
+            if not self._children[parent]:
+                del self._children[parent]
 
     def put_policy(self, row: AclPolicy) -> None:
         """Write a policy; replaces the one with the same id."""

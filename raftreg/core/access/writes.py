@@ -108,6 +108,7 @@ def write_token(
             local=old.local,
             created_ms=old.created_ms,
             expires_ms=old.expires_ms,
+            origin=old.origin,
         )
     elif old is not None:
         return _invalid("Invalid Token: AccessorID is already in use")
@@ -115,16 +116,22 @@ def write_token(
         return _invalid("Invalid Token: SecretID is already in use")
     elif is_limited and len(table.tokens) >= TOKENS_MAX:
         return _too_many(TOKENS_MAX, "tokens")
-    table.put_token(_indexed(token, old, state.index))
-    _publish("token", token.accessor, changes)
+    put_token(state, token, changes)
     return token.accessor
 
 
+def put_token(state: State, token: AclToken, changes: Changes) -> None:
+    """Create or replace a token without any check."""
+    state.acl.put_token(_indexed(token, state.acl.tokens.get(token.accessor), state.index))
+    _publish("token", token.accessor, changes)
+
+
 def delete_tokens(state: State, command: AclTokenDelete, changes: Changes) -> bool | Refused:
-    """Delete tokens. Missing ones are ignored."""
+    """Delete tokens, with the tokens whose parents they are. Missing ones are ignored."""
     if ANONYMOUS_ID in command.accessors:
         return _invalid("Delete operation not permitted on the anonymous token")
     found = [accessor for accessor in command.accessors if accessor in state.acl.tokens]
+    found += [child.accessor for accessor in found for child in state.acl.children(accessor)]
     for accessor in dict.fromkeys(found):
         state.acl.remove_token(accessor)
         _publish("token", accessor, changes)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -59,15 +61,16 @@ class Invitations(AclEndpoints):
     async def create(self, request: web.Request) -> Reply:
         """Create an invitation. A repeated request makes another one: the first secret is gone."""
         body = await decoded_body(request, _invite_decoder)
-        if body.server and body.services:
-            raise InvalidRequest("a server may register any service: leave out Services")
+        _check_terms(body)
         await self._read(request)
         settings = self._context.settings
         check_can_admit(settings, server=body.server)
         secret = bytes.fromhex(self._context.new_id().replace("-", ""))
         addresses = body.addresses or https_addresses(self._context)
         word = new_word(settings, addresses, secret, server=body.server)
-        word = msgspec.structs.replace(word, is_exclusive=bool(body.addresses))
+        word = msgspec.structs.replace(
+            word, is_exclusive=bool(body.addresses), user=body.user or ""
+        )
         row = new_invitation(body, secret, self._now_ms())
         await self._context.writes.propose(InvitationCreate(invitation=row))
         return Reply(msgspec.json.encode(invitation_json(row, row.created_ms, word.text())))
@@ -85,10 +88,14 @@ class Invitations(AclEndpoints):
         """List the invitations, the oldest first."""
         await self._read(request)
         rows, now_ms = self._context.machine.state.invitations.values(), self._now_ms()
-        return Reply(msgspec.json.encode([invitation_json(row, now_ms) for row in rows]))
+        holders: defaultdict[str, list[str]] = defaultdict(list)
+        for token in self.table.tokens.values():
+            holders[token.origin.invitation].append(token.origin.holder)
+        listed = [invitation_json(row, now_ms, used_by=holders[row.id]) for row in rows]
+        return Reply(msgspec.json.encode(listed))
 
     @operation(
-        "Revokes an invitation; hosts that have used it stay",
+        "Revokes an invitation; hosts that have used it stay, and a person loses the token",
         tag="acl",
         needs=WRITE,
         query=(DATACENTER,),
@@ -106,15 +113,30 @@ class Invitations(AclEndpoints):
         return Reply(TRUE)
 
 
+def _check_terms(body: InviteBody) -> None:
+    """Refuse a term that the invitation would ignore. Raises `InvalidRequest`."""
+    is_narrowed = body.services or not body.keys
+    if body.server and is_narrowed:
+        raise InvalidRequest("a server may register any service: leave out Services and Keys")
+    if body.user and (is_narrowed or body.server or body.may_replace or body.uses not in (None, 1)):
+        raise InvalidRequest("an invitation for a user has one use, and no terms for hosts")
+    if body.read_only and not body.user:
+        raise InvalidRequest("only an invitation for a user can be read-only")
+
+
 def new_invitation(body: InviteBody, secret: bytes, now_ms: int) -> Invitation:
     """Return the row of a new invitation, with the defaults for what the body leaves open."""
     ttl_s = (SERVER_TTL_S if body.server else AGENT_TTL_S) if body.ttl_s is None else body.ttl_s
+    for_agents = not (body.server or body.user)
     return Invitation(
         secret_hash=hash_secret(secret.hex()),
         server=body.server,
-        uses_max=int(body.server) if body.uses is None else body.uses,
+        uses_max=int(not for_agents) if body.uses is None else body.uses,
         services=body.services,
         may_replace=body.may_replace or body.server,
+        keys=body.keys and for_agents,
+        user=body.user or "",
+        read_only=body.read_only,
         created_ms=now_ms,
         expires_ms=now_ms + math.ceil(ttl_s * 1000) if ttl_s else 0,
     )
@@ -128,7 +150,9 @@ def new_word(
     return Word(server, addresses, settings.server_name, ca_sha256, secret)
 
 
-def invitation_json(row: Invitation, now_ms: int, word: str = "") -> InvitationJson:
+def invitation_json(
+    row: Invitation, now_ms: int, word: str = "", used_by: Iterable[str] = ()
+) -> InvitationJson:
     """Return an invitation as the API shows it."""
     return InvitationJson(
         id=row.id,
@@ -140,6 +164,10 @@ def invitation_json(row: Invitation, now_ms: int, word: str = "") -> InvitationJ
         may_replace=row.may_replace,
         expires=row.expires_ms / 1000,
         invitation=word,
+        keys=row.keys,
+        user=row.user,
+        read_only=row.read_only,
+        used_by=tuple(sorted(used_by)),
     )
 
 

@@ -1,4 +1,4 @@
-"""/v1/acl/join and /v1/acl/hosts: a host uses an invitation, and gives its tokens back."""
+"""/v1/acl/join and /v1/acl/hosts: a host or person uses an invitation, and gives tokens back."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from aiohttp import web
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, HTTPS_CA, read_authority
 from raftreg.config.text_files import read_bytes
 from raftreg.core.access.commands import AclTokenDelete
-from raftreg.core.access.host_tokens import accessors_of, host_admit
+from raftreg.core.access.host_tokens import accessors_of, host_admit, person_accessor, person_admit
 from raftreg.core.access.invitation_writes import admit_refusal, invitation_with, unknown_invitation
-from raftreg.core.access.invitations import Invitation
+from raftreg.core.access.invitations import Invitation, invitation_id
 from raftreg.core.access.records import MANAGEMENT_ID, AclToken, hash_secret
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import fold
 from raftreg.core.results import quoted
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict, RaftregError
-from raftreg.http.access import PUBLIC, Need, authorization_of
+from raftreg.http.access import BY_HANDLER, PUBLIC, Need, PermissionDenied, authorization_of
 from raftreg.http.operation import DATACENTER, PLAIN, operation
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
@@ -91,6 +91,7 @@ class Joining(AclEndpoints):
         return [
             web.get(CA_PATH, self.ca),
             web.put(JOIN_PATH, self.join),
+            web.delete(JOIN_PATH, self.leave),
             web.delete(HOSTS_PATH + "/{node}", self.revoke),
         ]
 
@@ -103,7 +104,7 @@ class Joining(AclEndpoints):
         return Reply(certificates_only(ca_of(self._context.settings)), 200, TEXT)
 
     @operation(
-        "Joins a host to the cluster with an invitation",
+        "Joins a host or a person to the cluster with an invitation",
         tag="acl",
         needs=PUBLIC,
         body=JoinBody,
@@ -126,20 +127,21 @@ class Joining(AclEndpoints):
             raise TooManyRefusals(f"too many refused invitations from {client}: wait a minute")
         await self._context.reads.ready(DEFAULT_READ)
         if self._token(body):
-            is_server = self._is_server(body.node)
+            is_server = body.node is not None and self._is_server(body.node)
         else:
             try:
                 is_server = await self._admit(body, client)
             except (RefusedByRules, Conflict) as error:
-                self._refusals.add(client, body.node, error.message)
+                self._refusals.add(client, body.node or "", error.message)
                 raise
         return Reply(msgspec.json.encode(self._welcome(body, server=is_server)))
 
     def _token(self, body: JoinBody) -> AclToken | None:
-        """Return the token of a host that was admitted before."""
+        """Return the token of a host or person that was admitted before."""
         token = self.table.token_with(hash_secret(body.token))
-        is_own = token is not None and token.accessor == accessors_of(body.node)[0]
-        return token if is_own else None
+        person = person_accessor(invitation_id(hash_secret(body.secret)))
+        own = accessors_of(body.node)[0] if body.node else person
+        return token if token is not None and token.accessor == own else None
 
     def _is_server(self, node: str) -> bool:
         """Return whether a host has the token of a server."""
@@ -150,7 +152,7 @@ class Joining(AclEndpoints):
         return invitation_with(self._context.machine.state, hash_secret(body.secret))
 
     async def _admit(self, body: JoinBody, client: str) -> bool:
-        """Admit a new host, or check that it would be; return whether it is a server.
+        """Admit a new host or person, or check that it would be; return whether it is a server.
 
         Raises:
             RefusedByRules, Conflict: It is not admitted.
@@ -158,16 +160,25 @@ class Joining(AclEndpoints):
         context, invitation = self._context, self._invitation(body)
         if invitation is None:
             raise RefusedByRules(unknown_invitation())
-        command = host_admit(invitation, body.node, body.token, self._now_ms())
+        node, now_ms = body.node, self._now_ms()
+        command = (
+            host_admit(invitation, node, body.token, now_ms)
+            if node
+            else person_admit(invitation, body.token, now_ms)
+        )
         if refused := admit_refusal(context.machine.state, command):
             raise RefusedByRules(refused)
         servers = {fold(server.name) for server in context.replica.status().servers}
-        if not invitation.server and (self._is_server(body.node) or fold(body.node) in servers):
-            raise Conflict(f"{quoted(body.node)} is a server's name: choose another with --node")
+        if node and not invitation.server and (self._is_server(node) or fold(node) in servers):
+            raise Conflict(f"{quoted(node)} is a server's name: choose another with --node")
         check_can_admit(context.settings, server=invitation.server)
         if not body.dry_run:
             await context.writes.propose(command)
-            _log.info("host_admitted", client=client, node=body.node, invitation=invitation.id)
+            log = _log.bind(client=client, invitation=invitation.id)
+            if node:
+                log.info("host_admitted", node=node)
+            else:
+                log.info("person_admitted", user=invitation.user)
         return invitation.server
 
     def _welcome(self, body: JoinBody, *, server: bool) -> Welcome:
@@ -187,6 +198,25 @@ class Joining(AclEndpoints):
             encrypt_key=key,
             has_key=server and bool(settings.encrypt_key_file),
         )
+
+    @operation(
+        "Deletes the token of the request, which a person got by an invitation",
+        tag="acl",
+        needs=BY_HANDLER,
+        query=(DATACENTER,),
+        answer=bool,
+        also=OFF,
+    )
+    @while_on
+    async def leave(self, request: web.Request) -> Reply:
+        """Delete the token of a person, also a read-only one."""
+        await self._read(request)
+        caller = authorization_of(request).principal
+        token = None if caller is None else self.table.tokens.get(caller.accessor)
+        if token is None or token.accessor != person_accessor(token.origin.invitation):
+            raise PermissionDenied("Permission denied: this is not the token of an invited person")
+        await self._context.writes.run(request, AclTokenDelete(accessors=(token.accessor,)))
+        return Reply(TRUE)
 
     @operation(
         "Deletes the tokens that a host got when it joined; false if it has none",

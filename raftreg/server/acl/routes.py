@@ -37,6 +37,7 @@ from raftreg.server.acl.base import (
     route_table,
     while_on,
 )
+from raftreg.server.acl.grants import HostGrants
 from raftreg.server.acl.invitations import Invitations
 from raftreg.server.acl.joining import Joining
 from raftreg.server.acl.json import (
@@ -116,7 +117,8 @@ class AccessControl:
 
     def __init__(self, context: Context) -> None:
         self._parts = [
-            kind(context) for kind in (Tokens, Policies, Roles, Invitations, Joining, _Others)
+            kind(context)
+            for kind in (Tokens, Policies, Roles, Invitations, Joining, HostGrants, _Others)
         ]
 
     def routes(self) -> list[web.RouteDef]:

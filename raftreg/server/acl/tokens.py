@@ -14,6 +14,7 @@ from raftreg.core.access.records import (
     ANONYMOUS_ID,
     ANONYMOUS_SECRET,
     MANAGEMENT_ID,
+    NO_ORIGIN,
     AclToken,
     Grants,
     hash_secret,
@@ -180,6 +181,7 @@ class Tokens(AclEndpoints):
             accessor=self._context.new_id(),
             secret_hash=hash_secret(secret),
             description=fields.text("Description") or old.description,
+            origin=NO_ORIGIN,
             created_ms=self._now_ms(),
         )
         return await self._created(request, token, secret)

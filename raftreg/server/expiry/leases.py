@@ -28,6 +28,8 @@ import structlog
 
 from raftreg import slices
 from raftreg.clock import Clock
+from raftreg.core.access.host_writes import absence_s_max
+from raftreg.core.access.invitations import HostForget
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import Command, Deregister, SessionDestroy, SetLiveness
 from raftreg.core.digest import node_digest
@@ -121,6 +123,8 @@ class Leases:
         self._heard_s: dict[str, float] = {}
         #: Critical nodes, with the time of their removal.
         self._dead = LeaseTable()
+        #: Stopped hosts with `forget_after_s`, with the time at which their tokens end.
+        self._stopped = LeaseTable()
         #: Nodes in a planned restart, with the term that the state records.
         self._restarts_s: dict[str, int] = {}
         #: The last process of each node that has asked for a planned restart.
@@ -181,6 +185,7 @@ class Leases:
         nodes: dict[str, float] = {}
         sessions: dict[str, float] = {}
         dead: dict[str, float] = {}
+        stopped: dict[str, float] = {}
         self._restarts_s.clear()
         self._ended.clear()
         self._heard_s.clear()
@@ -203,7 +208,10 @@ class Leases:
                 for session in state.sessions.values()
                 if session.ttl_s > 0
             }
+            marked = (t.origin.holder for t in state.acl.tokens.values() if t.origin.forget_after_s)
+            stopped = {name: after_s for name in marked if (after_s := absence_s_max(state, name))}
         self._nodes.promote(nodes, now)
+        self._stopped.promote(stopped, now)
         self._dead.promote(dead, now)
         self._twins = TwinWatch(now)
         self._sessions.promote(sessions, now)
@@ -255,6 +263,9 @@ class Leases:
         if status is None:
             self._node_ttls_s.pop(name, None)
             self._twins.forget(name)
+        self._stopped.forget(name)
+        if status is None and (after_s := absence_s_max(state, name)):
+            self._stopped.renew(name, after_s, now)
 
     def _follow_restart(self, name: str) -> None:
         """Start the terms of a node's sessions again if its planned restart has begun or ended."""
@@ -472,8 +483,11 @@ class Leases:
             tasks.create_task(
                 self._expire_session(session_id, term), name=f"expire session {session_id}"
             )
-        for name in self._dead.due(now - hold.delay_s, PROPOSALS_MAX - len(self._dead.pending)):
-            tasks.create_task(self._reap_node(name, term), name=f"reap node {name}")
+        for table, kind in ((self._dead, Deregister), (self._stopped, HostForget)):
+            for name in table.due(now - hold.delay_s, PROPOSALS_MAX - len(table.pending)):
+                tasks.create_task(
+                    self._reap(table, kind(node=name), term), name=f"reap node {name}"
+                )
 
     async def _expire_node(self, name: str, term: int) -> None:
         """Set a node to critical. If that definitely failed, its lease starts again."""
@@ -519,17 +533,17 @@ class Leases:
             table.reopen(key, ttl_s, self._clock.monotonic())
             self._notify()
 
-    async def _reap_node(self, name: str, term: int) -> None:
-        """Deregister a node with everything on it. After an error it is tried again later.
-
-        A live host registers again.
-        """
+    async def _reap(self, table: LeaseTable, command: Deregister | HostForget, term: int) -> None:
+        """Remove a dead host, or the tokens of a stopped one. After an error it is tried again."""
+        name = command.node
         try:
-            await self._propose(Deregister(node=name), term)
+            await self._propose(command, term)
             self._log_forgotten.add(name)
         except RaftregError as error:
             _log.warning("host_not_forgotten", node=name, reason=error.message)
-        self._reopen(self._dead, name, REAP_RETRY_S, term)
+        if not absence_s_max(self._machine.state, name):
+            self._stopped.forget(name)
+        self._reopen(table, name, REAP_RETRY_S, term)
 
     def _revive(self, term: int, tasks: asyncio.TaskGroup) -> None:
         """Start a task for each node whose `serfHealth` must change, as far as there is room."""
