@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftreg.core.access.records import Mode
-from tests.server.access_rig import MANAGEMENT, by, token, turn_on
+from tests.server.access_rig import MANAGEMENT, by, let_anonymous, token, turn_on
 from tests.server.conftest import Running
 from tests.ui.browser import ENTER, Browser
 from tests.ui.test_services import MARKUP
@@ -60,6 +62,28 @@ async def test_a_button_names_the_missing_permission(api: Running, browser: Brow
     assert await browser.js(DISABLED) == []
     await browser.click("main .row button")
     await browser.shows("paused", "h1")
+
+
+@pytest.mark.parametrize("rules", ["", READ])
+async def test_the_first_screen_says_how_to_sign_in(
+    api: Running, browser: Browser, rules: str
+) -> None:
+    """Also if look-ups need no token. Empty lists name the token as a possible cause."""
+    await turn_on(api)
+    await let_anonymous(api, rules)
+    service = {"Node": "h", "Address": "127.0.0.1", "Service": {"Service": "shop"}}
+    await api.json("PUT", "/v1/catalog/register", json=service, **by(MANAGEMENT))
+    body = {"TemplatedPolicies": [{"TemplateName": "builtin/dns"}]}
+    made = await api.json("PUT", "/v1/acl/token", json=body, **by(MANAGEMENT))
+    await browser.open(f"{api.url}/ui/")
+    await browser.shows("shop" if rules else "No service is visible", "main")
+    await browser.shows("sudo raftreg invite --user NAME", "main")
+    await sign_in(browser, made["SecretID"])
+    await browser.js("location.hash = '#/keys'")
+    await browser.shows("No key is visible", "main")
+    await sign_in(browser, MANAGEMENT)
+    await browser.js("location.hash = '#/tokens'")
+    await browser.shows("builtin/dns", "main")
 
 
 async def test_the_page_asks_once_who_writes(api: Running, browser: Browser) -> None:

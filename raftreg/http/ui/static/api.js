@@ -60,7 +60,7 @@ export function headOf({ headers }) {
   return {
     index: Number(headers.get("X-Consul-Index") ?? 0),
     ageMs: ageMs < NEVER_MS ? ageMs : null,
-    isFiltered: headers.get("X-Consul-Results-Filtered-By-ACLs") === "true",
+    isFiltered: headers.get("X-Consul-Results-Filtered-By-ACLs") === "true" || headers.has("X-Raftreg-Unreadable"),
   };
 }
 

@@ -36,15 +36,14 @@ export function useLive(...reads) {
   return { ...state, isFiltered, refresh: () => setTurn((old) => old + 1) };
 }
 
-/**
- * Tell whether access control limits a user without a token. The registry tells only users with a token that
- * it has hidden rows, so this asks for something that needs a permission.
- */
+/** Tell whether access control limits a user who has not signed in, and who is not told of all hidden rows. */
 function useLimited(secret) {
   const [isLimited, setLimited] = useState(false);
   useEffect(() => {
     setLimited(false);
-    if (!secret) ask("operator/autopilot/configuration?stale").catch((error) => setLimited(error.isDenial));
+    const end = new AbortController();
+    if (!secret) ask(CALLER, { signal: end.signal }).then(({ data }) => setLimited(data.AccessControl === "enforce"), () => {});
+    return () => end.abort();
   }, [secret]);
   return isLimited;
 }
@@ -141,7 +140,7 @@ export function Refused({ refusal, what }) {
   return html`<div class="note" role="alert">
     <strong>${token.get() ? "This token" : "A request without a token"} may not read ${what.toLowerCase()}.</strong>
     <p>${refusal.message}</p>
-    <${TokenForm} />
+    <${SignIn} />
   </div>`;
 }
 
@@ -150,9 +149,15 @@ function Hidden({ what }) {
   const keep = (event) => sessionStorage.setItem(CLOSED, event.target.open ? "" : "yes");
   return html`<details class="note" open=${!token.get() && !sessionStorage.getItem(CLOSED)} onToggle=${keep}>
     <summary>${token.get() ? `This token may not read all ${what.toLowerCase()}.` : `Without a token, some ${what.toLowerCase()} may be hidden.`}</summary>
-    <${TokenForm} />
+    <${SignIn} />
   </details>`;
 }
+
+/** Say where a token comes from, and ask for it. */
+const SignIn = () => html`
+  <p>To sign in from a laptop, run <code>sudo raftreg invite --user NAME</code> on a server, and <code>raftreg join</code> with that invitation on the laptop. Your token is then in <code>~/.config/raftreg/token</code>.</p>
+  <p>On a server from <code>raftreg init</code>, <code>sudo cat /etc/raftreg/management-token</code> prints a token that may do everything.</p>
+  <${TokenForm} />`;
 
 /** Ask for the secret of a token. This tab keeps it until it is closed. */
 export function TokenForm() {

@@ -81,7 +81,7 @@ export function Node({ name }) {
         <section><h2>Instances</h2>
           ${services.length
             ? html`<${Some} rows=${services}>${(rows) => html`<${Instances} rows=${rows} node=${node} total=${services.length} />`}<//>`
-            : html`<p class="empty">No service runs on this node.</p>`}
+            : html`<p class="empty">No service ${live.isFiltered ? "is visible" : "runs"} on this node.</p>`}
         </section>`}
     <//>`;
 }

@@ -15,11 +15,12 @@ export function Tokens() {
   </section>`}<//>`;
 }
 
-const grants = ({ Policies, Roles, ServiceIdentities, NodeIdentities }) => [
+const grants = ({ Policies, Roles, ServiceIdentities, NodeIdentities, TemplatedPolicies }) => [
   ...(Policies ?? []).map(({ Name }) => `policy ${Name}`),
   ...(Roles ?? []).map(({ Name }) => `role ${Name}`),
   ...(ServiceIdentities ?? []).map(({ ServiceName }) => `service ${ServiceName}`),
   ...(NodeIdentities ?? []).map(({ NodeName }) => `node ${NodeName}`),
+  ...(TemplatedPolicies ?? []).map(({ TemplateName, TemplateVariables }) => `${TemplateName} ${TemplateVariables?.Name ?? ""}`.trim()),
 ];
 
 function List({ tokens }) {
