@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Final, Literal
 
@@ -101,11 +102,15 @@ class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
 def token_in(file: Path) -> str:
     """Return the token in a file, without white space around it; "" if the file is empty.
 
+    The file may also hold the whole output of `raftreg acl token create`.
+
     Raises:
         ConfigurationError: The file can't be read, is too large, or holds something else. The text
             quotes nothing from it.
     """
     token = read_text(file, TOKEN_BYTES_MAX, what="the token file").strip()
+    if created := re.match(r"AccessorID: +\S+\s+SecretID: +([0-9a-f-]{36})\s", token):
+        return created[1]
     if "\n" in token:
         raise ConfigurationError(f"{file} has several lines: write only the token into it")
     if odd := [at for at, each in enumerate(token, 1) if not " " <= each <= "~"]:

@@ -8,7 +8,7 @@ import click
 
 from raftreg.client.options import Read
 from raftreg_cli.acl.grants import change_options, changed, completed, with_grants
-from raftreg_cli.acl.rows import Row, find, links, summary, token_text
+from raftreg_cli.acl.rows import Row, find, links, summary, templated_policies, token_text
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
@@ -38,17 +38,29 @@ def token() -> None:
 @click.option("--expires-ttl", metavar="DURATION", help="Time after which it expires, as in 24h.")
 @click.option("--local", is_flag=True, help="Mark it as a token of this datacenter.")
 @click.option("--accessor", default="", metavar="UUID", help="AccessorID; default: a random one.")
+@click.option("--lookups", is_flag=True, help="Also allow reading all services, nodes and queries.")
+@click.option("--secret-only", is_flag=True, help="Print only the SecretID, as for a token file.")
 @with_client
-async def create(
+async def create(  # noqa: PLR0913 (options of the command)
     call: Call,
+    *,
     description: str,
     grants: Row,
     roles: tuple[str, ...],
     expires_ttl: str | None,
     local: bool,
     accessor: str,
+    lookups: bool,
+    secret_only: bool,
 ) -> None:
-    """Create a token and show its SecretID, which programs send as X-Consul-Token."""
+    """Create a token and show its SecretID, which programs send as X-Consul-Token.
+
+    A program's token replaces the look-up token of its host. To find services, the program needs
+    --lookups or --service-identity. raftreg reads the output as a token file; other programs need
+    --secret-only.
+    """
+    if lookups:
+        grants.setdefault("TemplatedPolicies", []).extend(templated_policies(("dns",)))
     body: dict[str, Any] = {
         "Description": description,
         "AccessorID": accessor,
@@ -57,7 +69,11 @@ async def create(
         "Roles": links(roles),
         **await completed(call, grants),
     }
-    _show_new(call, await call.client.acl.create_token(body))
+    made = await call.client.acl.create_token(body)
+    if secret_only:
+        call.show(made, made["SecretID"])
+    else:
+        _show_new(call, made)
 
 
 @token.command("clone")
