@@ -32,6 +32,10 @@ from raftreg.schema.coerce import suggestion, typed
 from raftreg.schema.fields import fold
 from raftreg.schema.filter import Predicate, compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, Struct, fields_of
+from raftreg.schema.ignored_limits import (
+    in_entry,
+    refuse_ignored,
+)
 
 ENTRY_BYTES_MAX: Final = 256 * 1024
 _TENANCY: Final = ("Namespace", "Partition")
@@ -43,12 +47,13 @@ _WITH_STATUS: Final = ("api-gateway", "http-route", "tcp-route")
 _TLS_NAMES: Final = {"minversion": "TLSMinVersion", "maxversion": "TLSMaxVersion"}
 
 
-def config_entry(obj: object, *, kind: str = "") -> ConfigEntry:
+def config_entry(obj: object, *, kind: str = "", is_new: bool = True) -> ConfigEntry:
     """Read an entry.
 
     Args:
         obj: The decoded body.
         kind: The required kind; "" accepts any kind that the body names.
+        is_new: Refuse an entry that would allow more than it names.
 
     Raises:
         InvalidRequest: The entry is invalid.
@@ -69,6 +74,7 @@ def config_entry(obj: object, *, kind: str = "") -> ConfigEntry:
         with pattern_budget(ENTRY_INSTRUCTIONS_MAX):
             body = typed(KINDS[found], {**obj, **({} if "kind" in named else {"Kind": found})})
             _normalize(found, body)
+        refuse_ignored(in_entry(found, body) if is_new else ())
     except InvalidRequest as error:
         raise InvalidRequest(f"{found} {quoted(name)}: {error.message}") from error
     if body.pop("Kind") != found:

@@ -23,11 +23,15 @@ from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.entry_writes import entry_form_refusal
 from raftreg.core.identity import identity_entry, identity_of
 from raftreg.core.results import Outcome, Refused
-from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, ConfigEntry, Status
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.schema.config_body import config_entry
 from raftreg.schema.config_files import FiledEntry, read_entries
+from raftreg.schema.ignored_limits import (
+    in_entry,
+    refuse_ignored,
+)
 from raftreg.schema.servers import HTTP_META
 from raftreg.server.acl.upkeep import AccessUpkeep
 from raftreg.server.machine import RegistryMachine
@@ -231,6 +235,12 @@ class BootstrapEntries:
         ]
         if not missing:
             return
+        try:
+            for each in missing:
+                refuse_ignored(in_entry(each.entry.kind, each.entry.body))
+        except InvalidRequest as error:
+            _log.error("first_entries_refused", reason=error.message)
+            return
         written_ms = int(self._clock.wall() * 1000)
         stamp = Stamp(
             author=BOOTSTRAP_AUTHOR, message=f"from {self._folder}", written_ms=written_ms
@@ -261,7 +271,7 @@ def _read(folder: str) -> tuple[ConfigEntry, ...]:
 def _parse(filed: FiledEntry) -> ConfigEntry:
     """Parse and validate an entry by itself. Errors name its place in the file."""
     try:
-        entry = config_entry(filed.body)
+        entry = config_entry(filed.body, is_new=False)  # it may be stored already
     except RaftregError as error:
         raise ConfigurationError(f"{filed.place}: {error.message}") from error
     refused = entry_form_refusal(entry)

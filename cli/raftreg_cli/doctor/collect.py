@@ -37,6 +37,7 @@ from raftreg_cli.doctor.facts import (
     Unknown,
 )
 from raftreg_cli.doctor.remote import Dns, Report
+from raftreg_cli.doctor.wide_rules import wide_rules
 from raftreg_cli.listener import check_listener
 from raftreg_cli.status.command import servers
 from raftreg_cli.status.host import HostProblem, HostReport, host_report
@@ -79,6 +80,7 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
         problems=_problems(own, report),
         settings=settings or _NO_SETTINGS,
         access=_NO_SERVER if is_cut_off else await access_of(call.client),
+        wide_rules=_NO_SERVER if is_cut_off else await wide_rules(call.client),
         servers=members or Unknown("no server answers, or the token lacks operator:read"),
         others=tuple(each.process for each in others),
         clocks=_clocks([report, *others]),
@@ -107,6 +109,7 @@ def _offline(settings: SettingsFile, missing: Unknown, now_s: float) -> Facts:
         problems=missing,
         settings=settings,
         access=_access_of(found) or missing,
+        wide_rules=missing,
         servers=missing,
         others=(missing,),
         clocks=missing,

@@ -185,6 +185,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
         clocks: Clocks of the servers and of the host in question.
         named_files: The settings file, and files with secrets that it names.
         data_files: Files in the data directory.
+        wide_rules: Ignored limits of stored intentions and policies.
     """
 
     now_s: float
@@ -192,6 +193,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     problems: tuple[HostProblem, ...] | Unknown
     settings: SettingsFile | Unknown
     access: Access | Unknown
+    wide_rules: tuple[str, ...] | Unknown = ()
     servers: tuple[Member, ...] | Unknown
     others: tuple[Process | Unknown, ...]
     clocks: tuple[Clock, ...] | Unknown

@@ -16,12 +16,17 @@ from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
+from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.model import ConfigEntry
 from raftreg.schema import json
 from raftreg.schema.config_body import config_entry, entry_filter, known_kind
 from raftreg.schema.config_warnings import config_warnings
 from raftreg.schema.filter import selected
+from raftreg.schema.ignored_limits import (
+    in_entry,
+    refuse_ignored,
+)
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.config_entry import config_entry_json
 from raftreg.server.permissions import (
@@ -88,6 +93,7 @@ class ConfigEntries(Endpoints):
         refuse_entry_early(access, body)
         entry = config_entry(body)
         require_entry_write(access, entry)
+        refuse_ignored(in_entry(entry.kind, entry.body, query_of(request)))
         stamp = stamp_of(request, self._context.clock.wall())
         entry = replace(entry, name=self._spelling(entry.kind, entry.name))
         command = ConfigSet(entry=entry, cas=self._cas(request), stamp=stamp)

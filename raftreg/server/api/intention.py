@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from typing import Annotated, Any, Literal, TypedDict
 from uuid import UUID
 
@@ -35,6 +35,11 @@ from raftreg.schema.config_body import typed
 from raftreg.schema.fields import Fields, meta_of, name_of
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import fields_of
+from raftreg.schema.ignored_limits import (
+    TENANCY_PARAMETERS,
+    in_fields,
+    refuse_ignored,
+)
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.config_entry import IntentionJson, intention_json
@@ -59,7 +64,7 @@ _DESTINATION = Param("destination", "the called service, or `*`", required=True)
 class IntentionBody(TypedDict, total=False):
     """An intention to write. Fields that only the server sets are accepted and ignored.
 
-    All names of namespaces and partitions mean the only ones that exist.
+    Only an intention that denies may name a namespace or partition other than `default` or `*`.
     """
 
     ID: str
@@ -328,7 +333,10 @@ class Intentions(Endpoints):
         access = authorization_of(request)
         if destination or named or not access.rights.allows_any(Resource.INTENTION, Level.WRITE):
             refuse_early(access, Resource.INTENTION, destination or str(named or ""))
-        return typed(IntentionBody, body)
+        found = typed(IntentionBody, body)
+        if found.get("Action") != "deny":
+            refuse_ignored(_ignored_limits(found, query_of(request)))
+        return found
 
     def _command(
         self,
@@ -399,6 +407,15 @@ _MATCHING: dict[str, Callable[[ConfigTable, str], Any]] = {
     "source": intentions.matching_source,
     "destination": intentions.matching_destination,
 }
+
+
+def _ignored_limits(body: dict[str, Any], query: Mapping[str, str]) -> Iterator[str]:
+    """Describe the other namespaces and partitions that a write names, also as in `ops/web`."""
+    yield from in_fields(query, TENANCY_PARAMETERS)
+    for side in ("Source", "Destination"):
+        yield from in_fields(body, (f"{side}NS", f"{side}Partition"))
+        above = query.get(side.lower(), "").split("/")[-2::-1]
+        yield from in_fields(dict(zip(("Namespace", "Partition"), above, strict=False)))
 
 
 def _id_of(request: web.Request) -> str:

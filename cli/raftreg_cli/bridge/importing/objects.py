@@ -97,6 +97,9 @@ def stored(kind: Kind, row: Row, state: State) -> Record:
     if kind is Kind.QUERY:
         row = {**row, "Token": _SOME_TOKEN if row["Token"] else ""}
         return msgspec.structs.replace(query_of(Fields(row), row["ID"]), **index)
+    if kind is Kind.POLICY:  # an earlier version may have accepted more rules
+        policy = _policy({**row, "Rules": ""}, state)
+        return msgspec.structs.replace(policy, rules=row.get("Rules", ""), **index)
     return msgspec.structs.replace(record_of(kind, row, state), **index)
 
 
