@@ -24,6 +24,8 @@ async def explained(
 ) -> AsyncIterator[None]:
     """Add an explanation if the command in this block may have seen old or partial data.
 
+    From now on the client refuses each list that may be empty only because of the token.
+
     Args:
         client: The client of the command.
         meta: The context of the command.
@@ -32,6 +34,7 @@ async def explained(
     Raises:
         NotFound: The command raised it. The text says that the object may be hidden.
     """
+    client.refuse_hidden = True
     try:
         yield
     except NotFound as error:

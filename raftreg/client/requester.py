@@ -32,6 +32,7 @@ import msgspec
 from raftreg.client.failures import classify, transient
 from raftreg.client.forks import forks
 from raftreg.client.hedge import Hedge, Late
+from raftreg.client.hidden import refuse_if_hidden
 from raftreg.client.http import (
     FILTERED_HEADER,
     SAFE_METHODS,
@@ -224,6 +225,8 @@ class Requester:
         hedges: See `RegistryClient`.
 
     Attributes:
+        refuse_hidden: Raise `Forbidden` for a list that may be empty only because of the token.
+            Streams of deltas are not checked.
         was_filtered: True once a response has lacked rows that the token may not read.
         age_s: Greatest `Response.age_s` so far.
     """
@@ -250,6 +253,7 @@ class Requester:
         self._transport = transport
         self._pool = pool
         self._headers = headers
+        self.refuse_hidden = False
         self.was_filtered = False
         self.age_s = 0.0
         self._ids = RequestIds(new_id(rng))
@@ -383,6 +387,8 @@ class Requester:
                     accept is ANY_STATUS and transient(error) and not _is_json(response)
                 ):
                     raise error
+            if self.refuse_hidden:
+                refuse_if_hidden(request.path, response)
             return response
 
         return await self._try_servers(send, request, attempts)

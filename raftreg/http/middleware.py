@@ -24,6 +24,8 @@ from raftreg.http.problems import (
     problem,
     text_response,
 )
+from raftreg.http.reply import Reply
+from raftreg.http.unreadable import unreadable_line
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -83,12 +85,21 @@ async def _admitted(
     generation = authorizer.generation
     try:
         await authorizer.admit(request)
-        return await handler(request)
+        return _marked(request, await handler(request))
     except PermissionDenied:
         if BEGUN in request or not await authorizer.lagged_behind(request, generation):
             raise
     await authorizer.admit(request)
-    return await handler(request)
+    return _marked(request, await handler(request))
+
+
+def _marked(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+    """Mark a list that the caller may not read, unless a server has done so for this agent."""
+    if request.method == "GET" and isinstance(response, Reply):
+        line = unreadable_line(authorization_of(request), request.path, request.query)
+        if line not in response.head:
+            response.head += line
+    return response
 
 
 async def _call(

@@ -191,6 +191,7 @@ def with_both(
             clock=call.client.clock,
             rng=SystemRandom(),
         )
+        client.refuse_hidden = True
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(client)
             return await command(Sides(call, client, name), **options)  # type: ignore[call-arg]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -11,7 +12,7 @@ import msgspec
 from raftreg.client.options import Read
 from raftreg.client.records import HealthEntry
 from raftreg.config import join_host_port
-from raftreg.errors import NotFound
+from raftreg.errors import Forbidden, NotFound
 from raftreg.model import Status
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.output import Columns, columns, counted, printable
@@ -80,7 +81,9 @@ def _pairs(
 async def lookup(call: Call, /, everything: bool, one: bool, plain: bool, **wishes: Any) -> None:
     """Print address and port of the healthy instances of SERVICE.
 
-    Exit code 4 when there is none. In a script: curl http://$(raftreg lookup web --one --plain)/
+    Exit code 4 when there is none, and 3 when the token may not read them.
+
+    In a script: curl http://$(raftreg lookup web --one --plain)/
     """
     wanted = _Wanted(**wishes)
     found = await wanted.find(call, passing=not everything)
@@ -115,7 +118,9 @@ async def _reason(call: Call, wanted: _Wanted) -> str:
     service = wanted.service
     known = await call.client.health.service(service, read=wanted.read)
     if not known:
-        names = await call.client.catalog.services(read=wanted.read)
+        names: dict[str, list[str]] = {}
+        with suppress(Forbidden):  # the token may read no other service
+            names = await call.client.catalog.services(read=wanted.read)
         label = service.partition(".service")[0]  # of a DNS name
         close = [label] if label in names else get_close_matches(service, names, n=1)
         meant = f"; did you mean {close[0]!r}?" if close else ""

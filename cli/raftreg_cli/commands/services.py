@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shlex
 from collections.abc import Iterable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any
 
 import click
@@ -13,7 +13,7 @@ import click
 from raftreg.client.options import Read, segment
 from raftreg.client.records import HealthEntry
 from raftreg.config import join_host_port
-from raftreg.errors import NotFound, RaftregError
+from raftreg.errors import Forbidden, NotFound, RaftregError
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, counted
@@ -68,7 +68,9 @@ async def _instances_of(call: Call, names: Iterable[str], read: Read) -> dict[st
 
     async def instances(name: str) -> list[_Entry]:
         async with limit:
-            return await _instances(call, name, read)
+            with suppress(Forbidden):  # a service with hidden instances is still listed
+                return await _instances(call, name, read)
+        return []
 
     async with asyncio.TaskGroup() as group:
         tasks = {name: group.create_task(instances(name)) for name in names}

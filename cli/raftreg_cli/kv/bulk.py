@@ -69,11 +69,12 @@ async def _get_all(client: RegistryClient, keys: Sequence[str]) -> list[KVEntry]
     """Return the entries of these keys, without keys that were deleted in the meantime.
 
     One transaction reads all keys. It fails when a key is missing, or when large values make its
-    response too large; the keys are then read one by one.
+    response too large, and it leaves out keys that the token may no longer read. The keys are then
+    read one by one.
     """
     with suppress(TooLarge):
         outcome = await client.txn.run([kv_op("get", key) for key in keys])
-        if outcome.ok:
+        if outcome.ok and len(outcome.results) == len(keys):
             return [kv_entry(result["KV"]) for result in outcome.results]
     found = [await client.kv.get(key) for key in keys]
     return [entry for entry in found if entry is not None]

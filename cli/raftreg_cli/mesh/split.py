@@ -9,7 +9,7 @@ import click
 
 from raftreg.client.options import segment
 from raftreg.client.requester import ANY_STATUS
-from raftreg.errors import InvalidRequest
+from raftreg.errors import Forbidden, InvalidRequest
 from raftreg.mesh.rollout.split_plan import plan
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
@@ -75,7 +75,12 @@ async def split(
         shown += f"\nTo undo: raftreg mesh rollback {service}"
     call.show({"Revision": result["Revision"], "Splits": found.splits}, shown)
     chosen = found.subsets if found.subsets is not None else resolver.get("Subsets", {})
-    for name in await _without_instances(call, service, found.splits, chosen):
+    try:
+        empty = await _without_instances(call, service, found.splits, chosen)
+    except Forbidden as error:  # the split is written, so the command has succeeded
+        click.echo(f"Warning: the health of the subsets is unknown. {error.message}", err=True)
+        return
+    for name in empty:
         click.echo(
             f"Warning: subset {name} of {service} has no healthy instance "
             f"({chosen[name].get('Filter', '')}): its share of the calls fails.",

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import click
 
 from raftreg.client.options import segment
 from raftreg.durations import format_duration
+from raftreg.errors import Forbidden
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
@@ -136,9 +138,10 @@ async def start(
     call.show(found, started(found, forecast))
     resolver = await entry_of(call, "service-resolver", service)
     expression = resolver.get("Subsets", {}).get(new, {}).get("Filter", "")
-    if not await _is_healthy(call, service, expression):
-        waits = f'{service}: waiting for healthy instances of "{new}" ({expression})'
-        click.echo(waits, err=True)
+    with suppress(Forbidden):  # the rollout has started, also if the token may read no instance
+        if not await _is_healthy(call, service, expression):
+            waits = f'{service}: waiting for healthy instances of "{new}" ({expression})'
+            click.echo(waits, err=True)
 
 
 def _limits(given: Mapping[str, float | None]) -> dict[str, Any]:

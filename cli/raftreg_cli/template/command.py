@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import importlib.util
 import os
+import shlex
+import sys
 from pathlib import Path
 from random import SystemRandom
 
@@ -72,7 +74,8 @@ async def template(
     Templates are Jinja2, with these functions: services(), service(NAME, passing=, tag=, near=),
     nodes(), kv(KEY, DEFAULT), kv_tree(PREFIX), env(NAME, DEFAULT). A file is replaced atomically,
     only if its text differs, and keeps its mode and owner. Then the command runs, without a shell,
-    until it succeeds. While the registry can't be reached, the files do not change.
+    until it succeeds. While the registry can't be reached, the files do not change. A result that
+    is empty because the token may not read it is never rendered; --once then exits with 3.
 
     \b
     {% for s in service("web") %}
@@ -84,8 +87,10 @@ async def template(
     SIGHUP reloads the templates and the TOML file.
     """  # noqa: D301  # click reads the \b
     if importlib.util.find_spec("jinja2") is None:
+        sudo = "" if os.access(sys.prefix, os.W_OK) and "SUDO_USER" not in os.environ else "sudo "
         raise ConfigurationError(
-            "raftreg template needs Jinja2, which is not installed: pip install 'raftreg[template]'"
+            "raftreg template needs Jinja2, which is not installed: "
+            f"{sudo}{shlex.quote(sys.executable)} -m pip install 'raftreg[template]'"
         )
     from raftreg_cli.template.loop import Loop  # noqa: PLC0415  # needs the extra `template`
 

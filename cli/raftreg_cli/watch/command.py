@@ -67,6 +67,7 @@ async def watch(
     events. The environment variables RAFTREG_INDEX and CONSUL_INDEX hold its index. Runs do not
     overlap: changes during a run are combined for the next one. Without HANDLER the JSON is
     printed, one line for each change. While the registry can't be reached, HANDLER does not run.
+    Exit code 3, without a run, when the data is empty because the token may not read it.
     """  # noqa: D301  # click reads the \b
     options = WatchOptions(kind=Kind(kind), **given)
     check(options)

@@ -26,6 +26,7 @@ from raftreg.http.reads.discovery import (
 )
 from raftreg.http.reads.rendered import Body
 from raftreg.http.reply import JSON
+from raftreg.http.unreadable import unreadable_line
 from raftreg.slices import then
 
 #: Options that the fast path supports. Requests with any other option are left to aiohttp.
@@ -151,6 +152,8 @@ class CatalogRoute(ReadRoute):
 
         def prepared(body: Body) -> PreparedResponse:
             lines = answer_lines(head, self._options) + access.head() + body.head
+            if not access.reads_catalog:
+                lines += unreadable_line(access, f"/v1/health/service/{self._service}")
             access.count_hidden()
             return PreparedResponse(body.data, 200, JSON, lines)
 
