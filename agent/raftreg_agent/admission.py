@@ -23,6 +23,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.http import Response
 from raftreg.clock import Clock
+from raftreg.core.changes import fold
 from raftreg.core.lease import restart_lease_s
 from raftreg.core.twins import Twins
 from raftreg.errors import ConfigurationError, RaftregError
@@ -183,7 +184,7 @@ class Admission:
             if transient(error):
                 raise
             return True
-        if not node.datacenter or node.datacenter in found:
+        if not node.datacenter or fold(node.datacenter) in map(fold, found):
             return True
         self._refuse(
             f"this agent is of datacenter {node.datacenter!r}, and its servers are of "

@@ -6,6 +6,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.tls import ClientTls
 from raftreg.config.addresses import is_address
 from raftreg.core.catalog import Catalog
+from raftreg.core.changes import fold
 from raftreg.errors import ConfigurationError, NotFound, RaftregError, Rejected
 from raftreg_agent.coordinates import PING_PATH
 
@@ -43,7 +44,7 @@ async def check_server(address: str, datacenter: str, tls: ClientTls) -> None:
         raise Rejected(f"Failed to join {shown}: {error.message}") from error
     if found is None:
         raise Rejected(f"Failed to join {shown}: this is not a server")
-    if datacenter not in found:
+    if fold(datacenter) not in map(fold, found):
         raise Rejected(f"Failed to join {shown}: its datacenter is {', '.join(map(repr, found))}")
 
 

@@ -132,7 +132,7 @@ class Sources:
         if (datacenter := values.get("datacenter", "")) != datacenter.lower():
             self._warn(
                 f"{path}: datacenter: Consul turns {datacenter} into {datacenter.lower()}, raftreg "
-                "does not; write it in lower case for a new cluster"
+                "keeps the spelling in its responses; both spellings name the same datacenter"
             )
 
     def _check_node_meta(self, meta: object, path: Path) -> None:

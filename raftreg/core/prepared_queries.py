@@ -191,10 +191,10 @@ def _failover_services(service: QueryService, datacenter: str) -> list[str | Non
     was tried already.
     """
     failover: QueryFailover = service.failover
-    named = dict.fromkeys(failover.datacenters)
-    services: list[str | None] = [None for name in named if name != datacenter]
+    named = dict.fromkeys(map(fold, failover.datacenters))
+    services: list[str | None] = [None for name in named if name != fold(datacenter)]
     for target in failover.targets:
-        here = not target.peer and target.datacenter in ("", datacenter)
+        here = not target.peer and fold(target.datacenter) in ("", fold(datacenter))
         services.append((target.service or service.service) if here else None)
     return services
 

@@ -400,7 +400,7 @@ def _target(chain: Chain, key: str, datacenter: str) -> Target:
         or CONNECT_S,
         sni=given["SNI"],
         external=given.get("External", False),
-        remote=bool(datacenter) and given["Datacenter"] != datacenter,
+        remote=bool(datacenter) and given["Datacenter"].lower() != datacenter.lower(),
     )
 
 

@@ -27,6 +27,7 @@ from raftreg.raft.network.hello import (
     Relation,
     Succession,
     advertised_address,
+    is_same_datacenter,
     known_to,
     lineage_in,
     number,
@@ -228,7 +229,7 @@ class Cluster:
             OSError: The data directory can't be marked as replaced.
         """
         own = self._own_hello()
-        same_datacenter = own["datacenter"] == hello["datacenter"]
+        same_datacenter = is_same_datacenter(own, hello)
         if same_datacenter and succession(own, hello) is Succession.REPLACED:
             address = advertised_address(hello.get("remote") or hello["address"], hello)
             successor = Successor(hello["name"], str(address), lineage_in(hello).id)

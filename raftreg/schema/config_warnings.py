@@ -104,7 +104,7 @@ def _fields(kind: str, named: Mapping[str, Any]) -> Iterator[str]:
 def _other_datacenters(named: Mapping[str, Any], datacenter: str) -> Iterator[str]:
     """Describe redirects and failovers to other datacenters."""
     for field, other in datacenters(named):
-        if other != datacenter:
+        if other.lower() != datacenter.lower():
             yield (
                 f"service-resolver: {field} leads to the datacenter {other}; there is only "
                 f"{datacenter}, and such calls fail."

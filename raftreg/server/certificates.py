@@ -117,7 +117,7 @@ def sign_leaf(
         )
     csr = _request(csr_pem)
     identity = _identity(csr)
-    if (identity.trust_domain, identity.datacenter) != (trust_domain, datacenter):
+    if (identity.trust_domain, identity.datacenter.lower()) != (trust_domain, datacenter.lower()):
         raise InvalidRequest(
             f"SPIFFE ID in CSR is for trust domain {identity.trust_domain}, datacenter "
             f"{identity.datacenter}; this is {trust_domain}, {datacenter}"

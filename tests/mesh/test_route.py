@@ -203,6 +203,7 @@ def test_a_target_of_another_datacenter_is_marked() -> None:
     chain = compile_chain(ConfigTable([redirect]), "web", datacenter="dc1", trust_domain="t")
     (target,) = compile_routes(chain, datacenter="dc1").targets.values()
     assert target.remote
+    assert not any(each.remote for each in compile_routes(chain, datacenter="DC2").targets.values())
     assert "'web' of datacenter 'dc2'" in missing([target])
     near = msgspec.structs.replace(target, service="spare", remote=False)
     assert missing([near, target]).startswith("no healthy instance of spare, and 'web' of")

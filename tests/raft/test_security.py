@@ -274,9 +274,10 @@ def test_tls_files_that_are_missing_are_named(tmp_path: Path, missing: str) -> N
         ([], False),
     ],
 )
-def test_names_in_certificates(names: list[str], accepted: bool) -> None:
+@pytest.mark.parametrize("datacenter", ["dc1", "DC1"])
+def test_names_in_certificates(names: list[str], accepted: bool, datacenter: str) -> None:
     """A certificate must contain the role of this datacenter's servers, or the node name."""
-    security = Security(Mode.MUTUAL_TLS)
+    security = Security(Mode.MUTUAL_TLS, datacenter=datacenter)
     certificate = {"subjectAltName": tuple(("DNS", name) for name in names)}
     if accepted:
         security.check_certificate(certificate, "n1")

@@ -275,6 +275,15 @@ async def test_a_peer_of_another_datacenter_is_refused() -> None:
         assert b.hellos == []
 
 
+async def test_the_letter_case_of_a_datacenter_does_not_count() -> None:
+    """Consul turns the name into lower case."""
+    a, b = Node("a", datacenter="East"), Node("b", datacenter="east")
+    async with running(a, b):
+        a.transport.set_peers({"b": b.address})
+        await eventually(lambda: a.hellos and b.hellos)
+        assert a.transport.counters["refused_peers"] == 0
+
+
 async def test_the_driver_decides_who_is_accepted() -> None:
     """`refusal` is asked for each hello, and what it raises is a refusal and an error."""
 

@@ -187,8 +187,9 @@ class Administration:
         name = request.match_info["node"]
         if not name:
             raise InvalidRequest("Missing node name")
-        if "wan" in query_of(request):
-            name = name.removesuffix(f".{self._local.settings.datacenter}")
+        suffix = f".{self._local.settings.datacenter}".lower()
+        if "wan" in query_of(request) and name.lower().endswith(suffix):
+            name = name[: -len(suffix)]
         lease = self._catalog().check(name, SERF_HEALTH)
         if lease is None:
             raise Rejected(f"agent: No node found with name '{name[:128]}'")

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.core.catalog import Catalog
-from raftreg.core.changes import Topic
+from raftreg.core.changes import Topic, fold
 from raftreg.core.config.chain_graph import ChainError, ChainTarget
 from raftreg.core.config.entries import OF_THE_MESH, PROXY_DEFAULTS
 from raftreg.core.config.entries.routing import AccessLogs, UpstreamConfig
@@ -294,7 +294,7 @@ class _Compilation:
 
     def _endpoints_of(self, target: ChainTarget) -> Steps[Part[tuple[Endpoint, ...]]]:
         """Return the instances of a target. Those of other datacenters are unknown here."""
-        if target["Datacenter"] != self._context.datacenter:
+        if fold(target["Datacenter"]) != fold(self._context.datacenter):
             return _NO_ENDPOINTS
         subset, catalog = target["Subset"], self._context.catalog
         wanted = Instances(

@@ -70,7 +70,7 @@ def _of_upstream(where: str, upstream: Mapping[str, Any], datacenter: str) -> It
         yield f"{where}: prepared queries can't be called, only services"
     if upstream.get("LocalBindSocketPath"):
         yield f"{where}.LocalBindSocketPath: sidecars listen on ports only"
-    if upstream.get("Datacenter", "") not in ("", datacenter):
+    if upstream.get("Datacenter", "").lower() not in ("", datacenter.lower()):
         yield f"{where}.Datacenter: services of other datacenters can't be called"
     if (upstream.get("MeshGateway") or {}).get("Mode"):
         yield f"{where}.MeshGateway: {_NO_GATEWAYS}"

@@ -155,7 +155,7 @@ class ForwardProxyPolicy(_OutboundPolicy):
             return name
         name = name.removesuffix(self._suffix)
         if self._engine.config is not None:
-            name = name.removesuffix(f".{self._engine.config.datacenter}")
+            name = name.removesuffix(f".{self._engine.config.datacenter.lower()}")
         return name.removesuffix(".service")
 
 

@@ -231,6 +231,11 @@ _SUCCESSION_REFUSALS: Final = {
 }
 
 
+def is_same_datacenter(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> bool:
+    """Return whether two hellos name the same datacenter, in any letter case."""
+    return str(own["datacenter"]).lower() == str(theirs.get("datacenter", "")).lower()
+
+
 def refusal(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> str | None:
     """Return why a peer must be refused, as a sentence for the log; None to accept it.
 
@@ -239,7 +244,7 @@ def refusal(own: Mapping[str, Any], theirs: Mapping[str, Any]) -> str | None:
         theirs: The peer's hello.
     """
     name = theirs.get("name")
-    if own["datacenter"] != theirs.get("datacenter"):
+    if not is_same_datacenter(own, theirs):
         return (
             f"server {name!r} is in datacenter {theirs.get('datacenter')!r}, this server "
             f"({own['name']!r}) in {own['datacenter']!r}"

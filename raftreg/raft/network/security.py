@@ -191,7 +191,7 @@ class Security:
         """
         if self.mode is not Mode.MUTUAL_TLS:
             return
-        allowed = {self._role_name, node.lower()}
+        allowed = {self._role_name.lower(), node.lower()}
         names = [
             value.lower()
             for kind, value in (certificate or {}).get("subjectAltName", ())
