@@ -71,9 +71,12 @@ def test_the_two_ports_have_different_cas_and_the_one_with_the_key_signs(setting
     server, new = settings(), new_authority()
     OwnCertificates(server, SystemClock()).issue()
     assert read(server.cert_file).issuer != read(server.tls.cert_file).issuer
-    with Path(server.ca_file).open("ab") as cas:
+    with (tmp_path / "ca/raft-ca.pem").open("ab") as cas:
         cas.write(new["raft-ca.pem"])
-    assert not OwnCertificates(server, SystemClock()).issue()
+    before = read(server.cert_file)
+    assert OwnCertificates(server, SystemClock()).issue()
+    assert read(server.cert_file) == before
+    assert new["raft-ca.pem"] in Path(server.ca_file).read_bytes()
     (tmp_path / "ca/raft-ca-key.pem").write_bytes(new["raft-ca-key.pem"])
     assert OwnCertificates(server, SystemClock()).issue()
     read(server.cert_file).verify_directly_issued_by(

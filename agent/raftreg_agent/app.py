@@ -56,6 +56,7 @@ from raftreg_agent.replace_consul import ConsulAgent
 from raftreg_agent.saved_view import SavedView
 from raftreg_agent.server_tls import server_tls
 from raftreg_agent.servers import ServerFinder
+from raftreg_agent.trust import Trust
 from raftreg_agent.view import CatalogView
 
 #: Time for one server to answer a sync; then the next server is asked, too.
@@ -315,6 +316,7 @@ class AgentApp:
             ("servers", self.servers.run),
         ):
             self._keep_running(tasks, name, run)
+        self._follow_ca(tasks)
         self._loops.append(tasks.create_task(self._end_when_refused()))
         self._loops.append(tasks.create_task(self._log_ready()))
         log.info("agent_started", node=self.settings.node, http=self.http_address)
@@ -324,6 +326,13 @@ class AgentApp:
                 consequence="nothing is registered or resolved yet",
                 remedy="start with --join SERVER, or PUT /v1/agent/join/SERVER",
             )
+
+    def _follow_ca(self, tasks: asyncio.TaskGroup) -> None:
+        """Follow rotations of the servers' CA, if the agent has one and can keep its successor."""
+        settings = self.settings
+        if settings.tls.outgoing and settings.tls.ca_file and settings.data_dir:
+            trust = Trust(settings, self._sync_client, self.local.problems)
+            self._keep_running(tasks, "CA", partial(trust.run, self._count_hosts))
 
     async def _follow_view(self) -> None:
         """Restore the saved view, and follow the catalog from there."""

@@ -19,7 +19,7 @@ from raftreg.config.addresses import (
     is_wildcard,
     join_host_port,
 )
-from raftreg.config.authority import HTTPS_CA, OWN_HTTPS, OWN_RAFT, RAFT_CA
+from raftreg.config.authority import HTTPS_CA, OWN_HTTPS, OWN_RAFT, OWN_RAFT_CA
 from raftreg.config.backup import BackupSettings
 from raftreg.config.chaos import ChaosDevSettings, ChaosHostSettings
 from raftreg.config.dns import DnsSettings
@@ -352,6 +352,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
             the same on all servers. From these CAs the server issues and renews its own
             certificates: for HTTPS unless `tls.cert_file` is set, and for Raft unless
             `encrypt_key_file` or `cert_file` is set. See docs/operations/joining.md#certificates.
+            After `raftreg tls ca rotate`, the CAs in `data_dir` take their place.
         restore: The server restores it before it opens a port. See docs/operations/recovery.md.
         feature_level_max: Highest feature level to which the cluster may rise, so that a downgrade
             stays possible. One server with this setting holds the whole cluster. It never lowers
@@ -426,7 +427,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
             )
             msgspec.structs.force_setattr(self, "tls", tls)
         if not self.raft_is_protected:
-            own, ca = Path(self.data_dir, OWN_RAFT), Path(self.authority_dir, RAFT_CA)
+            own, ca = Path(self.data_dir, OWN_RAFT), Path(self.data_dir, OWN_RAFT_CA)
             for name, path in (("cert_file", own), ("key_file", own), ("ca_file", ca)):
                 msgspec.structs.force_setattr(self, name, str(path))
 

@@ -63,5 +63,7 @@ INVITATIONS: Final = 2
 RESTORE_DELAYS: Final = 3
 #: The permit of a semaphore stays taken for the lock delay of its lost holder.
 PERMIT_DELAYS: Final = 3
+#: Servers may keep their CAs in the data directory, where older versions don't look.
+CA_ROTATION: Final = 3
 #: Hosts give tokens to their users, people join, and `forget_after_s` also ends a host's tokens.
 GRANTS: Final = 3

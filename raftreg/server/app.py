@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from random import Random
 from typing import Final
@@ -43,6 +43,7 @@ from raftreg.server.acl.denials import AccessModes
 from raftreg.server.acl.first_tables import FirstTables
 from raftreg.server.acl.routes import AccessControl
 from raftreg.server.acl.upkeep import AccessUpkeep
+from raftreg.server.api.authority import AuthorityRoutes
 from raftreg.server.api.autopilot import Autopilot
 from raftreg.server.api.base import Context
 from raftreg.server.api.catalog import Catalog
@@ -133,6 +134,7 @@ class RegistryServer:
         queries: Executes prepared queries.
         quota: Quota of the store.
         readiness: Answers readiness probes.
+        renew_certificates: Makes the ports use changed CAs; the owner of the replica sets it.
         port: The HTTP port, once started. The settings may ask for any free port.
     """
 
@@ -155,6 +157,7 @@ class RegistryServer:
         self.hub = WatchHub(settings.http.watchers_max)
         self.metrics = CollectorRegistry()
         self.port = settings.http_port
+        self.renew_certificates: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
         self.meter = HttpMeter()
         self.overload = OverloadSigns(clock.monotonic)
         self.readiness = Readiness(lambda: why_not_ready(replica.status()))
@@ -411,6 +414,7 @@ class RegistryServer:
             Autopilot(context, self._disks),
             Keyring(context),
             AccessModes(context, self.access_reports),
+            AuthorityRoutes(context, self.renew_certificates),
             AccessControl(context),
             Snapshots(context),
             Events(context),

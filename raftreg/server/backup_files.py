@@ -3,6 +3,8 @@
 A file is named NODE-ID-NUMBER-TIME.snap. ID is the start of the server's id: a server that has lost
 its data has a new one, and so never removes the backups of that data. NUMBER gives the order, which
 a jump of the clock can't change. A file gets its name only after it was read back.
+
+An extra backup, after a change of hosts or CAs, ends in -extra.snap. Any newer backup replaces it.
 """
 
 from __future__ import annotations
@@ -39,6 +41,7 @@ class BackupFile(NamedTuple):
     number: int
     saved_s: float
     path: Path
+    is_extra: bool
 
 
 class BackupFiles:
@@ -52,7 +55,7 @@ class BackupFiles:
     def __init__(self, directory: Path, node: str, server_id: str) -> None:
         self._directory = directory
         self._prefix = f"{node}-{server_id[:_ID_CHARS]}-"
-        self._name = re.compile(re.escape(self._prefix) + r"(\d{6,})-(\d{8}T\d{6}Z)\.snap")
+        self._name = re.compile(re.escape(self._prefix) + r"(\d{6,})-(\d{8}T\d{6}Z)(-extra)?\.snap")
         self._partial = directory / f".{self._prefix}partial"
 
     def prepare(self) -> None:
@@ -67,7 +70,7 @@ class BackupFiles:
             if match := self._name.fullmatch(path.name):
                 with suppress(ValueError):  # no date, so not written by a server
                     saved = datetime.strptime(match[2], _TIME).replace(tzinfo=UTC)
-                    found.append(BackupFile(int(match[1]), saved.timestamp(), path))
+                    found.append(BackupFile(int(match[1]), saved.timestamp(), path, bool(match[3])))
         return sorted(found)
 
     def check_room(self, store_bytes: int, data_dir: Path) -> None:
@@ -87,10 +90,12 @@ class BackupFiles:
         meta: Meta,
         authority: Mapping[str, bytes],
         pause: Callable[[], None],
+        *,
+        extra: bool = False,
     ) -> Path:
         """Write a backup and read it back; return its path. After an error no file is left.
 
-        The arguments are those of `write_archive`.
+        The other arguments are those of `write_archive`.
 
         Raises:
             InvalidRequest: The file can't be read back.
@@ -98,7 +103,7 @@ class BackupFiles:
         """
         number = max((each.number for each in self.all()), default=0) + 1
         saved = datetime.fromtimestamp(meta.file_time_s, UTC).strftime(_TIME)
-        path = self._directory / f"{self._prefix}{number:06}-{saved}.snap"
+        path = self._directory / f"{self._prefix}{number:06}-{saved}{'-extra' * extra}.snap"
         with replacing(path, temporary=self._partial) as file:
             # Not in /tmp, which may be in memory.
             with tempfile.TemporaryFile(dir=self._directory) as state:
@@ -109,8 +114,10 @@ class BackupFiles:
         return path
 
     def prune(self, keep: int) -> None:
-        """Remove all backups but the `keep` newest ones."""
-        for each in self.all()[:-keep]:
+        """Remove all backups but the `keep` newest scheduled ones, and the newest of all."""
+        found = self.all()
+        scheduled = [each for each in found if not each.is_extra]
+        for each in (*scheduled[:-keep], *(each for each in found[:-1] if each.is_extra)):
             each.path.unlink(missing_ok=True)
 
 

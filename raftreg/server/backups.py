@@ -1,7 +1,8 @@
 """Scheduled backups of a server: when one is due, and what is reported about them.
 
 The schedule runs on the monotonic clock. The wall clock only tells, once after the start, how old
-the newest file is.
+the newest file is. A cluster that is restored without its present hosts and CAs locks hosts out,
+so a change of these causes an extra backup, outside the schedule.
 """
 
 from __future__ import annotations
@@ -31,6 +32,10 @@ CHECK_S: Final = 1.0
 RETRY_S: Final = 60.0
 #: A backup that has been due for this long is reported, even if nothing has failed.
 OVERDUE_S: Final = 600.0
+#: Time between two looks for such a change.
+CHANGES_S: Final = 10.0
+#: Largest share of the time for backups after changes of hosts, which may never end.
+_EXTRA_SHARE: Final = 0.01
 #: The thread sleeps this long after each chunk, so that the event loop gets the interpreter's lock.
 _PAUSE_S: Final = 0.0005
 
@@ -71,6 +76,11 @@ class Backups:
         # Monotonic times: of the newest backup, when the next is due, and of the next attempt.
         self._newest_s: float | None = None
         self._due_s = self._attempt_s = clock.monotonic()
+        # Likewise: of the next look for changes, and from when on those of hosts count.
+        self._look_s = self._hosts_s = self._due_s + CHANGES_S
+        # Content of the newest backup. After a start it is unknown, and so counts as changed.
+        self._hosts: set[bytes] = set()
+        self._authority: dict[str, bytes] = {}
 
     def report(self) -> BackupReport | None:
         """Return the state of the backups; None if they are off."""
@@ -98,8 +108,9 @@ class Backups:
         try:
             self._files = self._files or await self._resume()
             now_s = self._clock.monotonic()
-            if now_s >= self._due_s and await self._is_current():
-                await self._write(self._files, now_s)
+            is_due = now_s >= self._due_s
+            if (is_due or await self._has_changed(now_s)) and await self._is_current():
+                await self._write(self._files, now_s, extra=not is_due)
         except StoreFull as error:
             self._fail(error.message, "Make room, lower backup.keep, or set another backup.dir.")
         except RaftregError as error:
@@ -112,6 +123,26 @@ class Backups:
         except Exception as error:  # noqa: BLE001 - a bug must not repeat this work every second
             _log.exception("background_loop_failed", loop="backups")
             self._fail(type(error).__name__, "The log of the server has more.")
+
+    async def _has_changed(self, now_s: float) -> bool:
+        """Return whether an extra backup is due."""
+        if now_s < self._look_s:
+            return False
+        self._look_s = now_s + CHANGES_S
+        if now_s >= self._hosts_s and self._host_secrets() != self._hosts:
+            return True
+        return await self._read_authority() != self._authority
+
+    def _host_secrets(self) -> set[bytes]:
+        """Return the hashes of the tokens that hosts got by `raftreg join`."""
+        tokens = self._machine.state.acl.tokens.values()
+        return {
+            row.secret_hash for row in tokens if row.description.startswith(("host ", "server "))
+        }
+
+    async def _read_authority(self) -> dict[str, bytes]:
+        settings = self._settings
+        return await asyncio.to_thread(read_authority, settings.authority_dir, settings.data_dir)
 
     def _fail(self, reason: str, remedy: str) -> None:
         """Report a failure, and delay the next attempt."""
@@ -130,12 +161,13 @@ class Backups:
             return False
         return self._machine.state.index > State().index
 
-    async def _write(self, files: BackupFiles, current_s: float) -> None:
+    async def _write(self, files: BackupFiles, current_s: float, *, extra: bool) -> None:
         """Write a backup, then remove the oldest ones.
 
         Args:
             files: The directory.
             current_s: Monotonic time at which the state was up to date.
+            extra: It is outside the schedule.
 
         Raises:
             RaftregError, OSError: See `BackupFiles` and `read_authority`.
@@ -143,11 +175,16 @@ class Backups:
         settings = self._settings
         await asyncio.to_thread(files.prepare)
         await asyncio.to_thread(files.check_room, self._machine.size_bytes, Path(settings.data_dir))
-        authority = await asyncio.to_thread(read_authority, settings.authority_dir)
+        authority, hosts = await self._read_authority(), self._host_secrets()
         meta, chunks = Meta.of(self._replica.status(), self._clock.wall()), self._machine.snapshot()
-        path = await _in_thread(lambda paused: files.write(chunks, meta, authority, paused))
+        path = await _in_thread(
+            lambda paused: files.write(chunks, meta, authority, paused, extra=extra)
+        )
         _log.info("backup_written", file=str(path), index=meta.index)
-        self._saved_at(current_s)
+        self._authority, self._hosts, self._newest_s = authority, hosts, current_s
+        self._hosts_s = current_s + (self._clock.monotonic() - current_s) / _EXTRA_SHARE
+        if not extra:
+            self._saved_at(current_s)
         await asyncio.to_thread(files.prune, settings.backup.keep)
         self._failure = ""
 
@@ -158,7 +195,7 @@ class Backups:
         await asyncio.to_thread(files.prepare)
         with suppress(OSError):  # a lower `keep` must make room; errors show after the next backup
             await asyncio.to_thread(files.prune, settings.backup.keep)
-        found = await asyncio.to_thread(files.all)
+        found = [each for each in await asyncio.to_thread(files.all) if not each.is_extra]
         self._failure = ""
         if found and (age_s := self._clock.wall() - found[-1].saved_s) >= 0:
             self._saved_at(self._clock.monotonic() - age_s)

@@ -92,7 +92,7 @@ def make_certificate(authority: Pair, role: Role, names: Sequence[str], validity
     Raises:
         ConfigurationError: The CA's files can't be used, or the CA has expired.
     """
-    issuer, signer = _loaded(authority)
+    issuer, signer = loaded(authority)
     if validity.now >= issuer.not_valid_after_utc:
         raise ConfigurationError(f"the CA expired on {issuer.not_valid_after_utc:%Y-%m-%d}")
     key = ec.generate_private_key(ec.SECP256R1())
@@ -118,18 +118,29 @@ def fits(certificate: bytes, authority: Pair, names: Sequence[str], validity: Va
 
     It need not outlive the CA. See `make_certificate` for the arguments and the error.
     """
-    issuer, _ = _loaded(authority)
-    found = next(iter(_certificates(certificate)), None)
-    if found is None or not _has_issued(issuer, found):
+    issuer, _ = loaded(authority)
+    found = next(iter(parsed(certificate)), None)
+    if found is None or not has_issued(issuer, found):
         return False
     lasts = found.not_valid_after_utc >= min(validity.ends, issuer.not_valid_after_utc)
     wanted = x509.SubjectAlternativeName(_general_names(names))
     return lasts and any(extension.value == wanted for extension in found.extensions)
 
 
+def signing_certificate(authority: Pair) -> bytes:
+    """Return the certificate that belongs to the key of a CA, in PEM format."""
+    return loaded(authority)[0].public_bytes(Encoding.PEM)
+
+
+def limits_names(cas: bytes) -> bool:
+    """Return whether one of these CAs has name constraints."""
+    extensions = (extension for ca in parsed(cas) for extension in ca.extensions)
+    return any(isinstance(each.value, x509.NameConstraints) for each in extensions)
+
+
 def certificates_only(pem: bytes) -> bytes:
     """Return the certificates in a PEM file, without the keys that it may have."""
-    return b"".join(each.public_bytes(Encoding.PEM) for each in _certificates(pem))
+    return b"".join(each.public_bytes(Encoding.PEM) for each in parsed(pem))
 
 
 def issuer_sha256(cas: bytes, chain: bytes) -> bytes:
@@ -138,22 +149,20 @@ def issuer_sha256(cas: bytes, chain: bytes) -> bytes:
     Raises:
         ConfigurationError: None of the CAs has.
     """
-    issued = _certificates(chain)
-    for issuer in _certificates(cas):
-        if any(_has_issued(issuer, each) for each in issued):
+    issued = parsed(chain)
+    for issuer in parsed(cas):
+        if any(has_issued(issuer, each) for each in issued):
             return issuer.fingerprint(hashes.SHA256())
     raise ConfigurationError("ca_file in [tls] lacks the CA of cert_file: add it")
 
 
 def with_sha256(cas: bytes, fingerprint: bytes) -> bytes:
     """Return the certificate with a fingerprint in PEM format; empty if there is none."""
-    found = (
-        each for each in _certificates(cas) if each.fingerprint(hashes.SHA256()) == fingerprint
-    )
+    found = (each for each in parsed(cas) if each.fingerprint(hashes.SHA256()) == fingerprint)
     return next((each.public_bytes(Encoding.PEM) for each in found), b"")
 
 
-def _certificates(pem: bytes) -> list[x509.Certificate]:
+def parsed(pem: bytes) -> list[x509.Certificate]:
     """Parse certificates; none if one of them is invalid."""
     try:
         return x509.load_pem_x509_certificates(pem)
@@ -161,7 +170,8 @@ def _certificates(pem: bytes) -> list[x509.Certificate]:
         return []
 
 
-def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+def has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    """Return whether a CA has signed a certificate."""
     try:
         certificate.verify_directly_issued_by(issuer)
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
@@ -187,7 +197,7 @@ def _general_names(names: Sequence[str]) -> list[x509.GeneralName]:
     return found
 
 
-def _loaded(authority: Pair) -> tuple[x509.Certificate, _SigningKey]:
+def loaded(authority: Pair) -> tuple[x509.Certificate, _SigningKey]:
     """Parse a CA. Of several certificates, the one that belongs to the key counts."""
     try:
         certificates = x509.load_pem_x509_certificates(authority.certificate)

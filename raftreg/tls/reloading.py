@@ -17,8 +17,9 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from raftreg.clock import Clock, SystemClock
+from raftreg.config.authority import current_ca
 from raftreg.config.certificates import client_context, server_context
-from raftreg.config.processes import AgentSettings, ProcessSettings
+from raftreg.config.processes import AgentSettings, ProcessSettings, ServerSettings
 from raftreg.config.text_files import read_plain_pem
 from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError
@@ -45,12 +46,20 @@ class CertificateFiles:
         settings: The files.
         server_names: Names in certificates of servers, besides their address.
         clock: Source of time.
+        data_dir: May hold the successor of the CAs by which servers are verified.
 
     Raises:
         ConfigurationError: A file can't be used.
     """
 
-    def __init__(self, settings: TlsSettings, server_names: Sequence[str], clock: Clock) -> None:
+    def __init__(
+        self,
+        settings: TlsSettings,
+        server_names: Sequence[str],
+        clock: Clock,
+        data_dir: Path | None = None,
+    ) -> None:
+        self._data_dir = data_dir
         self._settings = settings
         self._server_names = server_names
         self._clock = clock
@@ -75,8 +84,11 @@ class CertificateFiles:
         if settings.cert_file:
             client_ca = settings.ca_file if settings.verify_client else ""
             incoming = server_context(settings.cert_file, settings.key_file, client_ca)
+        ca_file = settings.ca_file
+        if ca_file and self._data_dir:
+            ca_file = str(current_ca(Path(ca_file), self._data_dir))
         self._outgoing = client_context(
-            ca_file=settings.ca_file,
+            ca_file=ca_file,
             cert_file=settings.cert_file,
             key_file=settings.key_file,
             further_names=self._server_names,
@@ -203,8 +215,10 @@ class CertificateCollector(Collector):
 
 
 @lru_cache(maxsize=64)
-def _shared(settings: TlsSettings, server_names: tuple[str, ...]) -> CertificateFiles:
-    return CertificateFiles(settings, server_names, SystemClock())
+def _shared(
+    settings: TlsSettings, server_names: tuple[str, ...], data_dir: Path | None
+) -> CertificateFiles:
+    return CertificateFiles(settings, server_names, SystemClock(), data_dir)
 
 
 def certificate_files(settings: ProcessSettings) -> CertificateFiles:
@@ -218,4 +232,8 @@ def certificate_files(settings: ProcessSettings) -> CertificateFiles:
     joined = (
         settings.join_names if isinstance(settings, AgentSettings) and not settings.server else ()
     )
-    return _shared(settings.tls, (settings.server_name, *joined))
+    data_dir = None
+    if isinstance(settings, AgentSettings | ServerSettings) and settings.data_dir:
+        is_inside = isinstance(settings, AgentSettings) and settings.server
+        data_dir = Path(settings.data_dir).parent if is_inside else Path(settings.data_dir)
+    return _shared(settings.tls, (settings.server_name, *joined), data_dir)

@@ -10,7 +10,7 @@ import structlog
 
 from raftreg.clock import SystemClock
 from raftreg.config import RAFT_PORT_DEFAULT, ServerSettings
-from raftreg.config.authority import write_authority
+from raftreg.config.authority import ROTATION, read_authority, store_authority, write_authority
 from raftreg.core.lineage import lineage_of
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, Conflict
@@ -44,7 +44,9 @@ async def restore_once(settings: ServerSettings) -> None:
         _log.warning("restore_skipped", reason="it was done before", remedy="remove --restore")
         return
     backup = read_backup(Path(source))
-    if settings.authority_dir:
+    if ROTATION in backup.authority and read_authority(settings.authority_dir):
+        store_authority(settings.data_dir, backup.authority)  # as the rotation had done
+    elif settings.authority_dir:
         write_authority(settings.authority_dir, backup.authority)
     await check_cluster_is_lost(settings, backup.state)
     found_cluster(settings, backup.state, source=source)

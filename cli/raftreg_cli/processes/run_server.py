@@ -15,6 +15,7 @@ from raftreg.raft.api import Role
 from raftreg.raft.replica import open_replica
 from raftreg.server.machine import RegistryMachine
 from raftreg.tls.own_certificates import OwnCertificates
+from raftreg_agent.problems import Problem
 from raftreg_agent.reloading import SettingsReloader
 from raftreg_cli.processes.collector import ShortCollections
 from raftreg_cli.processes.recovery import restore_once
@@ -22,6 +23,13 @@ from raftreg_cli.processes.replica_settings import replica_settings
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 
 __all__ = ["replica_settings", "run_server"]
+
+_ROTATING = Problem(
+    "ca_rotation_unfinished",
+    "A rotation of the CAs is unfinished, so the old ones are still trusted.",
+    "Run `sudo raftreg tls ca rotate`.",
+    warning=True,
+)
 
 _log = structlog.get_logger(__name__)
 
@@ -54,6 +62,8 @@ async def run_server(settings: ServerSettings, *, reloader: SettingsReloader | N
         clock=clock,
         rng=rng,
         reload=reload,
+        renew_certificates=lambda: certificates.renew(replica.reload),
+        problems=lambda: [_ROTATING] if certificates.is_rotating else [],
         loops={"own certificates": lambda: certificates.run(replica.reload)},
         reloader=reloader,
         failed=lambda: replica.failed,

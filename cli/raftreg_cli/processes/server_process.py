@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 import errno
 import socket
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from random import Random
@@ -37,6 +37,7 @@ from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.metrics import AgentCollector, ExternalCollector
 from raftreg_agent.notify import READY, RELOADING, STOPPING, keep_sockets, sd_notify
+from raftreg_agent.problems import Problem
 from raftreg_agent.reloading import DNS, SettingsReloader, reloaded_dns
 from raftreg_agent.stopping import begin_stop
 from raftreg_cli.processes.adapters import (
@@ -80,6 +81,8 @@ class ServerParts:
         clock: Source of time.
         rng: Source of randomness.
         reload: Called first in each reload. It may raise `ConfigurationError`.
+        renew_certificates: Makes the ports use changed CAs.
+        problems: Returns further problems of this host.
         loops: Further background tasks, by name.
         reloader: Reads the settings again; None: they stay as they are.
         failed: Returns a future that is done when the replica had to stop by itself.
@@ -92,6 +95,8 @@ class ServerParts:
     clock: Clock
     rng: Random
     reload: Callable[[], None] = _nothing
+    renew_certificates: Callable[[], Awaitable[None]] | None = None
+    problems: Callable[[], Iterable[Problem]] = tuple
     loops: Mapping[str, Callable[[], Awaitable[None]]] = dataclasses.field(default_factory=dict)
     reloader: SettingsReloader | None = None
     failed: Callable[[], asyncio.Future[BaseException]] | None = None
@@ -199,6 +204,8 @@ async def _start(
         default_token=lambda: agent.tokens.default,
         recovery=agent.tokens.own_principal,
     )
+    server.renew_certificates = parts.renew_certificates or server.renew_certificates
+    agent.problems.add_source(parts.problems)
     agent.tokens.on_change(server.authorizer.default_token_changed)
     server.metrics.register(AgentCollector(agent))
     agent.problems.add_source(

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import datetime
-import tempfile
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -13,11 +13,12 @@ import msgspec
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import ClientTls, TlsFailed, TlsOptions
 from raftreg.clock import SystemClock
-from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX
-from raftreg.config.certificates import client_context
+from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, HTTPS_CA, read_pem
+from raftreg.config.certificates import client_context, in_memory
 from raftreg.errors import Forbidden, RaftregError, Unreachable
 from raftreg.schema.joining import CA_PATH, JOIN_PATH, JoinBody, Welcome, Word
 from raftreg.tls.authority import with_sha256
+from raftreg.tls.succession import is_known, replaces
 from raftreg_cli.output import printable
 
 _REASON_CHARS_MAX: Final = 200
@@ -42,18 +43,31 @@ class Inviter:
     Args:
         word: The invitation.
         timeout_s: Time limit of each step, with its retries.
+        own_ca: File with the CAs of a host that has joined before. Only these verify a server then:
+            the CA of an old invitation may have been replaced because its key has leaked.
     """
 
-    def __init__(self, word: Word, timeout_s: float) -> None:
+    def __init__(self, word: Word, timeout_s: float, own_ca: Path | None = None) -> None:
+        self._own = (read_pem(own_ca) if own_ca else None) or b""
         self._word = word
         self._timeout_s = timeout_s
         self._tls: ClientTls | None = None
 
-    async def ask(self, node: str, secret: str, *, dry_run: bool) -> Welcome:
+    async def is_own_cluster(self) -> bool:
+        """Return whether `own_ca` knows the invitation's CA, or verifies one of its servers."""
+        if not self._own or is_known(self._own, self._word.ca_sha256):
+            return bool(self._own)
+        try:
+            self._tls = await self._find_server()
+        except (NotVerified, NoServerReached):
+            return False
+        return True
+
+    async def ask(self, node: str | None, secret: str, *, dry_run: bool) -> Welcome:
         """Ask a server to admit this host. With the same secret this can be repeated.
 
         Args:
-            node: Name of this host.
+            node: Name of this host; None for a person.
             secret: Secret of its token.
             dry_run: Only ask whether it would be admitted.
 
@@ -68,10 +82,13 @@ class Inviter:
             welcome: Welcome = (await client.request("PUT", JOIN_PATH, json=body)).json(Welcome)
         further = () if word.is_exclusive else welcome.https
         https = tuple(dict.fromkeys((*word.addresses, *further)))
-        return msgspec.structs.replace(welcome, https=https)
+        files = dict(welcome.files)
+        if not is_known(files[HTTPS_CA], word.ca_sha256):
+            files[HTTPS_CA] = replaces(word.ca_sha256) + files[HTTPS_CA]
+        return msgspec.structs.replace(welcome, https=https, files=files)
 
     async def _find_server(self) -> ClientTls:
-        """Return TLS that trusts only the CA of the invitation, as soon as one address passes."""
+        """Return TLS that trusts only the cluster's CA, as soon as one address passes."""
         errors: dict[str, RaftregError] = {}
         verified: list[ClientTls] = []
 
@@ -109,15 +126,14 @@ class Inviter:
         """
         async with self._client([address], TlsOptions(verify=False)) as client:
             offered = await client.request("GET", CA_PATH, body_bytes_max=AUTHORITY_FILE_BYTES_MAX)
-        ca = with_sha256(offered.body, self._word.ca_sha256)
+        ca = self._own or with_sha256(offered.body, self._word.ca_sha256)
         if not ca:
             raise NotVerified(
                 f"{address} has another CA than the invitation names. If the cluster was set up "
                 f"anew, get a new invitation. {_IN_BETWEEN}"
             )
-        with tempfile.NamedTemporaryFile(suffix=".pem", buffering=0) as file:
-            file.write(ca)
-            context = client_context(ca_file=file.name, further_names=[self._word.server_name])
+        with in_memory(ca) as file:
+            context = client_context(ca_file=file, further_names=[self._word.server_name])
         tls = ClientTls(enabled=True, context=lambda: context)
         async with self._client([address], tls) as client:
             try:

@@ -50,9 +50,15 @@ def tls() -> None:
     """Make certificates for HTTPS. Files are written to the working directory."""
 
 
-@tls.group("ca", cls=LazyGroup)
+@tls.group(
+    "ca",
+    cls=LazyGroup,
+    found_at={
+        name: f"raftreg_cli.tls.cluster_commands:{name}" for name in ("rotate", "status", "update")
+    },
+)
 def ca() -> None:
-    """Make a certificate authority (CA)."""
+    """Make a certificate authority (CA), or change those of a cluster."""
 
 
 @tls.group("cert", cls=LazyGroup)

@@ -56,8 +56,10 @@ class Snapshots(Endpoints):
         """Send state and CAs as an archive. It is linearizable unless `?stale` is given."""
         options = options_of(request, self._datacenter)
         async with self._saving:
-            directory = self._context.settings.authority_dir
-            authority = await asyncio.to_thread(read_authority, directory) if directory else {}
+            directory, data = self._context.settings.authority_dir, self._context.settings.data_dir
+            authority = (
+                await asyncio.to_thread(read_authority, directory, data) if directory else {}
+            )
             await self._context.reads.ready(options)
             meta = Meta.of(self._context.replica.status(), self._context.clock.wall())
             index = self._context.machine.state.index

@@ -208,6 +208,21 @@ def _certificates(facts: Facts) -> Iterator[Finding]:
         raise Skip
     for certificate in found:
         yield from _about(certificate, facts.now_s)
+        if isinstance(facts.settings, SettingsFile) and (settings := facts.settings.settings):
+            yield from _uncovered(certificate, settings.http.allowed_hosts)
+
+
+def _uncovered(certificate: Certificate, allowed_hosts: tuple[str, ...]) -> Iterator[Finding]:
+    called = (each.lower().rstrip(".") for each in allowed_hosts if certificate.use == "HTTPS")
+    lacks = [each for each in called if not any(_covers(name, each) for name in certificate.names)]
+    if lacks:
+        yield Finding(
+            what=f"The HTTPS certificate {certificate.path} is not for {', '.join(lacks)}.",
+            why="Clients that call these names of http.allowed_hosts by HTTPS refuse it.",
+            fix="Have a certificate signed that contains them. A server that issues its own "
+            "certificate adds them when it restarts, unless its CA has name constraints.",
+            severity=Severity.WARNING,
+        )
 
 
 def _about(certificate: Certificate, now_s: float) -> Iterator[Finding]:
@@ -291,7 +306,7 @@ CHECKS: Final = (
     Check("data-files", "Other users of this host can't read the data directory.", _data),
     Check(
         "certificates",
-        "The certificates last 30 more days, and have the right names.",
+        "The certificates last 30 more days, and name this host and its allowed_hosts.",
         _certificates,
     ),
     Check("open-files", "The process may open enough files.", _open_files),
