@@ -12,6 +12,7 @@ from raftreg.client import records
 from raftreg.client.http import FILTERED_HEADER
 from raftreg.client.options import segment
 from raftreg.errors import Forbidden, RaftregError
+from raftreg.read_scopes import UNREADABLE_HEADER
 from raftreg_cli.kubernetes import import_plan
 from raftreg_cli.kubernetes.api import SLICES, Kubernetes, KubernetesError, path_of
 from raftreg_cli.kubernetes.changed import Changed
@@ -84,7 +85,7 @@ class Importer:
                     params={"index": index or None, "wait": records.duration_text(_BLOCKED_S)},
                     wait_s=_BLOCKED_S if index else 0.0,
                 )
-                if FILTERED_HEADER in response.headers:
+                if FILTERED_HEADER in response.headers or UNREADABLE_HEADER in response.headers:
                     raise Forbidden("the token may not read all of its instances and their nodes")
                 answer = import_plan.answer_of(records.health_entries(response), self._writer.node)
                 index, pause_s = response.index, _READ_PAUSE_S
