@@ -171,7 +171,7 @@ async def test_an_import_follows_the_registry_but_no_filtered_answer(site):
 
     await site.permit(_FILTERED.format(site.name))
     await site.register("db", "10.2.0.3", 5432)
-    await until_logged(registrar, "lacks permission")
+    await until_logged(registrar, "may not read")
     await site.until_imported("db", wanted)
     registrar.kill()
     await site.delete("services", "db")
