@@ -18,6 +18,7 @@ from raftreg.http.problems import AclDisabled
 from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
+from raftreg.schema.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
 from raftreg.server.acl.json import BODY_BYTES_MAX, is_uuid
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 
@@ -65,6 +66,7 @@ class AclEndpoints(Endpoints):
 
     async def _fields(self, request: web.Request) -> Fields:
         """Read the body of a write, and wait until the tables are up to date."""
+        refuse_ignored(in_fields(query_of(request), TENANCY_PARAMETERS))
         fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
         await self._read(request)
         return fields

@@ -32,6 +32,7 @@ from raftreg.core.results import quoted
 from raftreg.durations import format_duration, timestamp
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.schema.fields import Duration, Fields, names
+from raftreg.schema.ignored_limits import in_fields, in_rules, refuse_ignored
 
 BODY_BYTES_MAX: Final = 512 * 1024
 LINKS_MAX: Final = 256
@@ -208,6 +209,7 @@ def token_of(fields: Fields, table: AclTable, accessor: str, secret_hash: bytes)
         InvalidRequest: The token is invalid, or links to something that does not exist.
     """
     fields.refuse_unknown(_TOKEN_FIELDS)
+    refuse_ignored(in_fields(fields))
     if fields.text("Rules"):
         raise InvalidRequest("Rules cannot be specified for this token: link to a policy")
     local = fields.boolean("Local")
@@ -233,12 +235,14 @@ def policy_of(fields: Fields, policy_id: str, level: int = levels.NEWEST) -> Acl
         InvalidRequest: The policy is invalid.
     """
     fields.refuse_unknown(_POLICY_FIELDS)
+    refuse_ignored(in_fields(fields))
     rules = fields.text("Rules")
     if not parse_rules(rules).is_strict and level < levels.LENIENT_RULES:
         raise InvalidRequest(
             "Invalid rules: until all servers are upgraded, they must have no capitals, no empty "
             "levels and no unknown names"
         )
+    refuse_ignored(in_rules(rules))
     return AclPolicy(
         id=policy_id,
         name=_name(fields, "Policy", _POLICY_NAME),
@@ -255,6 +259,7 @@ def role_of(fields: Fields, table: AclTable, role_id: str) -> AclRole:
         InvalidRequest: The role is invalid, or links to something that does not exist.
     """
     fields.refuse_unknown(_ROLE_FIELDS)
+    refuse_ignored(in_fields(fields))
     return AclRole(
         id=role_id,
         name=_name(fields, "Role", _ROLE_NAME),
