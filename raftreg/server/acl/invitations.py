@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 
 from raftreg.config import ServerSettings
-from raftreg.config.authority import HTTPS_CA_KEY, RAFT_CA_KEY, read_authority, read_pem
+from raftreg.config.authority import HTTPS_CA_KEY, RAFT_CA_KEY, current_ca, read_authority, read_pem
 from raftreg.core.access.invitations import Invitation, InvitationCreate, InvitationRevoke
 from raftreg.core.access.records import hash_secret
 from raftreg.core.results import quoted
@@ -192,7 +192,9 @@ def check_can_admit(settings: ServerSettings, *, server: bool) -> None:
 
 def ca_of(settings: ServerSettings) -> bytes:
     """Return the certificates by which hosts verify the servers; empty if there are none."""
-    return (read_pem(Path(settings.tls.ca_file)) if settings.tls.ca_file else None) or b""
+    if not settings.tls.ca_file:
+        return b""
+    return read_pem(current_ca(Path(settings.tls.ca_file), Path(settings.data_dir))) or b""
 
 
 def https_addresses(context: Context) -> tuple[str, ...]:

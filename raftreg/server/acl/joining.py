@@ -33,6 +33,7 @@ from raftreg.server.acl.invitations import ca_of, check_can_admit, decoded_body,
 from raftreg.server.api.base import Context
 from raftreg.server.writes import RefusedByRules
 from raftreg.tls.authority import certificates_only
+from raftreg.tls.rotation import rotation_of
 
 #: Refused requests of one address in a period, and addresses that are told apart.
 REFUSALS_MAX: Final = 10
@@ -96,12 +97,17 @@ class Joining(AclEndpoints):
         ]
 
     @operation(
-        "Returns the CAs of the servers' certificates", tag="acl", needs=PUBLIC, answer=PLAIN
+        "Returns the CAs of the servers' certificates, and the former ones",
+        tag="acl",
+        needs=PUBLIC,
+        answer=PLAIN,
     )
     async def ca(self, request: web.Request) -> Reply:
         """Return the certificates in PEM format; a host compares them with its invitation."""
         del request
-        return Reply(certificates_only(ca_of(self._context.settings)), 200, TEXT)
+        settings = self._context.settings
+        former = rotation_of(read_authority(settings.authority_dir, settings.data_dir)).history
+        return Reply(certificates_only(ca_of(settings)) + former, 200, TEXT)
 
     @operation(
         "Joins a host or a person to the cluster with an invitation",
@@ -185,7 +191,7 @@ class Joining(AclEndpoints):
         context, settings = self._context, self._context.settings
         files, key = {HTTPS_CA: certificates_only(ca_of(settings))}, b""
         if server and not body.dry_run:
-            files |= read_authority(settings.authority_dir)
+            files |= read_authority(settings.authority_dir, settings.data_dir)
             if settings.encrypt_key_file:
                 key = read_bytes(Path(settings.encrypt_key_file), AUTHORITY_FILE_BYTES_MAX)
         return Welcome(
