@@ -5,7 +5,11 @@ from __future__ import annotations
 import pytest
 
 from raftreg.config import AgentSettings
+from raftreg.core.access.host_tokens import host_admit
+from raftreg.core.access.invitations import Invitation, InvitationCreate
+from raftreg.core.commands import encode
 from raftreg.core.lease import forget_after_s
+from raftreg.core.snapshot import snapshot
 from raftreg.model import FORGET_AFTER_META, SERF_HEALTH, Node
 from raftreg_agent.own_rows import node_row
 from tests.server.conftest import Running
@@ -30,6 +34,29 @@ async def test_each_host_is_forgotten_after_its_own_time(timed: Running) -> None
     assert set(nodes) == {"usual", "returns"}
     await timed.advance_until(lambda: "returns" not in nodes)
     assert set(nodes) == {"usual"}
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_a_stopped_host_loses_its_tokens_unless_it_returns(
+    timed: Running, is_restored
+) -> None:
+    """A restore, like an election, starts the time again from the stored tokens."""
+    invitation = Invitation(secret_hash=b"i")
+    await timed.replica.propose(encode(InvitationCreate(invitation=invitation)), timeout_s=5)
+    for name, after in {"usual": "", "returns": "1", "gone": "2"}.items():
+        await timed.replica.propose(encode(host_admit(invitation, name, name, 0)), timeout_s=5)
+        await register(timed, name, "passing", after)
+        await timed.json("PUT", "/v1/catalog/deregister", json={"Node": name})
+    await register(timed, "returns", "passing", "1000")
+    if is_restored:
+        timed.machine.restore([b"".join(snapshot(timed.machine.state))])
+
+    def holders() -> set[str]:
+        return {token.origin.holder for token in timed.machine.state.acl.tokens.values()} - {""}
+
+    assert "gone" in holders()
+    await timed.advance_until(lambda: "gone" not in holders())
+    assert holders() == {"usual", "returns"}
 
 
 @pytest.mark.parametrize("text", ["", "soon", "0", "-1", "nan", "inf"])
