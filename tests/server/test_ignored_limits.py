@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
+from structlog.testing import capture_logs
 
 from raftreg.client import RegistryClient
+from raftreg.clock import SystemClock
 from raftreg.core.commands import ConfigSet
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
@@ -13,7 +17,9 @@ from raftreg.schema.ignored_limits import in_rules
 from raftreg_cli.bridge.importing.objects import Kind, record_of
 from raftreg_cli.doctor.wide_rules import wide_rules
 from tests.server.access_rig import MANAGEMENT, by, put_policy, turn_on
+from tests.server.conftest import running
 from tests.server.test_intentions import PATH, allow, allowed
+from tests.support.waiting import eventually
 
 ALLOW = {"Action": "allow"}
 DENIES = 'namespace "default" { key_prefix "secret/" { policy = "deny" } }'
@@ -51,6 +57,20 @@ async def test_an_intention_for_another_namespace_lets_nobody_in(api):
     assert await allowed(api, "web", "db")
 
 
+async def test_access_control_refuses_objects_of_other_namespaces(api):
+    await turn_on(api)
+    for path, body in (
+        ("token", {"Namespace": "ops"}),
+        ("token?ns=ops", {}),
+        ("role", {"Name": "r", "Partition": "ops"}),
+        ("policy", {"Name": "p", "Namespace": "ops"}),
+        ("policy", {"Name": "p", "Rules": DENIES}),
+    ):
+        status, text, _ = await api.ask("PUT", f"/v1/acl/{path}", json=body, **by(MANAGEMENT))
+        assert (status, "more than it names" in text) == (400, True), path
+    await api.json("PUT", "/v1/acl/token", json={"Namespace": "default"}, **by(MANAGEMENT))
+
+
 def test_the_import_refuses_such_an_intention():
     with pytest.raises(InvalidRequest, match="more than it names"):
         record_of(Kind.ENTRY, entry(**ALLOW, Namespace="ops"), State())
@@ -68,6 +88,14 @@ def test_the_import_refuses_such_an_intention():
 )
 def test_limits_in_policies_are_found(rules, count):
     assert len(list(in_rules(rules))) == count
+
+
+async def test_a_server_starts_with_such_a_first_entry_and_does_not_write_it(tmp_path):
+    (tmp_path / "db.json").write_text(json.dumps(entry(**ALLOW, Namespace="ops")))
+    with capture_logs() as logged:
+        async with running(SystemClock(), config_entries_dir=str(tmp_path)) as api:
+            await eventually(lambda: "first_entries_refused" in str(logged))
+            assert await api.json("GET", PATH) == []
 
 
 async def test_stored_rules_apply_and_doctor_lists_them(api):
