@@ -1,16 +1,18 @@
 """Certificates that a server issues for itself."""
 
 import asyncio
+import datetime
 from pathlib import Path
 
 import pytest
 from cryptography import x509
 
 from raftreg.clock import SystemClock
-from raftreg.config import ServerSettings
+from raftreg.config import HttpLimits, ServerSettings
 from raftreg.config.authority import write_authority
 from raftreg.errors import ConfigurationError
 from raftreg.tls import own_certificates
+from raftreg.tls.authority import Validity, make_authority
 from raftreg.tls.own_certificates import OwnCertificates, new_authority
 from raftreg.tls.reloading import certificate_files
 from tests.support.waiting import eventually
@@ -65,6 +67,22 @@ def test_a_new_address_gets_a_new_certificate(settings):
             x509.SubjectAlternativeName
         )
         assert {str(each.value) for each in names.value} >= {address, "server.dc1.consul"}
+
+
+@pytest.mark.parametrize("permitted", [(), ("consul", "localhost")])
+def test_a_server_has_the_names_that_clients_call_if_its_ca_may_sign_them(
+    settings, tmp_path, permitted
+):
+    ca = make_authority("consul", Validity(datetime.datetime.now(datetime.UTC), 9), permitted)
+    (tmp_path / "ca/ca.pem").write_bytes(ca.certificate)
+    (tmp_path / "ca/ca-key.pem").write_bytes(ca.key)
+    server = settings(node="S1", http=HttpLimits(allowed_hosts=("a.svc.", "*.b.example", "c..d")))
+    OwnCertificates(server, SystemClock()).issue()
+    found = read(server.tls.cert_file).extensions.get_extension_for_class(
+        x509.SubjectAlternativeName
+    )
+    further = found.value.get_values_for_type(x509.DNSName)[2:]
+    assert further == ([] if permitted else ["s1", "a.svc", "*.b.example"])
 
 
 def test_the_two_ports_have_different_cas_and_the_one_with_the_key_signs(settings, tmp_path):

@@ -11,7 +11,7 @@ AUTHORITY_PATH: Final = "/v1/acl/authority"
 HISTORY_PATH: Final = "/v1/acl/authority/history"
 
 
-class Authority(msgspec.Struct, frozen=True, kw_only=True):
+class Authority(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """The CAs of a server, and what it knows about the other hosts.
 
     Attributes:

@@ -192,6 +192,7 @@ async def test_a_cluster_from_init_opens_whole_and_admits_a_host(archive: Path, 
         for address in ("127.0.1.1", "127.0.1.2", "127.0.1.3"):
             assert differing(old, await dump(partial(get, address), old)) == [], address
 
+        await run("RAFTREG_DIR=s2 raftreg tls ca rotate", "…\n1 of 1 agents trust no former CA.\n")
         await run("raftreg join - --dir a2 --node a2 --bind 127.0.2.2 <invitation")
         await run("raftreg agent --config a2/agent.toml &")
         await run("RAFTREG_DIR=a2 raftreg nodes", "…\na2 … passing…\n…")

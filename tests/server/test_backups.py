@@ -14,16 +14,18 @@ import pytest
 
 from raftreg.clock import ManualClock, SystemClock
 from raftreg.config import ServerSettings
-from raftreg.config.authority import write_authority
+from raftreg.config.authority import store_authority, write_authority
 from raftreg.config.backup import BackupSettings
 from raftreg.core import commands, snapshot
+from raftreg.core.access.host_tokens import host_admit
+from raftreg.core.access.invitations import Invitation
 from raftreg.core.commands import KVOp, KVVerb
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.server import backup_files, backups
 from raftreg.server.archive import read_backup
-from raftreg.server.backups import OVERDUE_S, RETRY_S, BackupReport, Backups
+from raftreg.server.backups import CHANGES_S, OVERDUE_S, RETRY_S, BackupReport, Backups
 from raftreg.server.machine import RegistryMachine
 from tests.cli.founding_rig import files_of, servers_in
 from tests.server.conftest import running
@@ -97,6 +99,29 @@ async def test_one_backup_for_each_interval_and_the_newest_stay(host):
     await host.save(1, 2, 3, 4)
     assert await host.after(INTERVAL_S - 1) == BackupReport(age_s=INTERVAL_S - 1)
     assert host.saved() == [2, 3, 4]
+
+
+async def test_new_hosts_cause_one_extra_backup_that_pushes_no_other_out(host):
+    await host.save(1, 2, 3)
+    for value in (4, 5, 6):
+        admitted = host_admit(Invitation(secret_hash=b""), f"h{value}", str(value), 0)
+        host.machine.state.acl.put_token(admitted.token)
+        host.put(b"%d" % value)
+        await host.after(CHANGES_S)
+        host.put(b"0")
+        await host.after(CHANGES_S)
+        assert host.saved() == [1, 2, 3, value]
+    host.restart()
+    await host.after(INTERVAL_S - 6 * CHANGES_S)
+    assert host.saved() == [2, 3, 0]
+
+
+async def test_new_cas_cause_a_backup_even_across_a_restart(host):
+    await host.save(1)
+    store_authority(str(host.root), {"ca-key.pem": b"new"})
+    host.restart()
+    await host.after(CHANGES_S)
+    assert read_backup(max(host.directory.iterdir()), list).authority == {"ca-key.pem": b"new"}
 
 
 async def test_a_restart_keeps_the_schedule(host):

@@ -55,6 +55,10 @@ def _invitations() -> Iterator[Request]:
     yield Request("GET /v1/acl/invitations")
     yield Request("DELETE /v1/acl/invitations/x", expect=(404,))
     yield Request("GET /v1/acl/join/ca", token=Token.NONE)
+    yield Request("GET /v1/acl/authority")
+    yield Request("PUT /v1/acl/authority", {}, expect=(400,))
+    yield Request("GET /v1/acl/authority/history", token=Token.NONE)
+    yield Request("GET /v1/acl/authority/history/x")
     unknown = {"Secret": "0" * 32, "Node": "x", "Token": "1" * 32}
     yield Request("PUT /v1/acl/join", unknown, token=Token.NONE, expect=(403, 429))
     yield Request("DELETE /v1/acl/hosts/x")

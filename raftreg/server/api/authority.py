@@ -29,12 +29,12 @@ from raftreg.core.changes import fold
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError, Conflict, InvalidRequest
 from raftreg.http.access import PUBLIC, Need
-from raftreg.http.operation import undocumented
+from raftreg.http.operation import PLAIN, Param, operation
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.authority import AUTHORITY_PATH, HISTORY_PATH, Authority
-from raftreg.server.acl.base import WRITE, AclEndpoints, rendered, while_on
+from raftreg.server.acl.base import OFF, WRITE, AclEndpoints, rendered, while_on
 from raftreg.server.acl.invitations import decoded_body
 from raftreg.server.api.base import Context
 from raftreg.server.server_list import listed_servers
@@ -70,7 +70,13 @@ class AuthorityRoutes(AclEndpoints):
             web.get(HISTORY_PATH + "/{node}", self.report),
         ]
 
-    @undocumented(needs=Need(Resource.NODE, Level.WRITE, "node"))
+    @operation(
+        "Notes the CA that an agent trusts, and returns the history of the CAs",
+        tag="acl",
+        needs=Need(Resource.NODE, Level.WRITE, "node"),
+        query=(Param("trusts", "the first eight digits of the SHA-256 of that CA"),),
+        answer=PLAIN,
+    )
     async def report(self, request: web.Request) -> Reply:
         """Note the CA that an agent `?trusts`, and answer as `history`."""
         if self._has_joined(node := request.match_info["node"]):
@@ -79,7 +85,13 @@ class AuthorityRoutes(AclEndpoints):
             self._trusted[fold(node)] = query_of(request).get("trusts", "")[:64]
         return await self.history(request)
 
-    @undocumented(needs=PUBLIC)
+    @operation(
+        "Returns the history of the CAs of HTTPS, with their cross-certificates",
+        tag="acl",
+        needs=PUBLIC,
+        about="It is empty before the first rotation, and during each.",
+        answer=PLAIN,
+    )
     async def history(self, request: web.Request) -> Reply:
         """Return the CAs for `succession.followed`; none while a server may use an old one."""
         del request
@@ -89,7 +101,13 @@ class AuthorityRoutes(AclEndpoints):
             return Reply(b"", 200, TEXT)
         return Reply(rotation.history + certificates_only(files[HTTPS_CA]), 200, TEXT)
 
-    @undocumented(needs=WRITE)
+    @operation(
+        "Returns the CAs of this server with their keys, for `raftreg tls ca`",
+        tag="acl",
+        needs=WRITE,
+        answer=Authority,
+        also=OFF,
+    )
     @while_on
     async def read(self, request: web.Request) -> Reply:
         """Return an `Authority`."""
@@ -114,7 +132,14 @@ class AuthorityRoutes(AclEndpoints):
         )
         return Reply(msgspec.json.encode(found))
 
-    @undocumented(needs=WRITE)
+    @operation(
+        "Lets this server take a step of `raftreg tls ca rotate`; false if it has taken another",
+        tag="acl",
+        needs=WRITE,
+        body=dict[str, bytes],
+        answer=bool,
+        also={**OFF, 409: "the CAs must not be changed now"},
+    )
     @while_on
     async def change(self, request: web.Request) -> Reply:
         """Store and use the files of a later step; false if another caller was faster.

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftreg.config import AgentSettings, ServerSettings
+from raftreg.config import AgentSettings, HttpLimits, ServerSettings
 from raftreg.core import levels
 from raftreg.quota import StoreUsage
 from raftreg.version import build
@@ -331,6 +331,19 @@ _CERTIFICATE = _WELL.certificates[0]  # type: ignore[index]
             "certificates",
             Severity.PROBLEM,
             "is for old.example",
+        ),
+        (
+            _with(
+                settings=SettingsFile(
+                    path="f",
+                    settings=msgspec.structs.replace(
+                        _SETTINGS, http=HttpLimits(allowed_hosts=("S1", "a.svc"))
+                    ),
+                )
+            ),
+            "certificates",
+            Severity.WARNING,
+            "is not for a.svc.",
         ),
         (
             _with(problems=(HostProblem("no_server", "s1 has no lease.", "Start them."),)),
