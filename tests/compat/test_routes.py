@@ -23,6 +23,7 @@ EXCEPTIONS = {
     "GET /v1/internal/ui/caller": "raftreg's own",
     "PUT /v1/health/external/*": "raftreg's own",
     "GET /v1/agent/metrics/stream": "newer than Consul 1.8, and it does not end",
+    "* /v1/acl/authority*": "raftreg's own",
     "* /v1/acl/denials": "raftreg's own",
     "* /v1/acl/hosts/*": "raftreg's own",
     "* /v1/acl/invitations*": "raftreg's own",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from tests.hosts.cluster import INVITATION, section
+from tests.support.waiting import eventually
 
 ROTATE = "sudo raftreg tls ca rotate --timeout 3s"
 
@@ -30,9 +31,8 @@ async def test_one_command_changes_the_cas_and_an_absent_host_follows(cluster, l
     )
 
     await lost.run("sudo systemctl start raftreg-server")
-    await lost.until("sudo journalctl -u raftreg-server", "trust different CAs")
+    await eventually(lambda: "trust different CAs" in (lost.logs / "units.log").read_text())
     await lost.run("sudo raftreg leave --force")
-    await cluster.run("host-1", f"sudo raftreg join {INVITATION}")
     await cluster.run("server-1", "sudo raftreg invite --server")
     await cluster.run("server-3", f"sudo raftreg join {INVITATION}")
     await lost.run("sudo raftreg tls ca rotate --wait 0s")
@@ -42,3 +42,4 @@ async def test_one_command_changes_the_cas_and_an_absent_host_follows(cluster, l
     await first.until("sudo raftreg tls ca status", "2 of 2 agents")
     assert "revoked" in await absent.run("sudo raftreg leave")
     await load.works()
+    await cluster.run("host-1", f"sudo raftreg join {INVITATION}")

@@ -14,8 +14,10 @@ from structlog.testing import capture_logs
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import TlsFailed, TlsOptions
 from raftreg.clock import SystemClock
-from raftreg.config.authority import current_ca, read_authority
+from raftreg.config import ServerSettings
+from raftreg.config.authority import current_ca, read_authority, read_pem
 from raftreg.errors import Conflict, Forbidden, InvalidRequest, Unreachable
+from raftreg.raft.probe import Found
 from raftreg.schema.authority import AUTHORITY_PATH, HISTORY_PATH
 from raftreg.server import app
 from raftreg.server.api.authority import AuthorityRoutes
@@ -28,10 +30,12 @@ from raftreg_agent.server_tls import server_tls
 from raftreg_agent.trust import Trust
 from raftreg_cli.call import Call
 from raftreg_cli.output import Output
-from raftreg_cli.setup import join
+from raftreg_cli.processes.recovery import restore_once
+from raftreg_cli.setup import found, join
 from raftreg_cli.setup.invited import Inviter, NotVerified
 from raftreg_cli.setup.layout import Role
 from raftreg_cli.tls import rotation
+from tests.cli.setup.test_init_and_leave import first_server
 from tests.cli.setup.test_join import issued, started
 from tests.server.access_rig import MANAGEMENT
 from tests.support.waiting import LIMIT_S
@@ -186,6 +190,27 @@ async def test_a_new_server_gets_the_new_cas_and_no_rotation_passes_it_by(server
     assert read_authority(str(host.layout.config)) == stored(servers[0])
     with pytest.raises(Conflict, match="sudo raftreg forget s2"):
         await rotation.rotate(call)
+
+
+async def test_a_backup_restores_the_new_cas_also_beside_the_old_files(
+    servers, call, tmp_path, monkeypatch
+):
+    async def find_servers(*_, **__):
+        return Found(majority=[], refusing=[])
+
+    monkeypatch.setattr("raftreg_cli.processes.recovery.find_servers", find_servers)
+    await rotation.rotate(call)
+    backup, new = tmp_path / "backup.snap", first_server(tmp_path / "new")
+    backup.write_bytes((await call.client.request("GET", "/v1/snapshot")).body)
+    await found.found(new, backup)
+    old = ServerSettings(
+        data_dir=str(tmp_path / "empty"), authority_dir=str(tmp_path / "ca"), restore=str(backup)
+    )
+    await restore_once(old)
+    for settings in (new.settings(), old):
+        files = read_authority(settings.authority_dir, settings.data_dir)
+        assert files == stored(servers[0])
+        assert rotation_of(files).chain in read_pem(Path(settings.tls.cert_file))
 
 
 async def test_old_servers_and_those_that_were_set_up_by_hand_refuse(servers, call, tmp_path):
