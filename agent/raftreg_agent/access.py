@@ -49,6 +49,7 @@ class AgentAuthorizer(Authorizer):
         node: Name of this host.
         now_ms: Returns milliseconds since the Unix epoch.
         enforce: The settings say that access control is enforced.
+        default_is_local: See `Authorizer`.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class AgentAuthorizer(Authorizer):
         node: str,
         now_ms: Callable[[], int],
         enforce: bool = False,
+        default_is_local: bool = False,
     ) -> None:
         super().__init__(
             lambda: view.acl,
@@ -71,6 +73,7 @@ class AgentAuthorizer(Authorizer):
             node=node,
             own=tokens.own_principal,
             is_closed=self.lacks_tables,
+            default_is_local=default_is_local,
         )
         self._enforce = enforce
         self._view = view

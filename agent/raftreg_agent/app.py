@@ -49,7 +49,9 @@ from raftreg_agent.lease import ATTEMPT_SHARE, HEDGES
 from raftreg_agent.links import Links
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
+from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
 from raftreg_agent.metrics import AgentCollector
+from raftreg_agent.metrics_listener import MetricsListener
 from raftreg_agent.proxy import WATCH_BACKOFF, WATCHES_MAX, ServerProxy
 from raftreg_agent.reloading import DNS, SettingsReloader, reloaded_dns
 from raftreg_agent.replace_consul import ConsulAgent
@@ -165,6 +167,7 @@ class AgentApp:
             node=settings.node,
             now_ms=clock_ms,
             enforce=settings.acl.enabled and settings.acl.enforce,
+            default_is_local=settings.acl.default_token_local,
         )
         self._current = CurrentServer(
             self.view, probe_client, clock.monotonic, settings.http.read_timeout_s
@@ -176,7 +179,7 @@ class AgentApp:
             self._current,
             settings.http,
             settings.node,
-            lambda: self.access.forwarded(tokens.default),
+            lambda is_local: self.access.forwarded(self.access.default_for(is_local=is_local)),
         )
         self._consul = (
             ConsulAgent(settings, self.local, clock, rng) if settings.replace_consul else None
@@ -186,10 +189,9 @@ class AgentApp:
             self.local.problems.add_source(self._saved.problems)
         self.metrics = CollectorRegistry()
         self._meter = HttpMeter()
-        self.metrics.register(self._meter)
-        self.metrics.register(CertificateCollector(settings))
-        self.metrics.register(AgentCollector(self.local, self.view, self.proxy, self.links))
         self._source = ViewSource(self.view, settings.datacenter, clock, rng)
+        self._metrics_page = MetricsPage(self.metrics, clock, self.view.hub)
+        self._metrics_listener = self._collect_metrics()
         self._clock = clock
         self._rng = rng
         self._http: HttpListener | None = None
@@ -209,6 +211,16 @@ class AgentApp:
         tokens.on_change(self._identify)
         self._identify()
         self.view.on_access(self._access_changed)
+
+    def _collect_metrics(self) -> MetricsListener:
+        """Register the collectors, and create the listener of `metrics_port`."""
+        self.metrics.register(self._meter)
+        self.metrics.register(CertificateCollector(self.settings))
+        self.metrics.register(AgentCollector(self.local, self.view, self.proxy, self.links))
+        sidecars = ProxyMetrics(self.proxy_configs.proxies, self.settings.address)
+        return MetricsListener(
+            self.settings, self.local.catalog, self._metrics_page.text, sidecars.page
+        )
 
     def _dns_server(self, clock: Clock, rng: Random, freshness: ViewFreshness) -> DnsServer:
         """Create the DNS server. It asks a server for what the view does not hold."""
@@ -304,6 +316,7 @@ class AgentApp:
             self._access_changed()
             self._keep_running(tasks, "saved view", self._saved.run)
         await self._prepare(tasks)
+        await self._metrics_listener.start()
         if self._consul is not None and replaces:
             self._loops.append(tasks.create_task(self._replace(self._consul, tasks)))
         else:
@@ -398,6 +411,7 @@ class AgentApp:
         await self.local.stop()
         self.view.hub.close(NotProposed("the agent is stopping"))
         self.proxy.end_watches()
+        await self._metrics_listener.stop()
         if self._http is not None:
             await self._http.stop()
         for loop in self._loops:
@@ -459,7 +473,7 @@ class AgentApp:
                 proxy_configs=self.proxy_configs,
             )
         )
-        app.add_routes(MetricsPage(self.metrics, clock, self.view.hub).routes())
+        app.add_routes(self._metrics_page.routes())
         app.add_routes(self.readiness.routes())
         app.router.add_post("/v1/internal/acl/authorize", self.proxy.handle)
         app.router.add_route("*", "/v1/internal/ui/{tail:(?s:.*)}", self.proxy.handle)

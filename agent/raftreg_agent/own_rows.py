@@ -17,6 +17,8 @@ from raftreg.version import CONSUL_API_VERSION
 #: Node metadata of an agent that replaces Consul's. A bridge then copies its services to Consul,
 #: although Consul's agent has them, too.
 REPLACES_META = "raftreg-replaces"
+#: Node metadata with `metrics_port`.
+METRICS_PORT_META = "raftreg-metrics-port"
 
 
 def node_row(settings: AgentSettings, node_id: str) -> Node:
@@ -27,6 +29,8 @@ def node_row(settings: AgentSettings, node_id: str) -> Node:
     own = {REPLACES_META: "consul"} if settings.replace_consul else {}
     if settings.forget_after_s is not None:
         own[FORGET_AFTER_META] = f"{settings.forget_after_s:g}"
+    if settings.metrics_hosts:
+        own[METRICS_PORT_META] = str(settings.metrics_port)
     return Node(
         name=settings.node,
         id=node_id,

@@ -39,6 +39,7 @@ from raftreg.errors import (
 )
 from raftreg.http.access import PUBLIC
 from raftreg.http.authorizer import TOKEN_FROM_HEADER, token_of
+from raftreg.http.connection_kind import connection_kind
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
 from raftreg.http.params import Consistency, read_options
@@ -142,7 +143,8 @@ class ServerProxy:
         current: Moves waiting reads to a server that is current, or ends them.
         limits: Time limits of reads and writes, and the largest size of a snapshot.
         node: Name of this host. Sessions that name no node are bound to it.
-        default_token: Returns the secret for requests without a token; "" for none. It is never the
+        default_token: Returns the secret for a request without a token, by whether it is from this
+            host; "" for none. It is never the
             agent's own one, which the clients must not have either.
 
     Attributes:
@@ -156,7 +158,7 @@ class ServerProxy:
         current: CurrentServer,
         limits: HttpLimits,
         node: str,
-        default_token: Callable[[], str] = lambda: "",
+        default_token: Callable[[bool], str] = lambda _: "",
     ) -> None:
         self._default_token = default_token
         self._node = node
@@ -232,7 +234,7 @@ class ServerProxy:
             TooManyWatches: `wait_s` is set, and too many blocking queries wait already.
         """
         token = {TOKEN_HEADER: secret} if secret else {}
-        if not secret and (default := self._default_token()):
+        if not secret and (default := self._default_token(True)):
             token = {TOKEN_HEADER: default, TOKEN_FROM_HEADER: "default"}
         headers = {"Accept-Encoding": "identity"} | token
         async with self._watch() if wait_s else nullcontext():
@@ -366,7 +368,7 @@ class ServerProxy:
         """Return the headers for the server, with this agent's name and the client's address."""
         headers = request.headers
         kept = {name: headers[name] for name in _FORWARDED if name in headers}
-        token = token_of(request, self._default_token())
+        token = token_of(request, self._default_token(connection_kind(request.transport).is_local))
         if token.source == "default":
             kept |= {TOKEN_HEADER: token.secret, TOKEN_FROM_HEADER: token.source}
         # No compression between agent and server; the agent compresses for the client.

@@ -62,7 +62,7 @@ class ServerReader(Protocol):
         Args:
             path: Path of the request.
             params: Its parameters.
-            secret: The client's token; "" for none.
+            secret: See `SentToken.forwarded`.
             wait_s: Longest wait of a blocking query; 0 for other reads.
 
         Raises:
@@ -245,7 +245,7 @@ class SharedReadRoute:
             return False
         if self.options.index:
             wait_s = self.options.wait_s * (1 + context.jitter() / 16)
-        read = self.shared.read(self, caller.token.token.secret)
+        read = self.shared.read(self, caller.token.forwarded)
         read.gate.join(_PendingRead(self, read, access, context.now() + wait_s), caller)
         return True
 
@@ -321,7 +321,7 @@ class _PendingRead:
         if not caller.wait(partial(_cancel, task)):
             return
         try:
-            secret = caller.token.token.secret
+            secret = caller.token.forwarded
             response = await route.shared.servers.read(path, params, secret, wait_s)
         except RaftregError as error:
             send_error(context, route.label, caller, error, timed=False)

@@ -63,8 +63,8 @@ class AccessSettings(msgspec.Struct, frozen=True, kw_only=True):
             management token with this secret, so `raftreg acl bootstrap` is not needed.
         agent_token_file: File with the token of this process for its own requests.
         default_token_file: File with the token for requests that have none.
-        default_token_local: Servers only: the default token counts only for plain HTTP on loopback,
-            and on the Unix socket.
+        default_token_local: The default token counts only for plain HTTP on loopback, on the Unix
+            socket, and for DNS.
         dns_token_file: File with the token for DNS queries. If empty, the default token is used.
         config_file_service_registration_token_file: File with the token for services from
             definition files that name none. If empty, the default token is used.

@@ -13,6 +13,7 @@ Files are TOML, HCL or JSON. Servers and agents also understand the settings of 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, TypeVar, get_type_hints
 
@@ -128,6 +129,7 @@ def _check(settings: ProcessSettings) -> None:
     """
     for address in settings.join:
         split_host_port(address, 1)
+    _check_networks(settings.metrics_allow)
     http = settings.http
     check_listeners(settings.http_port, settings.https_port, http.unix_socket, settings.tls)
     if settings.lease_ttl_s <= settings.renew_s:
@@ -139,6 +141,15 @@ def _check(settings: ProcessSettings) -> None:
         _check_server(settings)
     elif isinstance(settings, AgentSettings):
         _require_data_dir(settings)
+
+
+def _check_networks(networks: tuple[str, ...]) -> None:
+    for network in networks:
+        try:
+            ip_network(network, strict=False)
+        except ValueError:
+            text = f"metrics_allow: {network!r} is no IP address, and no network like 10.1.0.0/16"
+            raise ConfigurationError(text) from None
 
 
 def _check_server(settings: ServerSettings) -> None:

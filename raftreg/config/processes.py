@@ -112,8 +112,10 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         http_listen: `unix:///PATH` is a Unix socket.
         https_port: HTTPS needs `tls.cert_file` and `tls.key_file`.
         dns_port: The port serves UDP and TCP.
-        datacenter: Servers and agents of another datacenter are refused. The name is
-            case-sensitive, except in DNS and in `?dc=`.
+        metrics_port: It is open on loopback and on the address of this host, and answers only the
+            hosts of the cluster. See docs/operations/monitoring.md.
+        metrics_allow: Further addresses and networks that `metrics_port` answers, as `10.1.0.0/16`.
+        datacenter: Servers and agents of another datacenter are refused. Letter case is ignored.
         join: A server takes `HOST[:RAFT_PORT]`. An agent takes `HOST[:HTTP_PORT]`, with
             `tls.outgoing` the HTTPS port. An IPv6 address is written as `fd00::11`, `[fd00::11]` or
             `[fd00::11]:8500`.
@@ -168,6 +170,10 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         OptionalPort, Flag(help="Port of the HTTP API with TLS, usually 8501; -1: no HTTPS.")
     ] = -1
     dns_port: Annotated[OptionalPort, Flag(help="Port of DNS; -1: no DNS.")] = DNS_PORT_DEFAULT
+    metrics_port: Annotated[
+        OptionalPort, Flag(help="Port for Prometheus, usually 8510; -1: none.")
+    ] = -1
+    metrics_allow: tuple[str, ...] = ()
     datacenter: Annotated[Label, Flag(help="Name of the datacenter.")] = "dc1"
     join: tuple[str, ...] = ()
     config_dir: Annotated[
@@ -245,6 +251,16 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     def dns_hosts(self) -> tuple[str, ...]:
         """The addresses that DNS listens on; none if it has no port."""
         return self._hosts(self.dns_listen, self.dns_port)
+
+    @property
+    def metrics_hosts(self) -> tuple[str, ...]:
+        """The addresses that the listener for metrics has; none if it has no port."""
+        if self.metrics_port <= 0:
+            return ()
+        if is_loopback(self.address):
+            return (self.address,)
+        # An advertised address may be that of a router.
+        return ("::",) if self.advertise else ("127.0.0.1", self.address)
 
     @property
     def local_http(self) -> str:

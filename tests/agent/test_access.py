@@ -84,6 +84,27 @@ async def test_the_default_token_stays_secret(found: Registry) -> None:
         assert (status, json.loads(body)["SecretID"]) == (200, "<hidden>")
 
 
+@pytest.mark.parametrize("is_local", [True, False])
+async def test_a_local_default_token_does_not_count_for_the_network(
+    found, eventually, monkeypatch, is_local
+):
+    """Neither in the view, nor in forwarded or shared reads; each is asked twice."""
+    monkeypatch.setattr("raftreg.http.connection_kind.ConnectionKind.is_local", is_local)
+    acl = AccessSettings(
+        tokens=AclTokens(agent=MANAGEMENT, default=MANAGEMENT), default_token_local=True
+    )
+    async with running(agent_of(found, acl=acl)) as app, aiohttp.ClientSession() as session:
+        await app.view.ready.wait()
+        http = Http(app, session)
+        await http("PUT", "kv/hidden", MANAGEMENT)
+        await http("PUT", "agent/service/register", MANAGEMENT, {"Name": "hidden"})
+        await eventually(lambda: app.view.catalog.instances("hidden"))
+        reads = ("kv/?recurse", "health/service/hidden?passing", "catalog/services?dc=dc1")
+        for path in (*reads, "agent/services?filter=") * 2:
+            for option in ("", "&stale", "&index=1&wait=10ms"):
+                assert ("hidden" in (await http("GET", path + option))[1]) is is_local, path
+
+
 async def test_every_route_names_a_permission() -> None:
     """One without a declaration would need `acl:write`."""
     app = AgentApp(AgentSettings(node="n1"), SystemClock(), Random(1))

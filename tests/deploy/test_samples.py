@@ -9,7 +9,6 @@ from typing import Any
 
 import msgspec
 import pytest
-import yaml
 
 from raftreg.config import AgentSettings, ServerSettings, load
 from raftreg.dataplane.sidecar.settings import SidecarSettings
@@ -33,7 +32,6 @@ ONLY_SERVERS = {
         "enforce",
         "default_policy",
         "initial_management_token_file",
-        "default_token_local",
     },
 }
 #: Either a shared key or certificates: a sample can't hold both.
@@ -110,16 +108,6 @@ def test_the_environment_file_names_real_variables(kind: str) -> None:
     )
     assert names
     assert {name.lower() for name in names} <= set(KINDS[kind].__struct_fields__)
-
-
-def test_prometheus_scrapes_and_discovers() -> None:
-    """The scrape file asks for the text format, and finds services through the agent's API."""
-    text = (DEPLOY / "examples" / "prometheus" / "prometheus.yml").read_text()
-    raftreg, mesh, discovered = yaml.safe_load(text)["scrape_configs"]
-    assert mesh["metrics_path"] == "/v1/agent/mesh/metrics"
-    assert raftreg["metrics_path"] == "/v1/agent/metrics"
-    assert raftreg["params"] == {"format": ["prometheus"]}
-    assert discovered["consul_sd_configs"][0]["server"] == "127.0.0.1:8500"
 
 
 def test_the_agent_reads_the_sample_definitions() -> None:

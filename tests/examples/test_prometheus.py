@@ -19,7 +19,7 @@ import aiohttp
 import pytest
 
 from tests.e2e.api import Api, Response
-from tests.e2e.cluster import Cluster, Member
+from tests.e2e.cluster import Member
 from tests.examples.backends import backend
 from tests.examples.programs import EXAMPLES, Programs, install
 from tests.support.waiting import until
@@ -49,7 +49,7 @@ def _victoria_metrics(config: Path, data: Path, where: str) -> list[str]:
 
 def _scrapers() -> dict[str, Command]:
     found: dict[str, Command] = {"victoria-metrics": _victoria_metrics}
-    example = EXAMPLES / "prometheus" / "prometheus.yml"
+    example = EXAMPLES / "prometheus" / "services.yml"
     if promtool := shutil.which("promtool"):
         check = [promtool, "check", "config", str(example)]
         if subprocess.run(check, capture_output=True, timeout=20, check=False).returncode == 0:
@@ -63,7 +63,6 @@ SCRAPERS = _scrapers()
 @pytest.mark.parametrize("scraper", SCRAPERS)
 async def test_targets_follow_the_registry(
     scraper: str,
-    registry: Cluster,
     agent: Member,
     api: Api,
     net: str,
@@ -72,14 +71,11 @@ async def test_targets_follow_the_registry(
     tmp_path: Path,
 ) -> None:
     """Tagged instances are scraped with their labels; health, maintenance and absence are seen."""
-    server = registry.servers[0]
-    own, cluster = f"{server.address}:8500", f"{agent.address}:8500"
     config = install(
-        "prometheus/prometheus.yml",
+        "prometheus/services.yml",
         tmp_path,
         {
-            '"10.0.0.11:8500", "10.0.0.12:8500", "10.0.0.13:8500"': f'"{own}"',
-            "127.0.0.1:8500": cluster,
+            "127.0.0.1:8500": f"{agent.address}:8500",
             "scrape_interval: 15s": "scrape_interval: 1s",
         },
     )
@@ -106,9 +102,9 @@ async def test_targets_follow_the_registry(
         async def scraped() -> bool:
             found = await targets()
             up = {row["health"] for row in found.values()} == {"up"}
-            return set(found) == {"here", "sick", "resting", own, cluster} and up
+            return set(found) == {"here", "sick", "resting"} and up
 
-        await until("all tagged instances, the server and the mesh scraped", scraped)
+        await until("all tagged instances scraped", scraped)
         here = (await targets())["here"]
         assert here["scrapeUrl"] == f"http://{net}.1:8080/deep/metrics"
         assert here["labels"] == {
@@ -128,7 +124,7 @@ async def test_targets_follow_the_registry(
         async def followed() -> bool:
             found = await targets()
             health = {name: row["labels"].get("health") for name, row in found.items()}
-            return health == {"sick": "critical", "new": "passing", own: None, cluster: None}
+            return health == {"sick": "critical", "new": "passing"}
 
         await until("critical marked, maintenance and deregistered gone, new there", followed)
     for name in ("sick", "resting", "new", "untagged"):

@@ -9,13 +9,12 @@ from typing import Literal, TypedDict
 from aiohttp import web
 
 from raftreg.client.options import segment
-from raftreg.core.access.records import ANONYMOUS_SECRET
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog import Catalog
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest, NotFound, Rejected
 from raftreg.http.access import PUBLIC, Need, authorization_of
-from raftreg.http.authorizer import TOKEN_HEADER, WaitingCaller, token_of
+from raftreg.http.authorizer import TOKEN_HEADER, WaitingCaller
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import PLAIN, Flag, Param, operation
 from raftreg.http.problems import AclDisabled
@@ -31,6 +30,7 @@ from raftreg_agent.api.monitor import LogStreams, as_json, as_text, level_of
 from raftreg_agent.api.permissions import READ_AGENT, WRITE_AGENT
 from raftreg_agent.joining import is_member
 from raftreg_agent.local import LocalAgent
+from raftreg_agent.mesh.proxy_caller import server_token
 from raftreg_agent.tokens import KINDS
 
 FORCE_LEAVE_DEADLINE_S = 5.0
@@ -194,7 +194,7 @@ class Administration:
         if lease is None:
             raise Rejected(f"agent: No node found with name '{name[:128]}'")
         if lease.status is Status.CRITICAL:
-            await self._deregister(name, self._token_of(request))
+            await self._deregister(name, server_token(request))
         return web.Response()
 
     async def _deregister(self, node: str, token: str) -> None:
@@ -217,10 +217,6 @@ class Administration:
                 headers={TOKEN_HEADER: token},
                 deadline_s=FORCE_LEAVE_DEADLINE_S,
             )
-
-    def _token_of(self, request: web.Request) -> str:
-        """Return the secret of the caller, never that of the agent itself."""
-        return token_of(request, self._local.tokens.default).secret or ANONYMOUS_SECRET
 
     @operation(
         "Adds a server to this agent",

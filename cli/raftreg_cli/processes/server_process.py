@@ -23,6 +23,7 @@ from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.http.exposure import warn_if_open
+from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
@@ -35,7 +36,9 @@ from raftreg_agent.host_problems import host_problems
 from raftreg_agent.lease import ATTEMPT_SHARE, HEDGES
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
+from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
 from raftreg_agent.metrics import AgentCollector, ExternalCollector
+from raftreg_agent.metrics_listener import MetricsListener
 from raftreg_agent.notify import READY, RELOADING, STOPPING, keep_sockets, sd_notify
 from raftreg_agent.problems import Problem
 from raftreg_agent.reloading import DNS, SettingsReloader, reloaded_dns
@@ -186,6 +189,7 @@ async def _start(
     reloader = parts.reloader or SettingsReloader(settings)
     agent.follow(reloader)
     agent.reload_first = parts.reload
+    proxies = ProxyConfigService(agent, mesh_registry(replica, machine))
     # Created before the replica starts, so that it observes every change of role.
     server = own.server = RegistryServer(
         settings,
@@ -197,7 +201,7 @@ async def _start(
             agent,
             parts.catalog,
             stats=lambda: raft_stats(replica),
-            proxy_configs=ProxyConfigService(agent, mesh_registry(replica, machine)),
+            proxy_configs=proxies,
         ),
         extra_endpoints=(partial(local_endpoints, agent),),
         own_token=own_token,
@@ -217,6 +221,13 @@ async def _start(
     # `begin` forms or joins a cluster after all ports are open: a failed start changes no data.
     await _start_part(stack, partial(replica.start, begin=False), replica.stop)
     await _start_part(stack, partial(server.start, tasks), server.stop)
+    metrics = MetricsListener(
+        agent.settings,
+        parts.catalog,
+        MetricsPage(server.metrics, parts.clock, server.hub).text,
+        ProxyMetrics(proxies.proxies, settings.address).page,
+    )
+    await _start_part(stack, metrics.start, metrics.stop)
     await agent.start(tasks)
     stack.push_async_callback(_stop_unless_left, agent)
     if settings.external_checks.enabled:

@@ -1,51 +1,19 @@
-# Scrapes raftreg itself, and every service in the registry that carries the tag "metrics".
-# The registry is found by Prometheus's own Consul service discovery: raftreg speaks that API.
+# Scrapes all servers, agents and sidecars of a cluster. Run it on any host that has joined.
 
 global:
   scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files: [alerts.yml]
 
 scrape_configs:
-  # Servers and agents: Raft, fsync, requests, leases, checks, watches.
+  # Servers and agents. The process of this host lists them, also while the cluster has no leader.
   - job_name: raftreg
-    metrics_path: /v1/agent/metrics
-    params:
-      format: [prometheus]
-    static_configs:
-      - targets: ["10.0.0.11:8500", "10.0.0.12:8500", "10.0.0.13:8500"]
-        labels:
-          role: server
+    http_sd_configs: &hosts
+      - url: http://127.0.0.1:8510/targets
+        refresh_interval: 15s
 
-  # Calls between services: an agent has the figures of all sidecars of its host.
+  # Calls between services: each host has the figures of its sidecars.
   - job_name: mesh
-    metrics_path: /v1/agent/mesh/metrics
-    static_configs:
-      - targets: ["127.0.0.1:8500"]
-
-  # Any instance that was registered with the tag "metrics", wherever it runs.
-  - job_name: services
-    consul_sd_configs:
-      - server: "127.0.0.1:8500" # the agent of this host
-        tags: [metrics]
-        allow_stale: true # answered by the agent's view, also while no server can be reached
-        refresh_interval: 2s # a pause between blocking queries; changes come at once, not by polling
-    relabel_configs:
-      - source_labels: [__meta_consul_service]
-        target_label: service
-      - source_labels: [__meta_consul_node]
-        target_label: node
-      - source_labels: [__meta_consul_service_id]
-        target_label: instance
-      # A label for each service meta entry that begins with "label_": label_team=search gives team.
-      - regex: __meta_consul_service_metadata_label_(.+)
-        action: labelmap
-      # Metrics under another path than /metrics: service meta metrics_path.
-      - source_labels: [__meta_consul_service_metadata_metrics_path]
-        regex: (.+)
-        target_label: __metrics_path__
-      # passing, warning or critical: a sick instance is still scraped, its metrics tell why.
-      - source_labels: [__meta_consul_health]
-        target_label: health
-      # What somebody took out of service on purpose raises no alarms.
-      - source_labels: [__meta_consul_health]
-        regex: maintenance
-        action: drop
+    metrics_path: /mesh/metrics
+    http_sd_configs: *hosts

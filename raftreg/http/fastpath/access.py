@@ -7,6 +7,7 @@ the default token change.
 
 from __future__ import annotations
 
+from raftreg.core.access.records import ANONYMOUS_SECRET
 from raftreg.http.access import UNCHECKED, Authorization
 from raftreg.http.authorizer import NO_TOKEN, Authorizer, Token, or_default
 
@@ -35,6 +36,12 @@ class SentToken:
         self.version = 0
         self.expires_ms = 0
         self.looked_up = 0
+
+    @property
+    def forwarded(self) -> str:
+        """The secret for a server, after a look-up; "" stands for the agent's default token."""
+        is_anonymous = self.access is not UNCHECKED and not self.used.secret
+        return ANONYMOUS_SECRET if is_anonymous and not self.is_local else self.token.secret
 
 
 class FastAuthorizer:

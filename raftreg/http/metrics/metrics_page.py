@@ -172,7 +172,7 @@ class MetricsPage:
         params = query_of(request)
         match params.get("format", ""):
             case "prometheus":
-                return Reply(self._text(), kind=_TEXT)
+                return Reply(self.text(), kind=_TEXT)
             case "":
                 return json_reply(request, self._json(pretty="pretty" in params))
             case other:
@@ -209,7 +209,7 @@ class MetricsPage:
     def _families(self) -> list[Metric]:
         return [*self._registry.collect(), *self._runtime.collect()]
 
-    def _text(self) -> bytes:
+    def text(self) -> bytes:
         """Return the page in Prometheus's format: own names first, then Consul's.
 
         Each page remembers its timers, since quantiles cover the time since an earlier page.

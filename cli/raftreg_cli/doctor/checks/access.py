@@ -51,6 +51,24 @@ def _open_api(facts: Facts) -> Iterator[Finding]:
         )
 
 
+def _open_default_token(facts: Facts) -> Iterator[Finding]:
+    """Look for a default token that also counts for other hosts."""
+    if not isinstance(facts.settings, SettingsFile) or facts.settings.settings is None:
+        raise Skip("the settings are not known")
+    acl, listeners = facts.settings.settings.acl, _open_listeners(facts)
+    if (
+        listeners
+        and (acl.default_token_file or acl.tokens.default)
+        and not (acl.default_token_local or acl.open)
+    ):
+        yield Finding(
+            what=f"{_list(listeners)} applies the default token to requests from other hosts.",
+            why="Every host that can connect has its rights, such as reading the catalog.",
+            fix="Set acl.default_token_local = true, and restart the process.",
+            severity=Severity.WARNING,
+        )
+
+
 def _plain_http(facts: Facts) -> Iterator[Finding]:
     """Look for a listener that other hosts use without TLS."""
     listeners = _open_listeners(facts)
@@ -175,6 +193,7 @@ CHECKS: Final = (
         "api-access", "Other hosts can't change anything without a token or certificate.", _open_api
     ),
     Check("api-tls", "Requests of other hosts are encrypted.", _plain_http),
+    Check("api-default", "Other hosts do not get the default token.", _open_default_token),
     Check("acl-enforced", "Access control is enforced.", _audit_mode),
     Check("acl-default", "The default policy is `deny`.", _default_policy),
     Check("acl-anonymous", "Requests without a token change nothing.", _anonymous),

@@ -1,0 +1,96 @@
+# Each runbook_url is a path in raftreg's repository: put the address of your copy before it.
+
+groups:
+  - name: raftreg
+    rules:
+      - alert: RaftregServerDown
+        expr: up{job="raftreg", process="server"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Server {{ $labels.instance }} does not answer."
+          runbook_url: docs/operations/monitoring.md#raftregserverdown
+
+      - alert: RaftregNoLeader
+        expr: raftreg_raft_leader_known == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Server {{ $labels.instance }} knows no leader."
+          runbook_url: docs/operations/monitoring.md#raftregnoleader
+
+      - alert: RaftregAgentDown
+        expr: up{job="raftreg", process="agent"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent of {{ $labels.instance }} does not answer."
+          runbook_url: docs/operations/monitoring.md#raftregagentdown
+
+      - alert: RaftregHostCutOff
+        expr: >-
+          raftreg_agent_lease_held == 0 or raftreg_agent_synced == 0 or raftreg_agent_view_age_seconds > 30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not in sync with the registry."
+          runbook_url: docs/operations/monitoring.md#raftreghostcutoff
+
+      - alert: RaftregSlowDisk
+        expr: histogram_quantile(0.9, rate(raftreg_raft_fsync_seconds_bucket[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Server {{ $labels.instance }} syncs its log slowly."
+          runbook_url: docs/operations/monitoring.md#raftregslowdisk
+
+      - alert: RaftregOverloaded
+        expr: avg_over_time(raftreg_overloaded[5m]) > 0.5 or raftreg_expiry_delay_seconds > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Server {{ $labels.instance }} is overloaded, or many hosts are silent."
+          runbook_url: docs/operations/monitoring.md#raftregoverloaded
+
+      - alert: RaftregStoreNearlyFull
+        expr: raftreg_store_bytes / (raftreg_store_quota_bytes > 0) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store on {{ $labels.instance }} has 80 % of its quota."
+          runbook_url: docs/operations/monitoring.md#raftregstorenearlyfull
+
+      - alert: RaftregBackupFailing
+        expr: raftreg_backup_failing == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backups of {{ $labels.instance }} fail or are overdue."
+          runbook_url: docs/operations/monitoring.md#raftregbackupfailing
+
+      - alert: RaftregCertificateExpiring
+        expr: >-
+          raftreg_https_certificate_left_seconds < 14 * 86400 or raftreg_connect_root_left_seconds < 14 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within 14 days."
+          runbook_url: docs/operations/monitoring.md#raftregcertificateexpiring
+
+      - alert: RaftregCallsFailing
+        expr: >-
+          sum by (destination) (rate(raftreg_mesh_requests_total{direction="outbound", code=~"5..|failed"}[5m]))
+          / sum by (destination) (rate(raftreg_mesh_requests_total{direction="outbound"}[5m])) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 5 % of the calls to {{ $labels.destination }} fail."
+          runbook_url: docs/operations/monitoring.md#raftregcallsfailing
+
+      - alert: RaftregNoServerScraped
+        expr: absent(up{job="raftreg", process="server"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no server."
+          runbook_url: docs/operations/monitoring.md#raftregnoserverscraped
