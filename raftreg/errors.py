@@ -38,6 +38,11 @@ class RaftregError(Exception):
         self.message = message
 
     @property
+    def explained(self) -> str:
+        """The message and the notes of the error, such as a remedy; for logs."""
+        return ". ".join((self.message, *getattr(self, "__notes__", ())))
+
+    @property
     def may_have_taken_effect(self) -> bool:
         """True for a change whose outcome is unknown; always False for a read."""
         return not self.definite and not self.of_read

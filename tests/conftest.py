@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, settings
 
 # Before any test imports the engine by itself: see there what importing it does to `socket`.
 import raftreg.raft  # noqa: F401
+from raftreg.client.client_file import user_directory
 from raftreg_agent.ending import RESTART_SIGNAL
 from tests.support.tools import NOT_INSTALLED, UNABLE
 
@@ -55,6 +56,13 @@ settings.register_profile(
     "thorough", settings.get_profile("default"), derandomize=False, max_examples=2000
 )
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _no_cluster_of_the_developer(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Hide the files of `raftreg join`, by which clients would call a real cluster."""
+    if user_directory().exists():
+        os.environ["XDG_CONFIG_HOME"] = str(tmp_path_factory.mktemp("config"))
 
 
 @pytest.fixture(autouse=True)

@@ -245,6 +245,7 @@ class RegisterRoute:
             if is_checked:
                 silent = Authorization(access.principal, Mode.ENFORCE, access.source, None)
                 require_registration(silent, local, definition)
+                local.denied.forget(definition.service.name)
             return None if service_warnings(body) else definition
         except RaftregError:
             return None

@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shlex
 from collections.abc import Iterator
+from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
 from raftreg.client.api import RegistryClient
+from raftreg.client.client_file import LOOKUP_TOKEN
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import Level, Resource
@@ -132,7 +135,7 @@ class HostRights:
                 "registration_at_risk",
                 f"After {when}the next restart of this agent, the registry may refuse "
                 f"{listed(names)} for lack of service:write.",
-                service_token_remedy(names[0]),
+                service_token_remedy(self._local, names[0], in_file=True),
                 warning=True,
             )
 
@@ -181,14 +184,31 @@ class HostRights:
         return [lasting_denial(*group) for group in list(groups)[:GROUPS_MAX]]
 
 
+def _has_joined(local: LocalAgent) -> bool:
+    """Return whether the host has its tokens from `raftreg init` or from an invitation."""
+    return Path(local.settings.acl.default_token_file).name == LOOKUP_TOKEN
+
+
 def agent_token_remedy(local: LocalAgent) -> str:
     """Return how an agent gets the token that it needs."""
+    if _has_joined(local):
+        if local.settings.invitation_file:
+            return f"Restart the agent with a valid invitation in {local.settings.invitation_file}."
+        return (
+            "Get an invitation by `sudo raftreg invite` on a server, and `sudo raftreg join` here."
+        )
     create = f"Create a token with `raftreg acl token create --node-identity {local.node.name}`"
     return f"{create}, and {how_to_set(local.tokens, TokenKind.AGENT)}."
 
 
-def service_token_remedy(name: str) -> str:
-    """Return how a service gets the token that it needs."""
+def service_token_remedy(local: LocalAgent, name: str, *, in_file: bool = False) -> str:
+    """Return how a service gets the token that it needs. No grant helps a definition `in_file`."""
+    name = shlex.quote(name.removesuffix("-sidecar-proxy"))
+    if _has_joined(local) and not (in_file or local.settings.invitation_file):
+        return (
+            f"Run `sudo raftreg grant {name}`, with --user if its program has another user, and "
+            "register it again."
+        )
     return (
         f"Create a token with `raftreg acl token create --service-identity {name}`. Put it into "
         'the definition file as "token" and reload the agent, or register again with it.'

@@ -63,6 +63,7 @@ from raftreg_agent.lease import LeaseKeeper
 from raftreg_agent.mesh.reports import ReportForwarder
 from raftreg_agent.own_rows import maintenance_check, node_row, server_meta
 from raftreg_agent.problems import Problems
+from raftreg_agent.registration.denied import DeniedRegistrations
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.registrar import Registrar
@@ -128,6 +129,7 @@ class LocalAgent:
     Attributes:
         aliases: Updates the alias checks.
         catalog: See the argument.
+        denied: Registrations that lacked the permission.
         problems: What is wrong on this host now.
         servers: Returns the HTTP addresses of the servers whose distance is measured.
         tokens: Tokens of this process.
@@ -150,6 +152,7 @@ class LocalAgent:
         hosts: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
         self.problems = Problems()
+        self.denied = DeniedRegistrations(clock.monotonic)
         self.settings = settings
         self.client = client
         self.left = asyncio.Event()

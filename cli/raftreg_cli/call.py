@@ -19,14 +19,14 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from raftreg.client.addresses import ADDRESS_VARIABLES
 from raftreg.client.api import RegistryClient
+from raftreg.client.client_file import ClientFile
+from raftreg.client.defaults import ADDRESS_VARIABLES, find_target
 from raftreg.client.options import Consistency, ParamValue, Read
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
 from raftreg.client.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from raftreg.clock import SystemClock
 from raftreg.config import token_in
-from raftreg_cli.client_file import ClientFile, read_client_file
 from raftreg_cli.durations import Duration
 from raftreg_cli.hidden_rows import EMPTY, explained
 from raftreg_cli.listener import check_listener
@@ -37,7 +37,15 @@ P = ParamSpec("P")
 Command = Callable[Concatenate["Call", P], Awaitable[int | None]]
 F = TypeVar("F", bound=Callable[..., Any])
 HTTP_ADDR_DEFAULT = "127.0.0.1:8500"
-HTTPS_ADDR_DEFAULT = "127.0.0.1:8501"
+#: Commands that act on the agent that they call. They never call the servers of a person's file.
+_OF_THIS_HOST: Final = (
+    "containers",
+    "maint",
+    "reload",
+    "run",
+    "services deregister",
+    "services register",
+)
 _SHORT_FORM = "raftreg.json"
 CONNECT_S_MAX = 2.0
 #: Options for HTTPS, with their fields of `TlsOptions`.
@@ -67,6 +75,7 @@ class Call(msgspec.Struct, frozen=True):
         addresses: The addresses that were given.
         connect: Creates a client for other addresses, with the same time limit and given token.
         tls: Options for HTTPS, from the command line and the environment.
+        file: See `Target.file`.
     """
 
     client: RegistryClient
@@ -74,6 +83,7 @@ class Call(msgspec.Struct, frozen=True):
     addresses: tuple[str, ...]
     connect: Connect
     tls: TlsOptions = TlsOptions(enabled=False)
+    file: ClientFile | None = None
 
     async def get(self, path: str, **params: ParamValue) -> Any:
         """Send a GET request and return the JSON of the response."""
@@ -203,21 +213,21 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
             addresses = ""
         elif not addresses.strip(", "):
             raise click.UsageError("--http-addr is empty: write HOST:PORT")
-        host = read_client_file()
-        context.meta["raftreg.token_of_host"] = bool(host.token_file) and not given
-        defaults = functools.partial(_with_host_defaults, host, tls=_tls(options), token=given)
-        servers, tls_options, token = defaults(addresses)
-        tls = client_tls(tls_options)
+        is_local = context.command_path.partition(" ")[2] in _OF_THIS_HOST
+        find = functools.partial(
+            find_target, tls=_tls(options), token=given, is_local=is_local, is_command=True
+        )
+        target = find(addresses or None)
+        servers, tls = tuple(target.addresses), client_tls(target.tls)
+        context.meta["raftreg.target"] = target.file, is_local
         context.meta["raftreg.takes_stale"] = any(
             param.name == "stale" for param in context.command.params
         )
 
         def connect(addresses: Sequence[str], /, *, tls: ClientTls = tls) -> RegistryClient:
             return RegistryClient(
-                addresses,
-                token=defaults(",".join(addresses))[2],
+                msgspec.structs.replace(find(addresses), tls=tls),
                 timeout_s=timeout_s,
-                tls=tls,
                 clock=SystemClock(),
                 rng=SystemRandom(),
             )
@@ -227,36 +237,16 @@ def _with_client(command: Command[P], *, patient: bool) -> Callable[..., None]:
                 await check_listener(servers, min(timeout_s, CONNECT_S_MAX), tls)
             async with (
                 connect(servers) as client,
-                explained(client, context.meta, has_token=bool(token)),
+                explained(client, context.meta, has_token=bool(target.token())),
             ):
-                call = Call(client, output, servers, connect, tls_options)
+                assert isinstance(target.tls, TlsOptions)
+                call = Call(client, output, servers, connect, target.tls, target.file)
                 return await command(call, *args, **options)
 
         if code := process.run(connected()):
             sys.exit(code)
 
     return run
-
-
-def _with_host_defaults(
-    host: ClientFile, addresses: str, tls: TlsOptions, token: str
-) -> tuple[tuple[str, ...], TlsOptions, str]:
-    """Fill in what options and variables leave open, from the `client.toml` of this host.
-
-    Its token goes only to its own address, and to servers that its CA verifies.
-
-    Returns:
-        The addresses, the options for HTTPS, and the token.
-    """
-    default = HTTPS_ADDR_DEFAULT if tls.enabled else host.http_addr or HTTP_ADDR_DEFAULT
-    servers = tuple(part.strip() for part in addresses.split(",") if part.strip()) or (default,)
-    is_verified = False
-    if host.ca_file and tls.verify and not (tls.ca_file or tls.ca_path or tls.server_name):
-        tls = msgspec.structs.replace(tls, ca_file=host.ca_file, server_name=host.tls_server_name)
-        schemes = {each.rpartition("://")[0].lower() for each in servers}
-        is_verified = schemes <= ({"https", ""} if tls.enabled else {"https"})
-    is_own = is_verified or servers in ((host.http_addr,), (f"http://{host.http_addr}",))
-    return servers, tls, token or (host.token() if is_own else "")
 
 
 def reads(command: F) -> F:
@@ -290,9 +280,9 @@ def _tls(options: dict[str, Any]) -> TlsOptions:
     return msgspec.structs.replace(TlsOptions.from_environment(), **given)
 
 
-def _token(token: str | None, file: Path | None) -> str:
-    """Return the token; "" without one. A file wins if the command line names it."""
+def _token(token: str | None, file: Path | None) -> str | None:
+    """Return the token; None without one. A file wins if the command line names it."""
     source = click.get_current_context().get_parameter_source("token_file")
     if file is None or (token and source is not ParameterSource.COMMANDLINE):
-        return (token or "").strip()
+        return token and token.strip()
     return token_in(file)

@@ -98,4 +98,5 @@ class CreatingGroup(LazyGroup):
             is_own = args[0] in self.commands
         else:
             is_own = not args[0].startswith("-")
-        return (super() if is_own else create).make_context(info_name, args, parent, **extra)
+        make = super().make_context if is_own else create.make_context
+        return make(info_name, args, parent, **extra)

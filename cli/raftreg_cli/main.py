@@ -40,6 +40,7 @@ COMMANDS = {
     "doctor": "raftreg_cli.doctor.command:doctor",
     "envoy": "raftreg_cli.envoy.command:envoy",
     "forget": "raftreg_cli.commands.hosts:forget",
+    "grant": "raftreg_cli.setup.grant:grant",
     "health": "raftreg_cli.commands.health:health",
     "init": "raftreg_cli.setup.command:init",
     "intention": "raftreg_cli.commands.intention:intention",
@@ -67,6 +68,7 @@ COMMANDS = {
     "status": "raftreg_cli.status.command:status",
     "template": "raftreg_cli.template.command:template",
     "tls": "raftreg_cli.tls.command:tls",
+    "token": "raftreg_cli.commands.token:token",
     "version": "raftreg_cli.commands.version:version_command",
     "watch": "raftreg_cli.watch.command:watch",
 }
@@ -116,10 +118,15 @@ class Failure(click.ClickException):
     """
 
     def __init__(self, error: RaftregError, ctx: click.Context) -> None:
-        super().__init__(error.message)
+        from raftreg.client import remedies  # noqa: PLC0415  # heavy; not for --help
+
+        file, is_local = ctx.meta.get("raftreg.target", (None, False))
+        super().__init__(remedies.with_sudo(error.message, file))
         self._hint = _hint(error, takes_stale=bool(ctx.meta.get("raftreg.takes_stale")))
-        if isinstance(error, Forbidden) and ctx.meta.get("raftreg.token_of_host"):
-            self._hint = "Run it with sudo on a server, or name a token with --token-file."
+        if isinstance(error, Forbidden) and not self._hint:
+            words = " ".join(ctx.meta["raftreg.words"])
+            remedy = remedies.token_remedy(error.message, file, words, is_local=is_local)
+            self._hint = remedy or " ".join(getattr(error, "__notes__", ()))
         self.exit_code = exit_code(error)  # type: ignore[misc]  # differs by instance here
         self._error = error
         self._as_json = ctx.meta.get("raftreg.output") == "json"

@@ -10,9 +10,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from raftreg.client.acl import AclAPI
-from raftreg.client.addresses import address_list
 from raftreg.client.agent import AgentAPI
 from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
+from raftreg.client.defaults import Target, find_target
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
 from raftreg.client.http import TOKEN_HEADER, Dial, HttpTransport, Tunnel
 from raftreg.client.kv import KVAPI
@@ -24,7 +24,6 @@ from raftreg.client.retry import DEFAULT_HTTPS_PORT, DEFAULT_PORT, AddressPool, 
 from raftreg.client.semaphore import Semaphore
 from raftreg.client.sessions import SessionAPI
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
-from raftreg.client.tokens import token_from_environment
 from raftreg.clock import Clock, SystemClock
 
 if TYPE_CHECKING:
@@ -37,10 +36,11 @@ class RegistryClient(Requester):
     Args:
         addresses: "host:port", "http(s)://host:port" or "unix:///path"; a list of 1 to 64, or a
             text with commas between them. None: those in RAFTREG_HTTP_ADDR or CONSUL_HTTP_ADDR, or
-            else 127.0.0.1. The port is 8500 when left out. It is 8501 if `tls` is a `TlsOptions`,
-            or if the environment sets TLS.
-        token: Sent as `X-Consul-Token`; "" for none. None: as set by the environment, see
-            `token_from_environment`.
+            those that `raftreg join` wrote, or else 127.0.0.1. The port is 8500 when left out. It
+            is 8501 if `tls` is a `TlsOptions`, or if the environment sets TLS. A `Target` also
+            stands for `token` and `tls`.
+        token: Sent as `X-Consul-Token`; "" for none. None: as set by the environment, or else
+            the token that this user has from `raftreg grant` or `raftreg join`.
         timeout_s: Deadline of a call that names none, in seconds, for all its attempts together.
         attempt_timeout_s: Time limit of one attempt before the next server is tried, in seconds.
             It holds for calls that may be repeated, and only when there is another server. None: 3
@@ -59,6 +59,7 @@ class RegistryClient(Requester):
             addresses.
         tunnel: Carries the connections, for an agent. None: each is a TCP connection.
         may_be_empty: Accept an empty list of addresses. Requests wait until `add` is called.
+        refuse_hidden: Raise `Forbidden` for a list that may be empty only because of the token.
 
     Raises:
         ConfigurationError: An address is malformed, or their number is out of range.
@@ -66,7 +67,7 @@ class RegistryClient(Requester):
 
     def __init__(  # noqa: PLR0913 (settings with defaults, by name)
         self,
-        addresses: str | Sequence[str] | None = None,
+        addresses: str | Sequence[str] | Target | None = None,
         *,
         token: str | None = None,
         timeout_s: float = 10.0,
@@ -82,11 +83,12 @@ class RegistryClient(Requester):
         dial: Dial | None = None,
         tunnel: Tunnel | None = None,
         may_be_empty: bool = False,
+        refuse_hidden: bool = False,
     ) -> None:
         rng = rng or SystemRandom()
-        token = token_from_environment() if token is None else token
-        self._addresses = addresses = address_list(addresses)
-        secured = client_tls(tls)
+        target = addresses if isinstance(addresses, Target) else find_target(addresses, tls, token)
+        self._addresses = addresses = target.addresses
+        secured, token = client_tls(target.tls), target.token()
         https = secured.enabled and not isinstance(tls, SSLContext)
         super().__init__(
             transport=HttpTransport(
@@ -112,6 +114,9 @@ class RegistryClient(Requester):
             attempt_timeout_s=attempt_timeout_s,
             hedges=hedges,
         )
+        self._file, self.refuse_hidden = target.file, refuse_hidden
+        if target.file is not None:  # a grant may come later, and a server may drop root
+            self._headers = lambda: {TOKEN_HEADER: found} if (found := target.token()) else {}
         self.kv = KVAPI(self)
         self.catalog = CatalogAPI(self)
         self.health = HealthAPI(self)

@@ -29,6 +29,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from raftreg.client.client_file import ClientFile
 from raftreg.client.failures import classify, transient
 from raftreg.client.forks import forks
 from raftreg.client.hedge import Hedge, Late
@@ -45,12 +46,14 @@ from raftreg.client.http import (
 from raftreg.client.options import Params, encode_params
 from raftreg.client.progress import Progress
 from raftreg.client.records import duration_text
+from raftreg.client.remedies import token_remedy
 from raftreg.client.retry import AddressPool, Backoff
 from raftreg.client.stream import Stream
 from raftreg.client.watch import Change, Cursor
 from raftreg.clock import Clock, new_id
 from raftreg.errors import (
     DeadlineExceeded,
+    Forbidden,
     InvalidRequest,
     RaftregError,
     UnknownOutcome,
@@ -252,7 +255,8 @@ class Requester:
         self._hedges = hedges
         self._transport = transport
         self._pool = pool
-        self._headers = headers
+        self._headers: Callable[[], Mapping[str, str]] = lambda: headers
+        self._file: ClientFile | None = None
         self.refuse_hidden = False
         self.was_filtered = False
         self.age_s = 0.0
@@ -289,7 +293,7 @@ class Requester:
 
     def use_headers(self, headers: Mapping[str, str]) -> None:
         """Replace the headers, with the token, that all later requests have."""
-        self._headers = headers
+        self._headers = lambda: headers
 
     def prefer(self, address: str) -> None:
         """Try this server (a URL as in `Response.address`) first, until it fails."""
@@ -347,7 +351,7 @@ class Requester:
             method=method,
             path=path,
             query=encode_params(params),
-            headers={**self._headers, **(headers or {})},
+            headers={**self._headers(), **(headers or {})},
             body=body,
             idempotent=repeat,
             body_bytes_max=body_bytes_max,
@@ -391,7 +395,12 @@ class Requester:
                 refuse_if_hidden(request.path, response)
             return response
 
-        return await self._try_servers(send, request, attempts)
+        try:
+            return await self._try_servers(send, request, attempts)
+        except Forbidden as error:
+            if remedy := token_remedy(error.message, self._file):
+                error.add_note(remedy)
+            raise
 
     def _try_servers(
         self, send: Callable[[str], Awaitable[_Answer]], request: Request, attempts: _Attempts
@@ -565,7 +574,7 @@ class Requester:
             method="GET",
             path=path,
             query=encode_params(params),
-            headers={**self._headers, **(headers or {})},
+            headers={**self._headers(), **(headers or {})},
             idempotent=True,
         )
         attempts = _Attempts(

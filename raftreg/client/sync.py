@@ -33,6 +33,7 @@ from raftreg.client.agent import AgentAPI
 from raftreg.client.api import RegistryClient as AsyncClient
 from raftreg.client.blocking import BackgroundLoop, in_thread
 from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
+from raftreg.client.defaults import Target
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
 from raftreg.client.forks import forks as forks  # noqa: PLC0414 (offered by release 0.2)
 from raftreg.client.kv import KVAPI
@@ -279,15 +280,15 @@ class RegistryClient:
         connect_timeout_s: Time limit for a connection, in seconds.
         connections_max: Connections in total; each watch occupies one.
         backoff: Waits between rounds over all servers.
-        tls: As for the async client.
+        tls, refuse_hidden: As for the async client.
 
     Raises:
         ConfigurationError: An address is malformed, or their number is out of range.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 (settings with defaults, by name)
         self,
-        addresses: str | Sequence[str] | None = None,
+        addresses: str | Sequence[str] | Target | None = None,
         *,
         token: str | None = None,
         timeout_s: float = 10.0,
@@ -296,6 +297,7 @@ class RegistryClient:
         connections_max: int = 1024,
         backoff: Backoff | None = None,
         tls: SSLContext | TlsOptions | None = None,
+        refuse_hidden: bool = False,
     ) -> None:
         client = self._client = AsyncClient(
             addresses,
@@ -306,6 +308,7 @@ class RegistryClient:
             connections_max=connections_max,
             backoff=backoff,
             tls=tls,
+            refuse_hidden=refuse_hidden,
         )
         loop = self._loop = BackgroundLoop(client.close)
         self.kv = KV(loop, client.kv)

@@ -1,12 +1,17 @@
-"""Token of a client, as programs for Consul take it from the environment."""
+"""Token of a client, from its arguments, from the environment, or from a file."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from raftreg.errors import ConfigurationError
+
+#: Returns the present token; "" for none.
+TokenSource = Callable[[], str]
 #: The first variable that is set wins. `raftreg` reads the same ones.
 TOKEN_VARIABLES: Final = ("RAFTREG_HTTP_TOKEN", "RAFTREG_TOKEN", "CONSUL_HTTP_TOKEN")
 #: Variables with the path of a file, read if none of the above is set.
@@ -19,10 +24,51 @@ def token_from_environment(env: Mapping[str, str] = os.environ) -> str:
     Raises:
         ConfigurationError: The token file can't be read.
     """
-    token = next((env[name] for name in TOKEN_VARIABLES if env.get(name)), "")
-    file = next((env[name] for name in TOKEN_FILE_VARIABLES if env.get(name)), "")
-    if token or not file:
-        return token.strip()  # a file of variables with CRLF leaves a carriage return
-    from raftreg.config.acl import token_in  # noqa: PLC0415  # heavy; only for a file
+    source = token_source(None, "", env)
+    return source() if source else ""
 
-    return token_in(Path(file))
+
+def token_source(
+    token: str | None, file: str, env: Mapping[str, str] = os.environ
+) -> TokenSource | None:
+    """Return the source of a token, or else of a file, or else of the variables; None if unset.
+
+    Raises:
+        ConfigurationError: The file can't be read.
+    """
+    if token is None and not file:
+        token = next(filter(None, map(env.get, TOKEN_VARIABLES)), None)
+        file = next(filter(None, map(env.get, TOKEN_FILE_VARIABLES)), "")
+    if token is not None:
+        return token.strip  # a file of variables with CRLF leaves a carriage return
+    return TokenFile(lambda: file) if file else None
+
+
+class TokenFile:
+    """A `TokenSource` that follows a file. It keeps its last token while the file can't be read.
+
+    Args:
+        path: Returns the present path; "" for no token.
+
+    Raises:
+        ConfigurationError: The file can't be read.
+    """
+
+    def __init__(self, path: Callable[[], str]) -> None:
+        self._path = path
+        self._last = self._read()
+        self._is_pipe = Path(path()).is_fifo()  # it can be read only once
+
+    def __call__(self) -> str:
+        """Return the token."""
+        with suppress(ConfigurationError):
+            if not self._is_pipe:
+                self._last = self._read()
+        return self._last
+
+    def _read(self) -> str:
+        if not (path := self._path()):
+            return ""
+        from raftreg.config.acl import token_in  # noqa: PLC0415  # heavy; only for a file
+
+        return token_in(Path(path))

@@ -90,6 +90,8 @@ def decoded(data: bytes, place: str, *, toml: bool = False) -> Any:
         return hcl.loads(text)
     except (ValueError, RecursionError) as error:
         hint = f" ({YAML_TOLD})" if ending != ".json" and _YAML_LINE.search(text) else ""
+        if twice := re.search(r"Cannot declare \('(\w+)',\) twice", str(error)):
+            hint = f": the file has this table already, so write {twice[1]}.NAME = VALUE at its top"
         raise ConfigurationError(f"{place}: {error}{hint}") from error
 
 

@@ -12,13 +12,16 @@ from typing import Any, Self
 
 import msgspec
 
+from raftreg.client.client_file import ClientFile
+from raftreg.client.defaults import Target
 from raftreg.client.failures import classify
 from raftreg.client.http import TOKEN_HEADER, HttpTransport, Request, Response
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
+from raftreg.client.remedies import token_remedy
 from raftreg.client.retry import base_url
 from raftreg.client.tls import client_tls
-from raftreg.dataplane.agent_token import TokenSource
+from raftreg.client.tokens import TokenSource
 from raftreg.errors import DeadlineExceeded
 
 CONNECT_S = 1.0
@@ -35,18 +38,31 @@ class AgentClient:
         address: "host:port", "http(s)://host:port" or "unix:///path". Without a scheme, and for the
             certificates of https, the environment counts; see `TlsOptions.from_environment`.
         token: Returns the token to send as `X-Consul-Token`; "" for none.
+        file: See `Target.file`.
 
     Raises:
         ConfigurationError: The address is invalid.
     """
 
-    def __init__(self, address: str, *, token: TokenSource = lambda: "") -> None:
+    def __init__(
+        self, address: str, *, token: TokenSource = lambda: "", file: ClientFile | None = None
+    ) -> None:
+        self._file = file
         tls = client_tls(None)
         self.address = base_url(address, tls=tls.enabled)
         self._token = token
         self._transport = HttpTransport(
             connect_timeout_s=CONNECT_S, connections_max=CONNECTIONS_MAX, tls=tls, session=None
         )
+
+    @classmethod
+    def of(cls, target: Target) -> Self:
+        """Return a client for the first address of a target."""
+        return cls(target.addresses[0], token=target.token, file=target.file)
+
+    def remedy(self, refusal: str) -> str:
+        """See `token_remedy`."""
+        return token_remedy(refusal, self._file, is_local=True)
 
     async def __aenter__(self) -> Self:
         return self

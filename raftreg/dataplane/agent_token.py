@@ -1,69 +1,52 @@
-"""Source of the token that a sidecar or program sends to the local agent."""
+"""Reports that the local agent refuses the token of a sidecar or program."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import asyncio
 from contextlib import suppress
-from pathlib import Path
+from typing import Final
 
-from raftreg.client.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
-from raftreg.config.acl import token_in
+from raftreg.client.options import segment
+from raftreg.client.remedies import LACKS
+from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.log import get_logger
-from raftreg.errors import ConfigurationError
+from raftreg.errors import RaftregError
 
-#: Returns the present token; "" for none.
-TokenSource = Callable[[], str]
+_CHECK_S: Final = 2.0
 _log = get_logger(__name__)
 
 
-def token_source(token: str, file: str, env: Mapping[str, str]) -> TokenSource:
-    """Choose the source of the token: as given, or else from the environment.
-
-    Args:
-        token: The token; "" if it is not given.
-        file: File that holds it; "" if it is not given. It is read for each request.
-        env: Environment, with the variables that `RegistryClient` reads.
+async def check_token(agent: AgentClient, service: str) -> None:
+    """Check at the start that the token may act as a service. A slow or missing agent passes.
 
     Raises:
-        ConfigurationError: The file can't be read.
+        Forbidden: The token lacks the permission.
     """
-    if not token and not file:
-        token = next(filter(None, map(env.get, TOKEN_VARIABLES)), "")
-        file = next(filter(None, map(env.get, TOKEN_FILE_VARIABLES)), "")
-    token = token.strip()  # a file of variables with CRLF leaves a carriage return
-    if token or not file:
-        return lambda: token
-    return _TokenFile(Path(file))
+    try:
+        with suppress(TimeoutError):
+            async with agent, asyncio.timeout(_CHECK_S):
+                await agent.ask("GET", f"/v1/agent/connect/ca/leaf/{segment(service)}")
+    except RaftregError as error:
+        if LACKS in error.message:
+            error.add_note(_remedy(service, agent, error.message))
+            raise
 
 
-def log_refused_token(service: str, agent: str, reason: str, *, has_configuration: bool) -> None:
+def log_refused_token(
+    service: str, agent: AgentClient, reason: str, *, has_configuration: bool
+) -> None:
     """Log that the agent refuses the token of a service, and how to give the sidecar another."""
     lasts = "the last configuration" if has_configuration else "no configuration"
     _log.error(
         "token_refused",
         reason=reason,
-        agent=agent,
+        agent=agent.address,
         consequence=f"{lasts} is in use until the agent accepts the token",
-        remedy=f'use a token with service:write on "{service}" (--token-file, or '
-        "RAFTREG_HTTP_TOKEN_FILE)",
+        remedy=_remedy(service, agent, reason),
     )
 
 
-class _TokenFile:
-    """Reads a token from its file each time; returns the last one while the file can't be read.
-
-    Args:
-        path: The file.
-
-    Raises:
-        ConfigurationError: The file can't be read.
-    """
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._last = token_in(path)
-
-    def __call__(self) -> str:
-        with suppress(ConfigurationError):
-            self._last = token_in(self._path)
-        return self._last
+def _remedy(service: str, agent: AgentClient, reason: str) -> str:
+    return agent.remedy(reason) or (
+        f'use a token with service:write on "{service}" (--token-file, or RAFTREG_HTTP_TOKEN_FILE)'
+    )

@@ -336,7 +336,7 @@ class ConfigFollower:
             if isinstance(error, Forbidden):
                 log_refused_token(
                     self._base_request.service,
-                    self._agent.address,
+                    self._agent,
                     error.message,
                     has_configuration=self._engine.config is not None,
                 )

@@ -24,6 +24,7 @@ from typing import ClassVar, Final, NamedTuple, TypeVar
 import msgspec
 from aiohttp import web
 
+from raftreg.core.access.host_tokens import LOOKUPS_ON
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import EVERYTHING, UNNAMED, Level, Resource, Rights
@@ -349,6 +350,8 @@ def denial_text(principal: Principal, resource: Resource, name: str, level: Leve
             f"Permission denied: anonymous token {lacks}. The anonymous token is used implicitly "
             "when a request does not specify a token."
         )
+    if principal.description.startswith(LOOKUPS_ON):
+        return f"Permission denied: a request without a token (see `raftreg grant --help`) {lacks}"
     return f"Permission denied: token with AccessorID '{principal.accessor}' {lacks}"
 
 

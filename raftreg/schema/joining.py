@@ -179,6 +179,7 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
         files: Files of `authority_dir`, by name. An agent, and a dry run, get only `ca.pem`.
         encrypt_key: Key of the Raft port, for a server of a cluster that has one.
         has_key: The cluster has such a key.
+        has_other_terms: The host has joined before, with rights that this invitation does not give.
     """
 
     server: bool
@@ -189,6 +190,7 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     files: dict[str, bytes] = {}
     encrypt_key: bytes = b""
     has_key: bool = False
+    has_other_terms: bool = False
 
     def __repr__(self) -> str:
         return f"Welcome({self.datacenter!r})"

@@ -20,7 +20,7 @@ from typing import Annotated, Any, Final, NamedTuple, Self
 import msgspec
 import psutil
 
-from raftreg.client.addresses import ADDRESS_VARIABLES
+from raftreg.client.defaults import ADDRESS_VARIABLES, find_target
 from raftreg.client.port_check import port_check
 from raftreg.client.records import duration_text
 from raftreg.client.registration import CONFIRM_EVERY_S
@@ -117,7 +117,7 @@ class Registrar:
                     is_found = self._keep_registered(age_s)
                 except (RaftregError, psutil.Error, OSError) as error:
                     is_found = True
-                    self._warn(str(error))
+                    self._warn(getattr(error, "explained", str(error)))
                 search_s = min(max(age_s * _SEARCH_SHARE, _SEARCH_S_MIN), _SEARCH_S_MAX)
                 pause(CONFIRM_EVERY_S if is_found or self._id else search_s)
 
@@ -145,8 +145,10 @@ class Registrar:
         return listener is not None
 
     def _client(self) -> AbstractContextManager[RegistryClient]:
-        """Return the given client, or a new one, which reads a changed token file."""
-        return RegistryClient() if self._registry is None else nullcontext(self._registry)
+        """Return the given client, or a new one for the agent of this host."""
+        if self._registry is not None:
+            return nullcontext(self._registry)
+        return RegistryClient(find_target(is_local=True))
 
     def _listeners(self) -> Iterator[Listener]:
         """Yield the listening sockets of this process, or else the given port."""

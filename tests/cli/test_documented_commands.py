@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 import pytest
 
+from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.main import cli
 
 ROOT = Path(__file__).parents[2]
@@ -17,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 _START = re.compile(
     r"(?:^(?: {4,}(?:\$ )?|\$ )(?:\w+=\S+ )*|[|&] |^ExecStart=/usr/local/bin/)"
     r"raftreg (?P<line>[a-z][^`\n]*)"
-    r"|`raftreg (?P<inline>[a-z][^`…]*)`",
+    r"|`(?:sudo )?raftreg (?P<inline>[a-z][^`…]*)`",
     re.MULTILINE,
 )
 _PUNCTUATION = "|&;<>"
@@ -53,6 +54,7 @@ def arguments(text: str) -> list[str]:
 def test_documented_commands_are_accepted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Commands, options and arguments exist, and the values have the right form."""
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SUDO_USER", "reader")
     monkeypatch.setenv("RAFTREG_BRIDGE_CONSUL", "10.0.0.5")  # the page sets it once
     refused, count = [], 0
     for place, words in commands():
@@ -68,6 +70,29 @@ def test_documented_commands_are_accepted(tmp_path: Path, monkeypatch: pytest.Mo
     assert count > 50
 
 
+def test_commands_in_messages_exist() -> None:
+    """Each command that the sources quote exists, with its options."""
+    files = (file for top in ("raftreg", "agent", "cli") for file in (ROOT / top).rglob("*.py"))
+    quoted = {
+        text
+        for file in files
+        for text in re.findall(
+            r"`(?:sudo )?raftreg ([a-z][^`]*)`", re.sub(r'"\n +f?"', "", file.read_text())
+        )
+    }
+    assert len(quoted) > 100
+    for text in quoted:
+        command, words = cli, text.partition(" -- ")[0].split()
+        while isinstance(command, click.Group) and words:
+            found = command.get_command(click.Context(command), words[0])
+            assert found or isinstance(command, CreatingGroup), text
+            command, words = (found, words[1:]) if found else (command.commands["create"], words)
+        known = {name for param in command.params for name in param.opts + param.secondary_opts} | {
+            "--help"
+        }
+        assert {word.partition("=")[0] for word in words if word[:2] == "--"} <= known, text
+
+
 def parse(words: list[str]) -> None:
     """Parse a command line without running the command.
 
@@ -80,7 +105,8 @@ def parse(words: list[str]) -> None:
         name, found, words = command.resolve_command(context, words)
         assert found is not None
         command = found
-        if isinstance(command, click.Group) and not "".join(words).startswith("-"):
+        creates = isinstance(command, CreatingGroup) and words and words[0] not in command.commands
+        if isinstance(command, click.Group) and not (creates or "".join(words).startswith("-")):
             context = click.Context(command, info_name=name, parent=context)
         elif words:  # inline code often names a command without its arguments
             command.make_context(name, words, parent=context)

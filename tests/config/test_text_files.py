@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from raftreg import config
+from raftreg.client.client_file import read_client_file
 from raftreg.client.tls import TlsOptions
-from raftreg.client.tokens import token_from_environment
+from raftreg.client.tokens import token_from_environment, token_source
 from raftreg.clock import SystemClock
 from raftreg.config.authority import read_pem
 from raftreg.config.certificates import client_context
 from raftreg.config.tls import TlsSettings
-from raftreg.dataplane.agent_token import token_source
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft.network.security import Security
 from raftreg.schema.config_files import read_entries
@@ -26,7 +26,6 @@ from raftreg.server.acl import bootstrap_reset
 from raftreg.tls.authority import Role, Validity, make_authority, make_certificate
 from raftreg.tls.reloading import CertificateFiles
 from raftreg_cli.acl.rows import rules_of
-from raftreg_cli.client_file import read_client_file
 from raftreg_cli.commands.definition import read_definitions
 from raftreg_cli.envoy.agent_tls import agent_tls
 from raftreg_cli.setup.join import read_word
@@ -76,7 +75,7 @@ KINDS: dict[str, tuple[str, str, Callable[[Path], object]]] = {
         "s3cret\n",
         lambda path: token_from_environment({"RAFTREG_HTTP_TOKEN_FILE": str(path)}),
     ),
-    "token of a sidecar": ("token", "s3cret\n", lambda path: token_source("", str(path), {})()),
+    "token of a sidecar": ("token", "s3cret\n", lambda path: token_source(None, str(path), {})()),
     "rules": (
         "rules.hcl",
         'key "größe" {\n  policy = "read"\n}\n',
@@ -183,7 +182,7 @@ def test_variables_from_a_file_with_crlf_are_read() -> None:
     env = {"RAFTREG_DATA_DIR": "/data\r", "RAFTREG_BIND": "127.0.0.1\r", "RAFTREG_JOIN": "a\r"}
     assert config.load(config.AgentSettings, flags={}, env=env).data_dir == "/data"
     env = {"RAFTREG_HTTP_TOKEN": "s3cret\r"}
-    assert token_from_environment(env) == token_source("", "", env)() == "s3cret"
+    assert token_from_environment(env) == token_source(None, "", env)() == "s3cret"
 
 
 def test_the_name_of_a_file_in_place_of_rules_gets_advice() -> None:

@@ -6,8 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.client.tokens import TOKEN_VARIABLES
-from raftreg.dataplane.agent_token import token_source
+from raftreg.client.tokens import TOKEN_VARIABLES, token_source
 from raftreg.errors import ConfigurationError
 
 
@@ -29,23 +28,23 @@ def test_what_is_given_wins_over_the_environment(
     path = tmp_path / "token"
     path.write_text("in the file\n")
     env = {name: value.replace("FILE", str(path)) for name, value in env.items()}
-    assert token_source(token, file.replace("FILE", str(path)), env)() == found
+    assert (token_source(token or None, file.replace("FILE", str(path)), env) or str)() == found
 
 
 def test_the_file_is_read_each_time(tmp_path: Path) -> None:
     """While it can't be read, the last token is in use."""
     path = tmp_path / "token"
     path.write_text("first\n")
-    source = token_source("", str(path), {})
+    source = token_source(None, str(path), {})
     path.write_text("second\n")
     assert source() == "second"
     path.unlink()
     assert source() == "second"
     assert "second" not in repr(source)
     with pytest.raises(ConfigurationError, match="can't read the token file"):
-        token_source("", str(path), {})
+        token_source(None, str(path), {})
 
 
 def test_the_variables_are_those_of_the_client() -> None:
     for name in TOKEN_VARIABLES:
-        assert token_source("", "", {name: "s3cret"})() == "s3cret", name
+        assert token_source(None, "", {name: "s3cret"})() == "s3cret", name

@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from raftreg.client.retry import Backoff
+from raftreg.client.tokens import TokenSource, token_source
 from raftreg.clock import ManualClock
 from raftreg.dataplane import follower as followers
 from raftreg.dataplane.agent_client import AgentClient
-from raftreg.dataplane.agent_token import TokenSource, token_source
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.follower import ASKED_MAX, ConfigFollower
 from raftreg.errors import DeadlineExceeded, NotFound
@@ -137,7 +137,7 @@ async def test_a_refused_token_leaves_the_configuration_until_the_file_has_anoth
     """One line of the log names the permission that the token lacks, and no line has the token."""
     file = tmp_path / "token"
     file.write_text("first-secret\n")
-    async with following(token_source("", str(file), {})) as rig:
+    async with following(token_source(None, str(file), {})) as rig:
         rig.stand.token = "first-secret"
         await rig.stand.give(document("r2", API))
         await rig.at("r2")

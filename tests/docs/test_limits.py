@@ -69,6 +69,7 @@ ROWS = [
     "core.access.rules.RULES_BYTES_MAX server.acl.json.LINKS_MAX",
     "core.access.rule_limits.TOKEN_RULES_CHARS_MAX",
     "core.access.invitation_writes.INVITATIONS_MAX schema.joining.ADDRESSES_MAX SERVICES_MAX",
+    "core.access.host_writes.GRANTS_MAX schema.joining.SERVICES_MAX",
     "server.acl.joining.REFUSALS_MAX",
     "http.denials.GROUPS_MAX",
     "raft.dedup.PROPOSERS_MAX OWNER_RESULTS_MAX",

@@ -110,7 +110,9 @@ def _require_instance(access: Authorization, state: LocalState, service_id: str)
     """Check `service:write` for an instance. A missing one is left to the handler."""
     service = state.services.get(service_id)
     if service is not None:
-        access.require(_SERVICES, service.row.name, _WRITE, (_SERVICES, service_id))
+        name = service.row.name
+        told = None if access.has(_SERVICES, name, Level.READ) else (_SERVICES, service_id)
+        access.require(_SERVICES, name, _WRITE, told)
     elif not writes_on_node(access, state.node.name):
         refuse_early(access, _SERVICES, service_id)
 

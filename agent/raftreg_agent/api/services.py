@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Literal
 
@@ -13,6 +14,7 @@ from raftreg.core.changes import Topic
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access import BY_HANDLER, UNCHECKED, authorization_of
 from raftreg.http.authorizer import WaitingCaller, token_of
+from raftreg.http.connection_kind import connection_kind
 from raftreg.http.early_refusal import refuse_early
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import parse_bool
@@ -143,7 +145,9 @@ class ServiceRoutes:
         body = json.loads(await request.read())
         access = authorization_of(request)
         if access is not UNCHECKED and (name := Fields(body).text("Name", "Service")):
-            refuse_early(access, Resource.SERVICE, name)
+            is_local = connection_kind(request.transport).is_local
+            with self._local.denied.checking(name) if is_local else nullcontext():
+                refuse_early(access, Resource.SERVICE, name)
         definition = service_definition(body, node=self._local.node.name)
         definition = with_own_checks(definition, self._local.state.services)
         if access is not UNCHECKED:

@@ -19,6 +19,7 @@ from typing import Any
 
 from raftreg import resolver
 from raftreg.errors import ConfigurationError, InvalidRequest
+from raftreg.extras import install_command
 from raftreg.listening import stop_accepting
 from raftreg.model import Status
 from raftreg.schema.checks import CheckDefinition
@@ -42,7 +43,7 @@ def require_grpc() -> None:
         InvalidRequest: It is not.
     """
     if importlib.util.find_spec("grpc") is None:
-        raise InvalidRequest("gRPC checks need grpcio: install raftreg[grpc] on this host")
+        raise InvalidRequest(f"gRPC checks need grpcio on this host: {install_command('grpc')}")
 
 
 def encode_request(service: str) -> bytes:

@@ -62,8 +62,11 @@ def _meta(node: dict[str, Any]) -> str:
 
 @click.command()
 @click.argument("host")
+@click.option(
+    "--force", is_flag=True, help="Also shut out a live host, as after a leak of its token."
+)
 @with_client
-async def forget(call: Call, host: str) -> None:
+async def forget(call: Call, host: str, force: bool) -> None:
     """Remove a dead HOST and its services from the registry now, not after 72 hours.
 
     The tokens that it got by `raftreg join` are revoked, and its name is free. Exit code 5 if the
@@ -75,15 +78,20 @@ async def forget(call: Call, host: str) -> None:
         return
     checks = await call.get(f"/v1/health/node/{segment(host)}")
     lease = next((check for check in checks if check["CheckID"] == SERF_HEALTH), None)
-    if lease is not None:
-        if lease["Status"] != "critical":
-            raise Conflict(f"{host} is alive: stop its agent (SIGTERM), which removes the host")
+    is_alive = lease is not None and lease["Status"] != "critical"
+    if is_alive and not force:
+        raise Conflict(f"{host} is alive: stop its agent (SIGTERM), which removes the host")
+    if lease is not None and not is_alive:
         await call.client.agent.force_leave(host)
     # 401: access control is off. 404: the server is of version 0.2.
     response = await call.client.request(
         "DELETE", f"{HOSTS_PATH}/{segment(host)}", accept=(200, 401, 404)
     )
     revoked = response.status == 200 and response.json(bool)
+    if is_alive:
+        if not revoked:
+            raise Conflict(f"{host} has no token from an invitation, and would register again")
+        await call.client.catalog.deregister(checks[0]["Node"])
     if lease is None and not revoked:
         raise NotFound(f"no host {host!r} with an agent is registered; `raftreg nodes` lists hosts")
     text = f"Removed {host} from the registry{', and revoked its tokens' if revoked else ''}."

@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from raftreg import config
+from raftreg.client.client_file import DIRECTORY, DIRECTORY_VARIABLE
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.errors import ConfigurationError, InvalidRequest
@@ -18,7 +19,6 @@ from raftreg.raft import offline
 from raftreg.raft.errors import DirectoryInUse
 from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_cli.call import with_output
-from raftreg_cli.client_file import DIRECTORY, DIRECTORY_VARIABLE
 from raftreg_cli.output import Output, confirm, counted, show, yes_option
 from raftreg_cli.processes import process
 from raftreg_cli.processes.founding import has_cluster, raft_directory

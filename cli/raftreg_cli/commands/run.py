@@ -13,6 +13,7 @@ import structlog
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
+from raftreg.client.remedies import UNKNOWN_TOKEN
 from raftreg.errors import RaftregError
 from raftreg.mesh.chaos.orders import ORDERS_PATH
 from raftreg_cli.call import Call, with_patient_client
@@ -22,6 +23,8 @@ from raftreg_cli.supervise import child
 from raftreg_cli.supervise.chaos_orders import OrderFollower
 from raftreg_cli.supervise.restarts import PARENT_VARIABLE
 
+#: Longest wait for the registration before the program starts.
+FIRST_TIMEOUT_S = 2.0
 #: Time limit for the deregistration after the program has ended.
 DEREGISTER_TIMEOUT_S = 5.0
 #: Time limit of a request for orders.
@@ -63,6 +66,7 @@ async def run(
         raise click.UsageError("give the service a --name")
     logs.configure("text", "warning")
     body = definition(service)
+    registered = await _register_first(call.client, body)
     program = _Program(command, restarts=restart)
 
     async def ask(params: Mapping[str, str]) -> bytes:
@@ -78,7 +82,7 @@ async def run(
     async with asyncio.TaskGroup() as group:
         started = group.create_task(program.run())
         others = (
-            group.create_task(_stay_registered(call.client, body)),
+            group.create_task(_stay_registered(call.client, body, registered=registered)),
             group.create_task(orders.run()),
         )
         code = await started
@@ -138,10 +142,28 @@ async def _asked_to_end(wait_s: float) -> bool:
             loop.remove_signal_handler(number)
 
 
-async def _stay_registered(client: RegistryClient, body: dict[str, Any]) -> None:
+async def _register_first(client: RegistryClient, body: dict[str, Any]) -> bool:
+    """Register the service before the program starts; False if the agent is slow, or fails.
+
+    Raises:
+        Forbidden: The token may not register it, so no look-up would ever find the program.
+    """
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FIRST_TIMEOUT_S):
+                await client.agent.register_service(body)
+                return True
+    except RaftregError as error:
+        if "'service:write'" in error.message or error.message == UNKNOWN_TOKEN:
+            raise
+    return False
+
+
+async def _stay_registered(
+    client: RegistryClient, body: dict[str, Any], *, registered: bool
+) -> None:
     """Register the service, and do so again when the agent fails or has lost the registration."""
     failures = 0
-    registered = False
     while True:
         try:
             # The first time without a check: an earlier run may have left another definition.
@@ -151,7 +173,7 @@ async def _stay_registered(client: RegistryClient, body: dict[str, Any]) -> None
             await asyncio.sleep(CONFIRM_EVERY_S)
         except RaftregError as error:
             if failures == 0:
-                _log.warning("not_registered", service=body["ID"], reason=error.message)
+                _log.warning("not_registered", service=body["ID"], reason=error.explained)
             if transient(error):
                 await client.pause(failures)
             else:  # refused, which a change of the agent's configuration may end

@@ -11,12 +11,13 @@ import click
 import msgspec
 from click.core import ParameterSource
 
+from raftreg.client.client_file import host_directory, read_client_file
+from raftreg.client.remedies import with_sudo
 from raftreg.client.retry import base_url
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
 from raftreg.config import AgentSettings, ServerSettings, env_name
 from raftreg.config.certificates import client_context
 from raftreg_cli.call import Call, with_patient_client
-from raftreg_cli.client_file import DIRECTORY, DIRECTORY_VARIABLE, read_client_file
 from raftreg_cli.doctor import report, services
 from raftreg_cli.doctor.checks import ALL
 from raftreg_cli.doctor.collect import collect
@@ -83,9 +84,9 @@ def _own_settings(call: Call) -> Path | None:
     None if there is none, another process is asked, or this user may not read the host's secrets.
     """
     host = read_client_file()
-    if call.addresses != (host.http_addr,) or not os.access(host.token_file, os.R_OK):
+    if call.addresses != (host.http_addr,) or not host.is_owned:
         return None
-    layout = Layout.of(Path(os.environ.get(DIRECTORY_VARIABLE) or DIRECTORY), writes=False)
+    layout = Layout.of(host_directory(), writes=False)
     role = layout.role()
     return None if role is None else layout.config / role.settings_file
 
@@ -135,7 +136,9 @@ async def _check_services(call: Call, service: str) -> int:
 def _show(call: Call, process: Process | Unknown, results: Sequence[Result]) -> int:
     """Print the results; return the exit code."""
     code = report.exit_code(results)
-    verdict, *rest = (printable(line) for line in report.lines(process, results))
+    verdict, *rest = (
+        printable(with_sudo(line, call.file)) for line in report.lines(process, results)
+    )
     if coloured():
         colour = "yellow" if any(each.findings for each in results) else "green"
         verdict = click.style(verdict, fg="red" if code else colour, bold=True)

@@ -11,7 +11,7 @@ from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.schema.proxies import sidecar_id
 from raftreg_agent.notify import READY, STOPPING, sd_notify
 from raftreg_cli.envoy.binary import find_envoy
-from raftreg_cli.envoy.sidecar import EnvoySidecar, admin_address, bootstrap_of, token_of
+from raftreg_cli.envoy.sidecar import EnvoySidecar, admin_address, bootstrap_of, target_of
 from raftreg_cli.processes import logs, process
 from raftreg_cli.processes.hosts_option import echo_hosts, hosts_option
 from raftreg_cli.processes.settings_options import settings_options
@@ -64,7 +64,7 @@ def envoy(
     if not settings.service:
         raise click.UsageError("--service is missing: write the name of the service")
     if bootstrap:
-        id_, token = sidecar_id(settings.instance_id), token_of(settings)()
+        id_, token = sidecar_id(settings.instance_id), target_of(settings).token()
         body = bootstrap_of(settings, id_, admin_address(settings), token)
         click.echo(msgspec.json.format(msgspec.json.encode(body)).decode())
         return

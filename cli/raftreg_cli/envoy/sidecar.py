@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -15,12 +14,14 @@ from urllib.parse import urlsplit
 import msgspec
 import structlog
 
+from raftreg.client.defaults import Target
 from raftreg.client.retry import base_url, socket_path
 from raftreg.client.tls import TlsOptions
+from raftreg.client.tokens import TokenFile
 from raftreg.clock import SystemClock
 from raftreg.config import is_loopback, join_host_port
 from raftreg.dataplane.agent_client import AgentClient
-from raftreg.dataplane.agent_token import TokenSource, token_source
+from raftreg.dataplane.agent_token import check_token
 from raftreg.dataplane.reporter import REPORT_EVERY_S, Reporter
 from raftreg.dataplane.sidecar.app import NOTICE_S, QUIET_S
 from raftreg.dataplane.sidecar.port_advice import ANOTHER_PORT, OwnService
@@ -68,9 +69,10 @@ class EnvoySidecar:
         self._registered = asyncio.Event()
         self._proxy_id = ""
         self._died = False
-        self._token = token_of(settings)
+        self._target = target_of(settings)
+        self._token = self._target.token
         self._envoys_token = ""
-        self._agent = AgentClient(settings.http_addr, token=self._token)
+        self._agent = AgentClient.of(self._target)
         self._registration = Registration(self._agent, settings, self._found, has_follower=False)
         #: Envoy's configuration file, deleted when Envoy has read it.
         self._file = contextlib.ExitStack()
@@ -99,6 +101,7 @@ class EnvoySidecar:
         self._reserved.callback(self._versions.close)
         self._reserved.callback(self._file.close)
         async with self._reserved, self._agent, self._admin, asyncio.TaskGroup() as tasks:
+            await check_token(AgentClient.of(self._target), self._settings.service)
             registering = tasks.create_task(self._register())
             code = 0
             if await _wait_for_either(tasks, self._registered, stop):
@@ -275,13 +278,17 @@ def _has_tcp(counters: dict[str, int]) -> bool:
     return any(name.startswith("tcp.") and value for name, value in counters.items())
 
 
-def token_of(settings: SidecarSettings) -> TokenSource:
-    """Return the source of the token for the agent.
+def target_of(settings: SidecarSettings) -> Target:
+    """Return address and token for the agent; never the host's token, which Envoy would show.
 
     Raises:
         ConfigurationError: The token file can't be read.
     """
-    return token_source(settings.http_token, settings.http_token_file, os.environ)
+    target = settings.target()
+    if (file := target.file) is None:
+        return target
+    token = TokenFile(file.grant_file)
+    return Target(target.addresses, target.tls, token, None if file.is_owned else file)
 
 
 @contextlib.contextmanager
@@ -318,7 +325,7 @@ def bootstrap_of(
         version_log=version_log,
     )
     options = TlsOptions.from_environment()
-    url = base_url(settings.http_addr, tls=options.enabled)
+    url = base_url(settings.target().addresses[0], tls=options.enabled)
     if (path := socket_path(url)) is not None:
         return bootstrap(identity, Path(path), admin, token=token)
     parts = urlsplit(url)

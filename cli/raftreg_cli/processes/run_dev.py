@@ -8,6 +8,7 @@ from random import SystemRandom
 import click
 import structlog
 
+from raftreg.client.client_file import read_client_file, user_directory
 from raftreg.clock import SystemClock, new_id
 from raftreg.config import (
     HTTP_PORT_DEFAULT,
@@ -62,7 +63,8 @@ def welcome(settings: ServerSettings) -> str:
     """Return the first message of `raftreg dev`: its addresses, and commands to copy and try."""
     http = settings.local_http
     default = http == join_host_port("127.0.0.1", HTTP_PORT_DEFAULT)
-    where = "" if default else f" --http-addr {http}"
+    has_cluster = read_client_file(user_directory()).http_addr  # commands would call its servers
+    where = "" if default and not has_cluster else f" --http-addr {http}"
     ready = f"raftreg is ready. HTTP: {http}"
     commands = [
         f"raftreg services register --name web --port 8080{where}",

@@ -65,8 +65,11 @@ def proxy(settings: SidecarSettings, print_hosts: bool, command: tuple[str, ...]
 
 async def _run(settings: SidecarSettings, command: Sequence[str]) -> int:
     """Run the sidecar, alone or with the program. Return the exit code."""
+    from raftreg.dataplane.agent_client import AgentClient  # noqa: PLC0415  # as below
+    from raftreg.dataplane.agent_token import check_token  # noqa: PLC0415  # as below
     from raftreg.dataplane.sidecar.app import Sidecar  # noqa: PLC0415  # heavy; not for --help
 
+    await check_token(AgentClient.of(settings.target()), settings.service)
     sidecar = Sidecar(settings, SystemClock(), SystemRandom())
 
     def opened() -> None:

@@ -11,21 +11,22 @@ from typing import Any
 
 import click
 
+from raftreg.client import client_file
 from raftreg.config import AgentSettings, Label
 from raftreg.config.values import converted
-from raftreg.schema.joining import parse_word
-from raftreg_cli import client_file
+from raftreg.schema.joining import Word, parse_word
 from raftreg_cli.call import with_output
 from raftreg_cli.durations import Duration
-from raftreg_cli.output import Output, counted, show
+from raftreg_cli.output import Output, counted, printable, show
 from raftreg_cli.processes import logs, process
 from raftreg_cli.setup import join as joining
 from raftreg_cli.setup import leave as leaving
 from raftreg_cli.setup.host import Host, Summary
 from raftreg_cli.setup.layout import Layout, Role, explained_files
+from raftreg_cli.setup.person import Person
 from raftreg_cli.setup.texts import SERVICES, Values, parsed_pairs
 
-_directory_option = click.option(
+directory_option = click.option(
     "--dir",
     "directory",
     type=click.Path(path_type=Path, file_okay=False),
@@ -37,7 +38,7 @@ _directory_option = click.option(
 
 
 def _host_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options of `init` and `join`. The command gets `layout`, `chosen` and `dry_run`."""
+    """Add the options of `init` and `join`, which get `directory`, `chosen` and `dry_run`."""
 
     @click.option("--node", help="Name of this host.  [default: the host name]")
     @click.option(
@@ -52,7 +53,7 @@ def _host_options(command: Callable[..., None]) -> Callable[..., None]:
         metavar="NAME=VALUE",
         help="Another setting, such as dns_port=53 or node_meta.zone=a. Repeatable.",
     )
-    @_directory_option
+    @directory_option
     @click.option("--dry-run", is_flag=True, help="Print the files, and change nothing.")
     @with_output
     @functools.wraps(command)
@@ -60,17 +61,31 @@ def _host_options(command: Callable[..., None]) -> Callable[..., None]:
         node: str | None,
         bind: str | None,
         pairs: tuple[str, ...],
-        directory: Path | None,
         **rest: Any,
     ) -> None:
         chosen = parsed_pairs(pairs) | ({"bind": bind} if bind else {})
-        name = node or chosen.get("node") or AgentSettings().node
-        chosen["node"] = converted(name, Label, "--node")
+        if name := node or chosen.get("node"):
+            chosen["node"] = converted(name, Label, "--node")
         logs.configure("text", "error")
         with explained_files():
-            command(layout=Layout.of(directory, writes=not rest["dry_run"]), chosen=chosen, **rest)
+            command(chosen=chosen, **rest)
 
     return run
+
+
+def _layout(directory: Path | None, *, writes: bool = True) -> Layout:
+    """Return the layout of this host, and let errors name commands as they are typed on it."""
+    layout = Layout.of(directory, writes=writes)
+    file = client_file.ClientFile(token_file=str(layout.config / Role.AGENT.token_file))
+    click.get_current_context().meta["raftreg.target"] = file, True
+    return layout
+
+
+def _host(layout: Layout, role: Role, chosen: Values) -> Host:
+    """Return the host, by default with its host name. See `Host.check_options` for the error."""
+    Host(layout, role, chosen).check_options()
+    node = chosen.get("node") or converted(AgentSettings().node, Label, "--node")
+    return Host(layout, role, chosen | {"node": node})
 
 
 @click.command()
@@ -84,7 +99,7 @@ def _host_options(command: Callable[..., None]) -> Callable[..., None]:
 )
 @_host_options
 def init(
-    layout: Layout,
+    directory: Path | None,
     chosen: Values,
     datacenter: str | None,
     backup: Path | None,
@@ -98,7 +113,8 @@ def init(
     """
     from raftreg_cli.setup import found  # noqa: PLC0415  # heavy; not for --help
 
-    host = Host(layout, Role.SERVER, chosen | ({"datacenter": datacenter} if datacenter else {}))
+    layout = _layout(directory, writes=not dry_run)
+    host = _host(layout, Role.SERVER, chosen | ({"datacenter": datacenter} if datacenter else {}))
     if dry_run:
         _show_files(output, found.preview(host, backup))
         return
@@ -115,6 +131,7 @@ def init(
         f"{f', with the data of {backup}' if backup else ''}. TLS and access control are on.",
         *_how_to_run(summary, layout),
         f"The management token is in {layout.config / host.role.token_file}.",
+        *_how_to_browse(host),
         f"One server can't survive a failure. To add two: {program} invite --server --uses 2",
         "To add a host within 24 h, which may then register any service:",
         f"  {program} join {summary.invitation}",
@@ -134,23 +151,58 @@ def init(
 )
 @_host_options
 def join(
-    layout: Layout, chosen: Values, invitation: str, timeout_s: float, dry_run: bool, output: Output
+    directory: Path | None,
+    chosen: Values,
+    invitation: str,
+    timeout_s: float,
+    dry_run: bool,
+    output: Output,
 ) -> None:
     """Join this host to a cluster, as the agent or server that INVITATION is for.
 
     `raftreg invite` prints an invitation. With `-` it is read from stdin, which keeps it out of the
     process list. The command writes /etc/raftreg, starts the systemd unit, and waits until the host
-    works. A second run changes nothing.
+    works. A second run changes nothing, unless the host has lost its tokens.
+
+    An invitation for a person needs no root, and writes only ~/.config/raftreg.
     """
     is_piped = invitation == "-"
     word = joining.read_word(sys.stdin.buffer, "stdin") if is_piped else parse_word(invitation)
-    host = Host(layout, Role.SERVER if word.server else Role.AGENT, chosen)
+    if word.user:
+        if chosen:
+            raise click.UsageError("--node, --bind and --set are for hosts, not for people")
+        _join_person(Person(directory), word, timeout_s, output, dry_run=dry_run)
+        return
+    layout = _layout(directory, writes=not dry_run)
+    host = _host(layout, Role.SERVER if word.server else Role.AGENT, chosen)
     if dry_run:
         _show_files(output, process.run(joining.preview(host, word, timeout_s)))
         return
     with layout.locked():
+        was_set_up = host.is_set_up
         changed = process.run(joining.join(host, word, timeout_s))
+        if changed and was_set_up:
+            click.echo(
+                "This host has new tokens. Repeat its grants, and restart their programs.", err=True
+            )
         _show_host(output, process.run(host.start(changed=changed)), layout)
+
+
+def _join_person(
+    person: Person, word: Word, timeout_s: float, output: Output, *, dry_run: bool
+) -> None:
+    if dry_run:
+        _show_files(output, process.run(person.preview(word, timeout_s)))
+        return
+    datacenter, place = process.run(person.join(word, timeout_s)).datacenter, person.directory
+    lines = (
+        f"{printable(word.user)} has joined {datacenter}. Commands and Python clients of this "
+        "user now call its servers.",
+        f"The files are in {place}."
+        if place == client_file.user_directory()
+        else _how_to_find(place),
+    )
+    show(output, {"user": word.user, "datacenter": datacenter, "dir": str(place)}, "\n".join(lines))
 
 
 @click.command()
@@ -159,15 +211,21 @@ def join(
     is_flag=True,
     help="Do not contact the servers: only stop the process, and clean up this host.",
 )
-@_directory_option
+@directory_option
 @with_output
 def leave(force: bool, directory: Path | None, output: Output) -> None:
     """Remove this host from its cluster, and revoke its tokens.
 
     A server also leaves Raft, unless the others would lose their quorum. Its data is moved aside,
-    and service definitions stay.
+    and service definitions stay. A copy of a host is only cleaned up. A person who has joined gives
+    up the own token instead.
     """
-    layout = Layout.of(directory)
+    if (person := Person(directory)).has_joined:
+        process.run(person.leave(force=force))
+        fate = "still valid" if force else "revoked"
+        show(output, {"changed": True}, f"Your token is {fate}, and its files are deleted.")
+        return
+    layout = _layout(directory)
     if not layout.claimed:
         text = f"Nothing to do: no host was set up in {layout.config} by `raftreg init` or `join`."
         show(output, {"changed": False}, text)
@@ -197,6 +255,17 @@ def _show_host(output: Output, summary: Summary, layout: Layout) -> None:
 def _how_to_run(summary: Summary, layout: Layout) -> list[str]:
     lines = [f"Start it: {summary.run}"] if summary.run else []
     if layout.config != client_file.DIRECTORY:
-        variable = f"{client_file.DIRECTORY_VARIABLE}={shlex.quote(str(layout.config))}"
-        lines.append(f"Let commands find it: export {variable}")
+        lines.append(_how_to_find(layout.config))
     return lines
+
+
+def _how_to_find(directory: Path) -> str:
+    variable = f"{client_file.DIRECTORY_VARIABLE}={shlex.quote(str(directory))}"
+    return f"Let commands find it: export {variable}"
+
+
+def _how_to_browse(host: Host) -> list[str]:
+    settings = host.settings()
+    tunnel = f"ssh -N -L 8500:{settings.local_http} {settings.address}"
+    line = f"Web page: http://127.0.0.1:8500/ui/ on your laptop, after {tunnel}"
+    return [line] if settings.http_hosts else []

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from raftreg.clock import SystemClock
+from raftreg.clock import SystemClock, new_id
 from raftreg.config import ServerSettings, join_host_port
 from raftreg.config.addresses import RAFT_PORT_DEFAULT
 from raftreg.config.interfaces import own_address
@@ -71,7 +71,7 @@ async def found(host: Host, backup: Path | None) -> Word | None:
     if not is_founded:
         if saved:
             await _check_cluster_is_lost(host, welcome, state)
-        secret = host.secret()
+        secret = new_id()
         host.claim(settings, secret)
         host.write_keys(welcome)
         OwnCertificates(settings, SystemClock()).issue()

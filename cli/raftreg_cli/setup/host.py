@@ -17,22 +17,24 @@ import click
 import msgspec
 
 from raftreg import config
+from raftreg.client import client_file
 from raftreg.client.api import RegistryClient
+from raftreg.client.client_file import FORMER, LOOKUP_TOKEN
 from raftreg.client.tls import TlsOptions
-from raftreg.clock import new_id
 from raftreg.config import AgentSettings, ServerSettings, is_wildcard, join_host_port, token_in
 from raftreg.config.acl import AclTokens
 from raftreg.config.addresses import why_not_bound
 from raftreg.config.authority import AUTHORITY_FILES, HTTPS_CA
+from raftreg.config.files import decoded_file
 from raftreg.config.processes import ProcessSettings
 from raftreg.core.access.host_tokens import lookup_secret
-from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.core.access.records import stored_secret
+from raftreg.errors import ConfigurationError, Conflict, RaftregError
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.joining import Welcome
-from raftreg_cli import client_file
 from raftreg_cli.output import printable
-from raftreg_cli.setup import systemd, texts
-from raftreg_cli.setup.layout import KEY_FILE, LOOKUP_TOKEN, PRIVATE, PROCESS, PUBLIC, Layout, Role
+from raftreg_cli.setup import copies, systemd, texts
+from raftreg_cli.setup.layout import KEY_FILE, MACHINE, PRIVATE, PROCESS, PUBLIC, Layout, Role
 
 #: Time in which a started host must work. A new server first gets all data.
 START_S_MAX: Final = 300.0
@@ -124,8 +126,20 @@ class Host:
             )
         _check_ports(settings)
         if self.layout.has_systemd:
-            systemd.unit_text(self.role)
+            systemd.check_program()
         return settings
+
+    def check_options(self) -> None:
+        """Check that a host that is set up has the chosen settings. Raises `Conflict`."""
+        if not self.is_set_up:
+            return
+        if names := texts.differing(self.chosen, decoded_file(self.settings_file)):
+            is_fixed = {"node", "datacenter"}.intersection(names)
+            remedy = "run `raftreg leave` first" if is_fixed else "edit that file, and restart"
+            raise Conflict(
+                f"this host is set up with another {', '.join(names)} in {self.settings_file}, and "
+                f"nothing was changed: {remedy}"
+            )
 
     def preview(self, welcome: Welcome, settings: ProcessSettings) -> dict[str, str]:
         """Return the content of the files without secrets, by path."""
@@ -134,23 +148,37 @@ class Host:
             self.layout.client_file: texts.client_text(self.layout, self.role, settings),
         }
         if self.layout.has_systemd:
-            files[systemd.unit_path(self.role)] = systemd.unit_text(self.role)
+            files |= systemd.files(self.layout, self.role, _ports(settings))
         return {str(path): text for path, text in files.items()}
 
     def secret(self) -> str:
-        """Return the secret of its token: that of an earlier run, or a new one."""
+        """Return the secret of its token; "" before the first run."""
         path = self.layout.config / self.role.token_file
-        return (token_in(path) if path.exists() else "") or new_id()
+        return token_in(path) if path.exists() else ""
 
     def claim(self, settings: ProcessSettings, secret: str) -> None:
-        """Write `client.toml` and the tokens. A later run continues with the same secret."""
+        """Write `client.toml` and the tokens."""
         layout = self.layout
         if layout.has_systemd:
             systemd.create_user(layout)
         layout.write(client_file.NAME, texts.client_text(layout, self.role, settings), PUBLIC)
-        # A server itself needs no token.
-        layout.write(self.role.token_file, f"{secret}\n", PRIVATE if self.is_server else PROCESS)
-        layout.write(LOOKUP_TOKEN, f"{lookup_secret(secret)}\n", PROCESS)
+        if layout.has_systemd:
+            layout.write(MACHINE, copies.machine_text(), PUBLIC)
+        self._write_tokens(secret)
+
+    def replace_secret(self, secret: str) -> None:
+        """Replace tokens that have ended. An agent keeps what the old one has registered."""
+        if not self.is_server:
+            path = self.layout.config / (self.role.token_file + FORMER)
+            former = path.read_text() if path.exists() else ""
+            self.layout.write(path, f"{former}{stored_secret(self.secret())}\n", PROCESS)
+        self.layout.delete_grants()
+        self._write_tokens(secret)
+
+    def _write_tokens(self, secret: str) -> None:
+        mode = PRIVATE if self.is_server else PROCESS  # a server itself needs no token
+        self.layout.write(self.role.token_file, f"{secret}\n", mode)
+        self.layout.write(LOOKUP_TOKEN, f"{lookup_secret(secret)}\n", PROCESS)
 
     @property
     def is_server(self) -> bool:
@@ -187,7 +215,7 @@ class Host:
                 ("raftreg", self.role.value, "--config", str(self.settings_file))
             )
             return summary
-        systemd.start(self.layout, self.role)
+        systemd.start(self.layout, self.role, _ports(settings))
         async with self.client([settings.local_http]) as client:
             reason = await _wait(client, summary, _QUIET_S)
             if reason:
@@ -203,8 +231,10 @@ class Host:
     def client(self, addresses: list[str]) -> RegistryClient:
         """Return a client with the token and the CA of this host."""
         own = client_file.read_client_file(self.layout.config)
-        tls = TlsOptions(enabled=False, ca_file=own.ca_file, server_name=own.tls_server_name)
-        return RegistryClient(addresses, token=own.token(), tls=tls)
+        tls = TlsOptions(
+            enabled=False, ca_file=own.present_ca_file(), server_name=own.tls_server_name
+        )
+        return RegistryClient(addresses, token=self.secret(), tls=tls)
 
 
 async def _wait(client: RegistryClient, summary: Summary, limit_s: float) -> str:
@@ -232,16 +262,26 @@ async def _why_not_ready(client: RegistryClient, summary: Summary) -> str:
     return ""
 
 
-def _check_ports(settings: ProcessSettings) -> None:
-    """Check that the TCP ports of a process are free. Raises `ConfigurationError`."""
+def _listeners(settings: ProcessSettings) -> dict[str, tuple[tuple[str, ...], int]]:
+    """Return the addresses and the port of each listener, by the setting of its port."""
     listeners = {
         "http_port": (settings.http_hosts, settings.http_port),
         "https_port": (settings.https_hosts, settings.https_port),
         "dns_port": (settings.dns_hosts, settings.dns_port),
+        "metrics_port": (settings.metrics_hosts, settings.metrics_port),
     }
     if isinstance(settings, ServerSettings):
         listeners["raft_port"] = ((settings.bind,), settings.raft_port)
-    for name, (hosts, port) in listeners.items():
+    return listeners
+
+
+def _ports(settings: ProcessSettings) -> list[int]:
+    return [port for hosts, port in _listeners(settings).values() if hosts]
+
+
+def _check_ports(settings: ProcessSettings) -> None:
+    """Check that the TCP ports of a process are free. Raises `ConfigurationError`."""
+    for name, (hosts, port) in _listeners(settings).items():
         for host in ("0.0.0.0" if is_wildcard(each) else each for each in hosts):
             try:
                 with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:

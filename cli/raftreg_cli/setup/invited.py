@@ -63,22 +63,43 @@ class Inviter:
             return False
         return True
 
-    async def ask(self, node: str | None, secret: str, *, dry_run: bool) -> Welcome:
+    async def client(self, token: str = "") -> RegistryClient:
+        """Return a client for verified servers. Raises `NoServerReached` or `NotVerified`."""
+        self._tls = self._tls or await self._find_server()
+        return RegistryClient(
+            self._word.addresses, token=token, timeout_s=self._timeout_s, tls=self._tls
+        )
+
+    async def knows(self, secret: str) -> bool:
+        """Return whether a token has this secret. See `ask` for the errors."""
+        if not secret:
+            return False
+        async with await self.client(secret) as client:
+            try:
+                await client.acl.own_token()
+            except Forbidden:
+                return False
+        return True
+
+    async def ask(
+        self, node: str | None, secret: str, *, dry_run: bool, has_token: bool = False
+    ) -> Welcome:
         """Ask a server to admit this host. With the same secret this can be repeated.
 
         Args:
             node: Name of this host; None for a person.
             secret: Secret of its token.
             dry_run: Only ask whether it would be admitted.
+            has_token: Send no invitation, so that a token that was just revoked stays so.
 
         Raises:
             NoServerReached, NotVerified: The secret was not sent.
             RaftregError: The host is refused, or the cluster has no leader.
         """
         word = self._word
-        tls = self._tls = self._tls or await self._find_server()
-        body = JoinBody(secret=word.secret.hex(), node=node, token=secret, dry_run=dry_run)
-        async with self._client(word.addresses, tls) as client:
+        shown = bytes(len(word.secret)) if has_token else word.secret
+        body = JoinBody(secret=shown.hex(), node=node, token=secret, dry_run=dry_run)
+        async with await self.client() as client:
             welcome: Welcome = (await client.request("PUT", JOIN_PATH, json=body)).json(Welcome)
         further = () if word.is_exclusive else welcome.https
         https = tuple(dict.fromkeys((*word.addresses, *further)))
@@ -114,7 +135,7 @@ class Inviter:
         )
         raise NoServerReached(
             f"no server was reached:{tried}\nCheck that the servers run, and that no firewall "
-            "closes these ports. `raftreg invite --address` names other addresses"
+            "closes these ports. `sudo raftreg invite --address NAME` on a server names another one"
         )
 
     async def _verified(self, address: str) -> ClientTls:

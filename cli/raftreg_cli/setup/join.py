@@ -8,14 +8,23 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from raftreg.clock import new_id
 from raftreg.config import AgentSettings
-from raftreg.config.authority import HTTPS_CA, read_pem
+from raftreg.config.authority import HTTPS_CA, current_ca
 from raftreg.decoding import file_text
 from raftreg.durable import make_directory_durably
-from raftreg.errors import ConfigurationError, Conflict, NoLeader, RaftregError, Unreachable
+from raftreg.errors import (
+    ConfigurationError,
+    Conflict,
+    ConnectionLost,
+    DeadlineExceeded,
+    NoLeader,
+    RaftregError,
+    Unreachable,
+)
 from raftreg.schema.joining import WORD_CHARS_MAX, Welcome, Word, parse_word
-from raftreg.tls.authority import with_sha256
 from raftreg_cli.processes import process
+from raftreg_cli.setup import copies
 from raftreg_cli.setup.host import Host
 from raftreg_cli.setup.invited import Inviter, NotVerified
 from raftreg_cli.setup.layout import Layout, Role, explained_files
@@ -23,6 +32,7 @@ from raftreg_cli.setup.layout import Layout, Role, explained_files
 TIMEOUT_S: Final = 20.0
 #: Time limit for a host that is set up: it also starts without servers.
 _AGAIN_S: Final = 3.0
+_ON_A_COPY: Final = "run `raftreg leave`, which does not affect the original, and join again"
 
 
 def read_word(file: BinaryIO, place: str) -> Word:
@@ -35,51 +45,86 @@ def read_word(file: BinaryIO, place: str) -> Word:
 
 async def preview(host: Host, word: Word, timeout_s: float) -> dict[str, str]:
     """Return the files that `join` would write, by path. The invitation is not used up."""
-    _check_host(host, word)
+    inviter = await _inviter(host, word, timeout_s)
     if host.is_set_up:
         return {}
-    welcome = await _ask(Inviter(word, timeout_s), host, host.secret(), dry_run=True)
+    welcome = await _ask(inviter, host, host.secret() or new_id(), dry_run=True)
     return host.preview(welcome, host.checked(welcome))
 
 
 async def join(host: Host, word: Word, timeout_s: float) -> bool:
-    """Get the host admitted, and write its files. Return False if it had them already.
+    """Get the host admitted, and write its files. Return False if it had valid ones already.
 
-    All that can be checked is checked before the invitation is used.
+    All that can be checked is checked before the invitation is used. A secret that the cluster does
+    not know is never used again: it may have been revoked because it has leaked.
 
     Raises:
         RaftregError: The host was not admitted, or a file can't be written.
     """
-    _check_host(host, word)
-    secret = host.secret()
+    inviter = await _inviter(host, word, timeout_s)
     if host.is_set_up:
-        await _join_again(host, word, secret)
-        return False
-    inviter = Inviter(word, timeout_s)
+        if not await _has_lost_its_token(host, await _inviter(host, word, _AGAIN_S)):
+            return False
+        node, secret = host.settings().node, new_id()
+        await inviter.ask(node, secret, dry_run=True)
+        host.replace_secret(secret)
+        await inviter.ask(node, secret, dry_run=False)
+        return True
+    has_token = await inviter.knows(host.secret())
+    secret = host.secret() if has_token else new_id()
     host.claim(host.checked(await _ask(inviter, host, secret, dry_run=True)), secret)
-    welcome = await _ask(inviter, host, secret, dry_run=False)
+    welcome = await _ask(inviter, host, secret, dry_run=False, has_token=has_token)
     host.write_keys(welcome)
     host.finish(welcome)
     return True
 
 
-def _check_host(host: Host, word: Word) -> None:
-    """Check that the host has no files of others, and no settings or data of another cluster."""
+async def _inviter(host: Host, word: Word, timeout_s: float) -> Inviter:
+    """Return the cluster. Raises `Conflict` for files of others, of another cluster or machine."""
     layout = host.layout
     layout.check_free(host.role)
-    is_member = host.is_set_up or (layout.data / "raft").exists()
-    if is_member and not with_sha256(read_pem(layout.config / HTTPS_CA) or b"", word.ca_sha256):
-        raise Conflict("this host belongs to another cluster: run `raftreg leave` first")
+    if copies.is_other_machine(layout):
+        raise Conflict(f"this host is a copy of another machine: {_ON_A_COPY}")
+    if not (host.is_set_up or (layout.data / "raft").exists()):
+        return Inviter(word, timeout_s)
+    inviter = Inviter(word, timeout_s, current_ca(layout.config / HTTPS_CA, layout.data))
+    if not await inviter.is_own_cluster():
+        raise Conflict(
+            "this host belongs to another cluster: run `raftreg leave` first. If only the CA was "
+            f"changed by hand, copy {HTTPS_CA} from a server"
+        )
+    return inviter
 
 
-async def _join_again(host: Host, word: Word, secret: str) -> None:
-    """Get the tokens of a host back if the cluster has lost them, as by the restore of a backup."""
-    with suppress(Unreachable, NoLeader, NotVerified):
-        await Inviter(word, _AGAIN_S).ask(host.settings().node, secret, dry_run=False)
+async def _has_lost_its_token(host: Host, inviter: Inviter) -> bool:
+    """Return whether the cluster refuses the token of a host; False if no leader answers.
+
+    Raises:
+        Conflict: The host is a copy, or has joined on other terms than this invitation has.
+    """
+    settings, secret = host.settings(), host.secret()
+    with suppress(Unreachable, NoLeader, NotVerified, DeadlineExceeded, ConnectionLost):
+        if not await inviter.knows(secret):
+            return True
+        welcome = await inviter.ask(settings.node, secret, dry_run=True)
+        if host.read:  # a container must start; its agent refuses to run as a copy
+            return False
+        async with await inviter.client(secret) as client:
+            if await copies.lives_elsewhere(client, settings):
+                raise Conflict(
+                    f"this host is a copy of {settings.node}, which runs at another address: "
+                    f"{_ON_A_COPY}. If only the address has changed, restart the {host.role.value}"
+                )
+        if welcome.has_other_terms:
+            raise Conflict(
+                "this host has joined with other services or keys than this invitation allows, and "
+                "nothing was changed: run `raftreg leave` first"
+            )
+    return False
 
 
-async def _ask(inviter: Inviter, host: Host, secret: str, *, dry_run: bool) -> Welcome:
-    welcome = await inviter.ask(str(host.chosen["node"]), secret, dry_run=dry_run)
+async def _ask(inviter: Inviter, host: Host, secret: str, **options: bool) -> Welcome:
+    welcome = await inviter.ask(str(host.chosen["node"]), secret, **options)
     if welcome.server != host.is_server:
         raise RaftregError("the invitation was changed: get a new one with `raftreg invite`")
     return welcome
@@ -107,7 +152,8 @@ def join_for_agent(
         if file.exists() or not host.is_set_up:  # a used invitation may be taken away
             with explained_files(), file.open("rb") as opened:
                 word = read_word(opened, str(file))
-            if word.server:
-                raise ConfigurationError(f"{file} invites a server: use `raftreg join` for that")
+            if word.server or word.user:
+                kind = "server" if word.server else "person"
+                raise ConfigurationError(f"{file} invites a {kind}: use `raftreg join` for that")
             process.run(join(host, word, TIMEOUT_S))
     return partial(read, base_file=host.settings_file)

@@ -6,28 +6,37 @@ import enum
 import fcntl
 import grp
 import os
+import pwd
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from raftreg.client import client_file
+from raftreg.client.client_file import (
+    AGENT_TOKEN,
+    FORMER,
+    LOOKUP_TOKEN,
+    SERVER_TOKEN,
+    TOKENS,
+    data_directory,
+)
 from raftreg.config.authority import AUTHORITY_FILES, HTTPS_CA
 from raftreg.decoding import file_text
 from raftreg.durable import make_directory_durably, replacing
 from raftreg.errors import ConfigurationError, Conflict
-from raftreg_cli import client_file
 
 #: Start of each text file that these commands write. They replace no file without it.
 MARK: Final = "# Written by raftreg."
 USER: Final = "raftreg"
 KEY_FILE: Final = "encrypt.key"
-LOOKUP_TOKEN: Final = "lookup-token"
+#: File that describes the machine which has joined; see `copies`.
+MACHINE: Final = "machine"
 #: Modes of files: for everybody, for the process, and for the owner alone.
 PUBLIC, PROCESS, PRIVATE = 0o644, 0o640, 0o600
 #: Start of the name of a folder in the data directory with the files of a host that has left.
 LEFT: Final = "left-"
-_DATA: Final = Path("/var/lib/raftreg")
 _SYSTEMD_RUNS: Final = Path("/run/systemd/system")
 
 
@@ -50,13 +59,17 @@ class Role(enum.Enum):
     @property
     def token_file(self) -> str:
         """Name of the file with the host's own token."""
-        return "management-token" if self is Role.SERVER else "host-token"
+        return SERVER_TOKEN if self is Role.SERVER else AGENT_TOKEN
 
     @property
     def files(self) -> tuple[str, ...]:
         """Names of all its files but `client.toml`."""
-        keys = (*AUTHORITY_FILES, KEY_FILE) if self is Role.SERVER else (HTTPS_CA,)
-        return (self.settings_file, self.token_file, LOOKUP_TOKEN, *keys)
+        keys = (
+            (*AUTHORITY_FILES, KEY_FILE)
+            if self is Role.SERVER
+            else (HTTPS_CA, AGENT_TOKEN + FORMER)
+        )
+        return (self.settings_file, self.token_file, LOOKUP_TOKEN, MACHINE, *keys)
 
 
 @dataclass(frozen=True)
@@ -84,13 +97,15 @@ class Layout:
             ConfigurationError: The command `writes`, and this user may not.
         """
         if directory is not None and directory != client_file.DIRECTORY:
-            return cls(directory.absolute(), directory.absolute() / "data")
+            return cls(directory.absolute(), data_directory(directory.absolute()))
         if writes and os.geteuid():
             raise ConfigurationError(
                 f"only root may write {client_file.DIRECTORY}: run this command with sudo, or name "
                 "a directory of your own with --dir"
             )
-        return cls(client_file.DIRECTORY, _DATA, _SYSTEMD_RUNS.is_dir())
+        return cls(
+            client_file.DIRECTORY, data_directory(client_file.DIRECTORY), _SYSTEMD_RUNS.is_dir()
+        )
 
     @property
     def client_file(self) -> Path:
@@ -111,6 +126,13 @@ class Layout:
         """Return the files and folders in the data directory that `raftreg leave` moves aside."""
         paths = sorted(self.data.iterdir()) if self.data.exists() else []
         return [path for path in paths if not path.name.startswith((LEFT, "lost+found"))]
+
+    def delete_grants(self) -> None:
+        """Delete the files of `raftreg grant`. The folder may hold other files of an operator."""
+        for path in (self.config / TOKENS).glob("*"):
+            with suppress(KeyError):  # no user has this name
+                if pwd.getpwnam(path.name).pw_uid == path.lstat().st_uid != os.geteuid():
+                    path.unlink()
 
     def check_free(self, role: Role) -> None:
         """Check that the host can be set up, or is already, without the loss of any file.

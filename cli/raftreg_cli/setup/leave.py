@@ -21,7 +21,7 @@ from raftreg.schema.joining import HOSTS_PATH
 from raftreg.schema.servers import HTTPS_META
 from raftreg_cli.output import counted
 from raftreg_cli.processes.process import STOP_S
-from raftreg_cli.setup import systemd
+from raftreg_cli.setup import copies, systemd
 from raftreg_cli.setup.host import Host
 from raftreg_cli.setup.layout import LEFT, PRIVATE, Layout, Role
 
@@ -37,23 +37,27 @@ class Left(NamedTuple):
         data: Directory that has its former data and settings.
         server: It was a server.
         was_told: The cluster has removed it.
+        was_copy: It was a copy of the host of that name, which stays.
     """
 
     node: str
     data: Path
     server: bool
     was_told: bool
+    was_copy: bool
 
     def text(self) -> str:
         """Return the result for people."""
         node, holds = self.node or "NAME", " They hold keys of the cluster." if self.server else ""
-        first = f"`raftreg operator raft remove {node}` and " if self.server else ""
+        first = f"`sudo raftreg operator raft remove {node}` and " if self.server else ""
         told = (
             f"{node} has left, and its tokens are revoked."
             if self.was_told
             else f"No server was told. If the cluster lists this host, run {first}"
-            f"`raftreg forget {node}` on a server."
+            f"`sudo raftreg forget {node}` on a server."
         )
+        if self.was_copy:
+            told = f"This host was a copy of {node}, which keeps its tokens."
         return (
             f"{told}\nIts data and settings are in {self.data}; delete them when you like.{holds}"
         )
@@ -66,31 +70,33 @@ async def leave(layout: Layout, *, force: bool) -> Left:
         Conflict: The other servers would have no majority, or the process does not stop.
         RaftregError: No server was reached.
     """
-    role, node = layout.role(), ""
+    role, node, is_copy = layout.role(), "", copies.is_other_machine(layout)
     if role is not None:
         host = Host(layout, role, {})
         settings = host.settings()
         node = settings.node
-        if not force:
+        if not (force or is_copy):
             try:
-                await _leave_cluster(host, settings)
+                is_copy = not await _leave_cluster(host, settings)
             except RaftregError as error:
                 error.message += "; run this command again later, or leave anyway with --force"
                 raise
         await _stop(host, settings)
     is_server = layout.claimed is Role.SERVER
-    return Left(node, _move_aside(layout), is_server, bool(node) and not force)
+    return Left(node, _move_aside(layout), is_server, bool(node) and not force, is_copy)
 
 
-async def _leave_cluster(host: Host, settings: ProcessSettings) -> None:
-    """Remove the host from Raft and from the catalog, and revoke its tokens."""
+async def _leave_cluster(host: Host, settings: ProcessSettings) -> bool:
+    """Remove the host from Raft and from the catalog, and revoke its tokens; False on a copy."""
     async with host.client(await _other_servers(host, settings)) as client:
         try:
-            if host.is_server:
-                await _leave_raft(client, settings.node)
-            else:
+            if not host.is_server:
                 await client.operator.raft_configuration()  # an agent stays if no leader answers
                 await _stop(host, settings)
+            if await copies.lives_elsewhere(client, settings):
+                return False
+            if host.is_server:
+                await _leave_raft(client, settings.node)
             await client.catalog.deregister(settings.node)
             await client.request("DELETE", f"{HOSTS_PATH}/{segment(settings.node)}")
         except Forbidden as error:
@@ -98,6 +104,7 @@ async def _leave_cluster(host: Host, settings: ProcessSettings) -> None:
                 raise
             if isinstance(settings, ServerSettings):
                 await _check_is_no_peer(settings, client)
+    return True
 
 
 async def _check_is_no_peer(settings: ServerSettings, client: RegistryClient) -> None:
@@ -188,6 +195,7 @@ def _move_aside(layout: Layout) -> Path:
         if path.exists() and path.suffix in {".toml", ".pem"}:
             layout.write(aside / path.name, path.read_bytes(), PRIVATE)
         path.unlink(missing_ok=True)
+    layout.delete_grants()
     layout.client_file.unlink()
     sync_directory(layout.config)
     return aside

@@ -5,10 +5,13 @@ from __future__ import annotations
 import os
 import pwd
 import re
+import shlex
 import subprocess
 import sys
+from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg_cli.setup.layout import MARK, PUBLIC, USER, Layout, Role, is_ours
@@ -18,6 +21,14 @@ _USERS: Final = Path("/etc/sysusers.d/raftreg.conf")
 _PROGRAM_IN_UNITS: Final = re.compile(r"(?<=^ExecStart=)\S+", re.MULTILINE)
 #: The sandbox of the units hides these directories.
 _HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
+_SIDECARS: Final = "raftreg-proxy@.service"
+_NOBODY: Final = 65534
+_FIRST_FREE_PORT: Final = 1024
+_LOW_PORTS: Final = """\
+[Service]
+CapabilityBoundingSet=CAP_NET_BIND_SERVICE
+AmbientCapabilities=CAP_NET_BIND_SERVICE
+"""
 _PLAIN_PATH: Final = re.compile(r"[\w./+-]+", re.ASCII)
 
 
@@ -38,13 +49,32 @@ def unit_path(role: Role) -> Path:
     return _UNITS / unit_name(role)
 
 
-def unit_text(role: Role) -> str:
-    """Return the unit for the program that runs now. A link to it stays a link, for upgrades.
+def files(layout: Layout, role: Role, ports: Iterable[int]) -> dict[Path, str]:
+    """Return the units of a host's process, which has these ports, and of its sidecars."""
+    found = {
+        _UNITS / name: _PROGRAM_IN_UNITS.sub(
+            str(_program()), shipped(f"systemd/{name}").read_text("utf-8")
+        )
+        for name in (unit_name(role), _SIDECARS)
+    }
+    found[layout.config / "proxy.toml"] = shipped("config/proxy.toml").read_text("utf-8")
+    if any(0 < port < _FIRST_FREE_PORT for port in ports):
+        found[_low_ports_path(role)] = _LOW_PORTS
+    return {path: f"{MARK}\n{text}" for path, text in found.items()}
 
-    Raises:
-        ConfigurationError: The unit could not run this program.
-    """
-    program = Path(sys.argv[0]).absolute()
+
+def _low_ports_path(role: Role) -> Path:
+    return _UNITS / f"{unit_name(role)}.d" / "low-ports.conf"
+
+
+def _program() -> Path:
+    """Return the program that runs now. A link to it stays a link, for upgrades."""
+    return Path(sys.argv[0]).absolute()
+
+
+def check_program() -> None:
+    """Check that a unit can run this program as its user. Raises `ConfigurationError`."""
+    program = _program()
     paths = (program, program.resolve(), Path(sys.executable).resolve())
     hidden = next((path for path in paths if any(map(path.is_relative_to, _HIDDEN))), None)
     if hidden or not (_PLAIN_PATH.fullmatch(str(program)) and os.access(program, os.X_OK)):
@@ -52,8 +82,19 @@ def unit_text(role: Role) -> str:
             f"a systemd unit can't run {hidden or program}: install raftreg below /opt, with a "
             "Python of the system, or use --dir and start the process yourself"
         )
-    text = shipped(f"systemd/{unit_name(role)}").read_text("utf-8")
-    return f"{MARK}\n{_PROGRAM_IN_UNITS.sub(str(program), text)}"
+    if os.geteuid():  # only a dry run
+        return
+    uid, gid, groups = _NOBODY, _NOBODY, []
+    with suppress(KeyError):
+        uid, gid = pwd.getpwnam(USER)[2:4]
+        groups = os.getgrouplist(USER, gid)
+    try:
+        _run(str(program), "--version", user=uid, group=gid, extra_groups=groups, cwd="/")
+    except RaftregError:
+        raise ConfigurationError(
+            f"the user {USER} can't run {program}, as after an installation with a strict umask: "
+            f"run `sudo chmod -R a+rX {shlex.quote(sys.prefix)}`"
+        ) from None
 
 
 def create_user(layout: Layout) -> None:
@@ -74,18 +115,19 @@ def give_to_user(directory: Path) -> None:
         os.chown(path, user.pw_uid, user.pw_gid, follow_symlinks=False)
 
 
-def start(layout: Layout, role: Role) -> None:
-    """Install the unit unless there is one, and start it now and at each boot.
+def start(layout: Layout, role: Role, ports: Iterable[int]) -> None:
+    """Install the missing `files`, and start the process now and at each boot.
 
     Raises:
         RaftregError: It did not start.
     """
-    path = unit_path(role)
-    if not os.path.lexists(path):
-        layout.write(path, unit_text(role), PUBLIC)
+    for path, text in files(layout, role, ports).items():
+        if not os.path.lexists(path):
+            layout.make_directory(path.parent)
+            layout.write(path, text, PUBLIC)
     _run("systemctl", "daemon-reload")
     try:
-        _run("systemctl", "enable", "--now", path.name)
+        _run("systemctl", "enable", "--now", unit_name(role))
     except RaftregError as error:
         raise RaftregError(f"{error.message}\n{log_advice(role)}") from error
 
@@ -95,27 +137,27 @@ def remove(role: Role) -> None:
     path = unit_path(role)
     if path.exists():
         _run("systemctl", "disable", "--now", path.name)
-    if is_ours(path):
-        path.unlink()
-        _run("systemctl", "daemon-reload")
+    for each in filter(is_ours, (path, _low_ports_path(role))):
+        each.unlink()
+    _run("systemctl", "daemon-reload")
 
 
 def log_advice(role: Role) -> str:
     """Return the last lines of the unit's log, and the next step."""
     journal = ("journalctl", "--unit", unit_name(role))
     lines = _run(*journal, "--lines=5", "--output=cat", "--no-pager", "--quiet", check=False)
-    advice = f"`{' '.join(journal)}` shows its log. Mend the cause, and run this command again."
+    advice = f"`sudo {' '.join(journal)}` shows its log. Mend the cause, and run this again."
     return f"{lines}\n{advice}".lstrip()
 
 
-def _run(*command: str, check: bool = True) -> str:
+def _run(*command: str, check: bool = True, **options: Any) -> str:
     """Run a program, and return its output. With `check`, a failure raises `RaftregError`."""
     try:
         done = subprocess.run(
-            command, capture_output=True, text=True, errors="replace", check=False
+            command, capture_output=True, text=True, errors="replace", check=False, **options
         )
     except OSError as error:
         done = subprocess.CompletedProcess(command, 1, "", str(error.strerror))
     if check and done.returncode:
         raise RaftregError(f"`{' '.join(command)}` failed: {done.stderr.strip()}")
-    return done.stdout.strip()
+    return str(done.stdout).strip()

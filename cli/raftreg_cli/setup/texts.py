@@ -8,16 +8,18 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from raftreg.client.client_file import LOOKUP_TOKEN
 from raftreg.config import is_wildcard
 from raftreg.config.addresses import HTTPS_PORT_DEFAULT
 from raftreg.config.authority import HTTPS_CA
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
 from raftreg.schema.joining import Welcome
-from raftreg_cli.setup.layout import KEY_FILE, LOOKUP_TOKEN, MARK, Layout, Role
+from raftreg_cli.setup.layout import KEY_FILE, MARK, Layout, Role
 
 #: Values by the names of their settings, those in tables with a dot.
 Values = dict[str, object]
+METRICS_PORT: Final = 8510
 SERVICES: Final = "services"
 #: Tables whose keys the user chooses.
 _MAPS: Final = ("node_meta.", "dns.service_ttl.")
@@ -50,7 +52,6 @@ def settings_values(layout: Layout, welcome: Welcome, chosen: Mapping[str, objec
             "acl.enabled": True,
             "acl.enforce": True,
             "acl.default_token_file": config / LOOKUP_TOKEN,
-            "acl.default_token_local": True,
             "backup.dir": layout.data / "backups",
         }
     else:
@@ -61,6 +62,10 @@ def settings_values(layout: Layout, welcome: Welcome, chosen: Mapping[str, objec
             "acl.config_file_service_registration_token_file": config / Role.AGENT.token_file,
             "acl.default_token_file": config / LOOKUP_TOKEN,
         }
+    if config != layout.data:  # other containers reach an agent in a container by its network
+        values["acl.default_token_local"] = True
+    if layout.has_systemd:  # hosts in directories may share a machine
+        values["metrics_port"] = METRICS_PORT
     if welcome.domain != _DOMAIN_DEFAULT:
         values["dns.domain"] = welcome.domain
     return values | dict(chosen)
@@ -69,13 +74,14 @@ def settings_values(layout: Layout, welcome: Welcome, chosen: Mapping[str, objec
 def settings_text(values: Values, sample: Path) -> str:
     """Return a settings file. Its tables are written as names with dots, so lines can be added."""
     header = f"{MARK} You may edit it: it is never written again.\n# All settings: {sample}\n"
-    return header + _lines(dict(sorted(values.items(), key=lambda item: "." in item[0])))
+    header += "# Write the settings of a table such as [acl] with dots: acl.NAME = VALUE.\n"
+    return header + toml_lines(dict(sorted(values.items(), key=lambda item: "." in item[0])))
 
 
 def client_text(layout: Layout, role: Role, settings: ProcessSettings) -> str:
     """Return `client.toml`."""
     header = f"{role.claim}; their options and variables go first.\n"
-    return header + _lines(
+    return header + toml_lines(
         {
             "http_addr": settings.local_http,
             "ca_file": layout.config / HTTPS_CA,
@@ -119,14 +125,30 @@ def _map_of(name: str) -> str:
     return next(filter(name.startswith, _MAPS), "")
 
 
-def _lines(values: Values) -> str:
+def differing(chosen: Mapping[str, object], written: object) -> list[str]:
+    """Return the names of the chosen settings that a decoded file lacks, or sets otherwise."""
+
+    def value_of(name: str) -> object:
+        found = written
+        for part in _parts(name):
+            found = found.get(part) if isinstance(found, dict) else None
+        return found
+
+    return [name for name, value in chosen.items() if value_of(name) != value]
+
+
+def toml_lines(values: Values) -> str:
+    """Return settings as lines of TOML."""
     return "".join(f"{_key(name)} = {_value(value)}\n" for name, value in values.items())
 
 
+def _parts(name: str) -> list[str]:
+    return name.split(".", _map_of(name).count(".") or -1)
+
+
 def _key(name: str) -> str:
-    parts = name.split(".", _map_of(name).count(".") or -1)
     return ".".join(
-        part if part.isascii() and part.isidentifier() else _value(part) for part in parts
+        part if part.isascii() and part.isidentifier() else _value(part) for part in _parts(name)
     )
 
 

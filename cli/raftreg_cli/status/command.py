@@ -14,6 +14,7 @@ import msgspec
 from raftreg.client import records
 from raftreg.client.http import Response
 from raftreg.client.options import flag
+from raftreg.client.remedies import with_sudo
 from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
 from raftreg.durations import parse_duration
@@ -49,7 +50,7 @@ async def status(call: Call) -> int:
     """
     seen = await _observe(call)
     code = status_report.exit_code(seen)
-    verdict, *rest = (printable(line) for line in status_report.lines(seen))
+    verdict, *rest = (printable(with_sudo(line, call.file)) for line in status_report.lines(seen))
     if coloured():
         verdict = click.style(verdict, fg="red" if code else "green", bold=True)
     call.show(status_report.shape(seen), "\n".join((verdict, *rest)))

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import importlib.util
 import os
-import shlex
-import sys
 from pathlib import Path
 from random import SystemRandom
 
 import click
 
 from raftreg.errors import ConfigurationError
+from raftreg.extras import install_command
 from raftreg_cli.call import Call, with_patient_client
 from raftreg_cli.processes import logs, process
 from raftreg_cli.template import spec as specs
@@ -87,10 +86,8 @@ async def template(
     SIGHUP reloads the templates and the TOML file.
     """  # noqa: D301  # click reads the \b
     if importlib.util.find_spec("jinja2") is None:
-        sudo = "" if os.access(sys.prefix, os.W_OK) and "SUDO_USER" not in os.environ else "sudo "
         raise ConfigurationError(
-            "raftreg template needs Jinja2, which is not installed: "
-            f"{sudo}{shlex.quote(sys.executable)} -m pip install 'raftreg[template]'"
+            f"raftreg template needs Jinja2, which is not installed: {install_command('template')}"
         )
     from raftreg_cli.template.loop import Loop  # noqa: PLC0415  # needs the extra `template`
 

@@ -69,7 +69,7 @@ class Follower:
             except RaftregError as error:
                 if self._patience_s is not None:
                     raise
-                _log.warning("not_answered", question=repr(query), reason=error.message)
+                _log.warning("not_answered", question=repr(query), reason=error.explained)
             await self._client.pause(failures)
             failures += 1
 

@@ -8,6 +8,7 @@ from typing import Final
 
 import click
 
+from raftreg.client.client_file import read_client_file
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, HTTPS_CA, RAFT_CA
 from raftreg.config.text_files import read_plain_pem
 from raftreg.durable import replacing
@@ -16,7 +17,6 @@ from raftreg.schema.authority import HISTORY_PATH, Authority
 from raftreg.tls.rotation import rotation_of
 from raftreg.tls.succession import fingerprints, followed
 from raftreg_cli.call import Call, with_client
-from raftreg_cli.client_file import read_client_file
 from raftreg_cli.durations import Duration
 from raftreg_cli.tls import rotation
 
@@ -67,7 +67,7 @@ async def update(call: Call, file: Path | None) -> None:
     FILE is by default the ca.pem that `raftreg join` wrote. With a former CA, clients still verify
     the servers, but also anybody who has that CA's key.
     """
-    if not (name := file or read_client_file().ca_file):
+    if not (name := file or (call.file or read_client_file()).ca_file):
         raise click.UsageError("this host has not joined a cluster: name the FILE")
     history = await call.client.request(
         "GET", HISTORY_PATH, body_bytes_max=AUTHORITY_FILE_BYTES_MAX

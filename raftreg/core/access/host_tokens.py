@@ -29,6 +29,8 @@ from raftreg.core.changes import fold
 from raftreg.model import SERVER_SERVICE
 
 POLICY_NAME: Final = "joined-hosts"
+#: Start of the description of the token for requests that have none.
+LOOKUPS_ON: Final = "look-ups on "
 
 
 def accessors_of(node: str) -> tuple[str, str]:
@@ -84,7 +86,7 @@ def host_admit(invitation: Invitation, node: str, secret: str, now_ms: int) -> H
         lookup_token=AclToken(
             accessor=lookup,
             secret_hash=hash_secret(lookup_secret(secret)),
-            description=f"look-ups on {node}",
+            description=LOOKUPS_ON + node,
             grants=Grants(templated_policies=(TemplatedPolicy(HOST_LOOKUP, node),)),
             created_ms=now_ms,
         ),

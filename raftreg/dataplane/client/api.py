@@ -23,9 +23,8 @@ from typing import Any, Final, Self, TypedDict, Unpack, cast
 from aiohttp import ClientWebSocketResponse
 from yarl import URL
 
-from raftreg.client.addresses import address_list
+from raftreg.client.defaults import find_target
 from raftreg.clock import Clock, SystemClock
-from raftreg.dataplane.agent_token import token_source
 from raftreg.dataplane.client import context
 from raftreg.dataplane.client.body import Body, Upload
 from raftreg.dataplane.client.call import ClientCall, reporter
@@ -87,6 +86,7 @@ class MeshClient:
         agent: Address of the local agent, "host:port"; None: the first of `RegistryClient`'s.
         token: Token for the agent. None: the one in `token_file`, or else in RAFTREG_HTTP_TOKEN or
             the file that RAFTREG_HTTP_TOKEN_FILE names; the same names with CONSUL_ do, too.
+            Without these, the token from `raftreg grant`.
         token_file: File that holds the token. It is read again when it changes.
         outside: Hosts outside the mesh that may be called too, with any scheme and port.
         observer: Receives finished calls, for access logs and traces.
@@ -131,11 +131,8 @@ class MeshClient:
         self._observer = observer or Observer()
         self._source: AgentSource | FixedSource
         if config is None:
-            address = address_list(agent or None)[0]
-            source = token_source(token or "", token_file, os.environ)
-            self._source = AgentSource(
-                address, source, service, self.engine, self.telemetry, clock, rng
-            )
+            target = find_target(agent or None, None, token or None, token_file, is_local=True)
+            self._source = AgentSource(target, service, self.engine, self.telemetry, clock, rng)
         else:
             self._source = FixedSource(config, self.engine)
         self._pools = ConnectionPools(self._source.identity)

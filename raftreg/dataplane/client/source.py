@@ -6,9 +6,9 @@ import asyncio
 from random import Random
 from typing import Final
 
+from raftreg.client.defaults import Target
 from raftreg.clock import Clock, new_id
 from raftreg.dataplane.agent_client import AgentClient
-from raftreg.dataplane.agent_token import TokenSource
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.client.failures import NoConfiguration
 from raftreg.dataplane.engine import MeshEngine
@@ -26,8 +26,7 @@ class AgentSource:
     """Configuration and certificates from the local agent, which also receives reports.
 
     Args:
-        address: Address of the agent.
-        token: Source of the token for the agent.
+        target: Address of the agent, and the token for it.
         service: Service that makes the calls.
         engine: Receives the configuration.
         telemetry: Source of the reports.
@@ -43,15 +42,14 @@ class AgentSource:
 
     def __init__(
         self,
-        address: str,
-        token: TokenSource,
+        target: Target,
         service: str,
         engine: MeshEngine,
         telemetry: Telemetry,
         clock: Clock,
         rng: Random,
     ) -> None:
-        self._agent = AgentClient(address, token=token)
+        self._agent = AgentClient.of(target)
         self._service = service
         self._engine = engine
         self._telemetry = telemetry

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from random import Random
@@ -13,7 +12,6 @@ from typing import Any, Final
 from raftreg.clock import Clock, new_id
 from raftreg.config import join_host_port
 from raftreg.dataplane.agent_client import AgentClient
-from raftreg.dataplane.agent_token import token_source
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.chaos import FaultFollower
 from raftreg.dataplane.connections import SocketHandler, protocol_handler
@@ -95,8 +93,7 @@ class Sidecar:
         self._observer = CallObserver(
             rng, log_to=settings.access_log, spans=spans, new_share=settings.trace_share
         )
-        token = token_source(settings.http_token, settings.http_token_file, os.environ)
-        self._agent = AgentClient(settings.http_addr, token=token)
+        self._agent = AgentClient.of(settings.target())
         self._identity = ServiceCertificates(self._agent, settings.service, rng)
         request = ConfigRequest(
             service=settings.service,

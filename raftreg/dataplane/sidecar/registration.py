@@ -498,7 +498,7 @@ class Registration:
         elif not self._has_follower:
             log_refused_token(
                 self._settings.service,
-                self._agent.address,
+                self._agent,
                 error.message,
                 has_configuration=self._was_registered,
             )

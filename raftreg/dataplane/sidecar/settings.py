@@ -6,6 +6,9 @@ from typing import Annotated, Final
 
 import msgspec
 
+from raftreg.client.client_file import read_client_file
+from raftreg.client.defaults import LOCAL_AGENT, Target, find_target
+from raftreg.client.tls import TlsOptions
 from raftreg.config import Flag, LogFormat, LogLevel, OptionalPort, Port, Seconds
 from raftreg.mesh.local_upstreams import LocalUpstream, parse_upstreams
 
@@ -27,9 +30,9 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
             work, too. HTTPS takes its certificates from the variables of commands: see
             docs/reference/configuration.md#command-line.
         http_token: Every user of the host can read it on a command line. Without this setting and
-            `http_token_file`, `CONSUL_HTTP_TOKEN` and `CONSUL_HTTP_TOKEN_FILE` are read. A token
-            with the identity of the service is enough: `raftreg acl token create --service-identity
-            web`.
+            `http_token_file`, `CONSUL_HTTP_TOKEN` and `CONSUL_HTTP_TOKEN_FILE` are read, and then
+            the token from `raftreg grant`, or that of the host. The identity of the service is
+            enough.
         client: It applies to `admin_port`, `proxy_port` and upstreams without an address. Whoever
             reaches these ports calls as the service, so any address but loopback causes a warning.
         proxy_port: It does not apply to Envoy.
@@ -144,6 +147,15 @@ class SidecarSettings(msgspec.Struct, frozen=True, kw_only=True):
     def upstream_places(self) -> dict[tuple[str, int], str]:
         """Names of the upstreams, by their listen address and port."""
         return {(each.address or self.client, each.port): each.name for each in self.called}
+
+    def target(self) -> Target:
+        """Return address and token for the agent. Raises `ConfigurationError`."""
+        address = self.http_addr
+        if address == LOCAL_AGENT and not TlsOptions.from_environment().enabled:
+            address = read_client_file().http_addr or address
+        return find_target(
+            address, None, self.http_token or None, self.http_token_file, is_local=True
+        )
 
     def __repr__(self) -> str:
         return f"SidecarSettings(service={self.service!r}, http_addr={self.http_addr!r})"

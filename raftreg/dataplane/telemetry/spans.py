@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from raftreg.dataplane.observe import Exchange
 from raftreg.dataplane.telemetry.trace_context import TraceParent, parse
 from raftreg.errors import ConfigurationError
+from raftreg.extras import install_command
 from raftreg.http.redaction import without_credentials
 from raftreg.version import build
 
@@ -54,7 +55,7 @@ class SpanSender:
         except ImportError as error:
             raise ConfigurationError(
                 f"traces to {address} need OpenTelemetry, which is not installed: "
-                "pip install 'raftreg[otel]'"
+                f"{install_command('otel')}"
             ) from error
         self._api = trace
         self._span = ReadableSpan

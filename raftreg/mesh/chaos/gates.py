@@ -190,7 +190,7 @@ def missing_agreements(
         )
     cluster = cluster_agreement(registry.config)
     if not cluster.enabled or 0 < cluster.until_ms <= now_ms:
-        yield "the cluster has not agreed: raftreg chaos on"
+        yield "the cluster has not agreed: `raftreg chaos on`"
 
 
 def _is_alive(registry: Registry, node: str) -> bool:

@@ -13,6 +13,7 @@ from aiohttp import web
 
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, HTTPS_CA, read_authority
 from raftreg.config.text_files import read_bytes
+from raftreg.core.access.builtin import HOST_SESSIONS
 from raftreg.core.access.commands import AclTokenDelete
 from raftreg.core.access.host_tokens import accessors_of, host_admit, person_accessor, person_admit
 from raftreg.core.access.invitation_writes import admit_refusal, invitation_with, unknown_invitation
@@ -203,7 +204,17 @@ class Joining(AclEndpoints):
             files=files,
             encrypt_key=key,
             has_key=server and bool(settings.encrypt_key_file),
+            has_other_terms=self._has_other_terms(body),
         )
+
+    def _has_other_terms(self, body: JoinBody) -> bool:
+        """Return whether a host has other services than another invitation, or keys without it."""
+        token, row = self._token(body), self._invitation(body)
+        if not (token and row and body.node) or token.origin.invitation == row.id:
+            return False
+        own = host_admit(row, body.node, body.token, 0).token.grants.policies[0]
+        has_keys = any(each.template == HOST_SESSIONS for each in token.grants.templated_policies)
+        return own not in token.grants.policies or (has_keys and not row.keys)
 
     @operation(
         "Deletes the token of the request, which a person got by an invitation",

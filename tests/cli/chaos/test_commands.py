@@ -30,7 +30,7 @@ def test_nothing_starts_without_agreements(raftreg_here: Callable[..., Ran]) -> 
         if "dev-1 has not agreed" not in ran.err:
             break
     assert "Raftreg.Chaos.Enabled in its service-defaults" in ran.err
-    assert "the cluster has not agreed: raftreg chaos on" in ran.err
+    assert "the cluster has not agreed: `raftreg chaos on`" in ran.err
     assert "[chaos] of its agent's file" not in ran.err
     assert raftreg_here("chaos", "start", "nobody", "maintenance", "--yes").code == 4
     assert raftreg_here("chaos", "start", "victim", "delay", "soon", "--yes").code == 2

@@ -14,16 +14,10 @@ from raftreg_cli.setup.host import Host
 from raftreg_cli.setup.layout import Layout, Role
 from raftreg_cli.setup.leave import leave
 from raftreg_cli.setup.texts import parsed_pairs
-from tests.cli.setup.test_join import files_of, issued, started
+from tests.cli.setup.test_join import files_of
 from tests.server.access_rig import MANAGEMENT, by
 from tests.support.ports import free_port
 from tests.support.waiting import LIMIT_S
-
-
-@pytest.fixture
-async def cluster(tmp_path):
-    async with started(tmp_path, **issued(tmp_path)) as running:
-        yield running
 
 
 def first_server(directory, **chosen):

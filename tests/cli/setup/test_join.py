@@ -5,6 +5,7 @@ import ssl
 import tomllib
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import aiohttp
@@ -13,7 +14,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftreg.clock import SystemClock
-from raftreg.config import AccessSettings, ServerSettings
+from raftreg.config import AccessSettings, AgentSettings, ServerSettings, load
 from raftreg.config.acl import AclTokens
 from raftreg.config.authority import AUTHORITY_FILES, read_authority, write_authority
 from raftreg.config.certificates import server_context
@@ -84,12 +85,6 @@ async def started(directory, **given):
         yield Cluster(api, directory)
 
 
-@pytest.fixture
-async def cluster(tmp_path):
-    async with started(tmp_path, **issued(tmp_path)) as found:
-        yield found
-
-
 def files_of(host):
     found = (path for path in host.layout.config.rglob("*") if path.is_file())
     return {path.name: (path.read_bytes(), path.stat().st_mtime_ns) for path in found}
@@ -114,7 +109,7 @@ async def test_a_server_gets_all_cas(cluster):
     settings = host.settings()
     own = read_authority(settings.authority_dir)
     assert own == read_authority(str(cluster.directory / "ca"))
-    assert (tuple(own), settings.join) == (AUTHORITY_FILES, ("127.0.0.1:8300",))
+    assert (tuple(own), settings.join) == (AUTHORITY_FILES[:4], ("127.0.0.1:8300",))
 
 
 async def test_a_dry_run_gets_no_key_and_uses_nothing(cluster):
@@ -197,7 +192,7 @@ async def test_a_host_stays_in_its_role_and_its_cluster(cluster, tmp_path):
             await join.join(cluster.host(), await other.invite(), LIMIT_S)
 
 
-async def test_a_host_whose_tokens_are_gone_gets_them_back_by_a_new_invitation(cluster):
+async def test_a_host_whose_tokens_are_gone_gets_new_ones_by_a_new_invitation(cluster):
     used, host = await cluster.invite(Uses=1), cluster.host()
     await join.join(host, used, LIMIT_S)
     assert await cluster.api.json("DELETE", "/v1/acl/hosts/H1", **by(host.secret())) is True
@@ -205,6 +200,50 @@ async def test_a_host_whose_tokens_are_gone_gets_them_back_by_a_new_invitation(c
         await join.join(host, used, LIMIT_S)
     await join.join(host, await cluster.invite(), LIMIT_S)
     await cluster.api.json("GET", "/v1/acl/token/self", **by(lookup_secret(host.secret())))
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+async def test_a_revoked_secret_is_never_valid_again(cluster, is_finished):
+    word, host = await cluster.invite(), cluster.host()
+    await join.join(host, word, LIMIT_S)
+    leaked = host.secret()
+    await cluster.api.json("DELETE", "/v1/acl/hosts/h1", **by(MANAGEMENT))
+    if not is_finished:
+        host.settings_file.unlink()
+    assert await join.join(host, word, LIMIT_S)
+    for secret, status in ((leaked, 403), (lookup_secret(leaked), 403), (host.secret(), 200)):
+        assert (await cluster.api.ask("GET", "/v1/acl/token/self", **by(secret)))[0] == status
+
+
+async def test_a_forgotten_container_gets_a_new_secret_at_its_start(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(join.process, "run", asyncio.run)
+    (tmp_path / "word").write_text((await cluster.invite()).text())
+    flags = {"data_dir": str(tmp_path / "c"), "invitation_file": str(tmp_path / "word")}
+    read = partial(load, AgentSettings, flags={**cluster.host().chosen, **flags}, env={})
+
+    async def start():
+        return (await asyncio.to_thread(join.join_for_agent, read(), read))().acl.token("agent")
+
+    first = await start()
+    assert await start() == first
+    await cluster.api.json("DELETE", "/v1/acl/hosts/h1", **by(MANAGEMENT))
+    for secret, status in ((await start(), 200), (first, 403)):
+        assert (await cluster.api.ask("GET", "/v1/acl/token/self", **by(secret)))[0] == status
+
+
+async def test_a_second_run_refuses_other_terms_and_options(cluster):
+    host = cluster.host()
+    await join.join(host, await cluster.invite(), LIMIT_S)
+    assert not await join.join(host, await cluster.invite(), LIMIT_S)
+    for terms in ({"Services": ["web"]}, {"Keys": False}):
+        with pytest.raises(Conflict, match="other services or keys"):
+            await join.join(host, await cluster.invite(**terms), LIMIT_S)
+    host.check_options()
+    with pytest.raises(Conflict, match=r"another node, node_meta\.a in"):
+        Host(host.layout, host.role, {"node": "h2", "node_meta.a": "b"}).check_options()
+    host.settings_file.write_text(host.settings_file.read_text() + "[acl]\nopen = true\n")
+    with pytest.raises(ConfigurationError, match=r"write acl\.NAME = VALUE"):
+        host.settings()
 
 
 async def test_an_agent_cant_become_a_server_or_act_for_another_host(cluster):

@@ -379,7 +379,7 @@ async def test_all_missing_agreements_are_named_at_once(stage):
     error = await stage.start(403, Instance="api-n1")
     assert 'the owner of "api" has not agreed: set Raftreg.Chaos.Enabled' in error
     assert "n1 has not agreed: set enabled = true in [chaos] of its agent's file" in error
-    assert "the cluster has not agreed: raftreg chaos on" in error
+    assert "the cluster has not agreed: `raftreg chaos on`" in error
 
 
 async def test_an_agreement_may_be_for_some_faults_only(stage):

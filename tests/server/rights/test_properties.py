@@ -23,6 +23,9 @@ IS_QUICK = examples(USUAL_EXAMPLES) < USUAL_EXAMPLES
 NEVER_DONE = {
     "PUT /v1/mesh/chaos": "no host has agreed to experiments",
     "PUT /v1/mesh/config/{kind}/{name}/restore": "indexes differ, so the revision is unknown",
+    "PUT /v1/acl/hosts/{node}/grants": "only the token of a joined host may",
+    "DELETE /v1/acl/hosts/{node}/grants/{user}": "only the token of a joined host may",
+    "DELETE /v1/acl/join": "only the token of an invited person may",
 }
 NEVER_REFUSED = {
     "PUT /v1/mesh/chaos/stop": "every token may stop experiments",
@@ -69,10 +72,8 @@ async def test_a_token_changes_only_rows_that_it_may_write():
                 assert not _hidden_marks(made, request, response), (response, where)
                 if is_refusal(response):
                     assert (state.index, after) == (index, before), where
-                    assert _refused_names(response) <= _words(request.text) | _KNOWN, (
-                        response,
-                        where,
-                    )
+                    further = _refused_names(response) - _words(request.text) - _KNOWN
+                    assert all(rules.reads("service", name) for name in further), where
                     refused.add(request.route)
                 elif response.status in (200, 304):
                     done.add(request.route)

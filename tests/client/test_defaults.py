@@ -1,20 +1,25 @@
-"""Defaults that commands take from `client.toml`."""
+"""Defaults that clients take from `client.toml`."""
 
 import click
 import pytest
 from click.testing import CliRunner
 
 from raftreg.client.api import RegistryClient
+from raftreg.client.client_file import ClientFile, user_name
+from raftreg.client.defaults import find_target
+from raftreg.client.remedies import with_sudo
 from raftreg.client.tls import TlsOptions
+from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.errors import ConfigurationError
-from raftreg_cli.call import _with_host_defaults, with_patient_client
-from raftreg_cli.client_file import read_client_file
+from raftreg_cli.call import with_patient_client
+from raftreg_cli.envoy.sidecar import target_of
 
 PLAIN = TlsOptions(enabled=False)
 
 
-def filled(*given):
-    return _with_host_defaults(read_client_file(), *given)
+def filled(addresses, tls, token, is_command=True):
+    found = find_target(addresses or None, tls, token or None, is_command=is_command)
+    return tuple(found.addresses), found.tls, found.token()
 
 
 @pytest.fixture(autouse=True)
@@ -67,9 +72,9 @@ def test_a_token_that_cant_be_read_is_none_and_a_mistake_is_named(client_file):
 def test_the_token_does_not_follow_a_command_to_a_further_plain_address(client_file, monkeypatch):
     sent = []
 
-    def client(addresses, *, token, **rest):
-        sent.append((*addresses, token))
-        return RegistryClient(addresses, token=token, **rest)
+    def client(target, **rest):
+        sent.append((*target.addresses, target.token()))
+        return RegistryClient(target, **rest)
 
     @click.command()
     @with_patient_client
@@ -81,3 +86,31 @@ def test_the_token_does_not_follow_a_command_to_a_further_plain_address(client_f
     monkeypatch.setattr("raftreg_cli.call.RegistryClient", client)
     CliRunner().invoke(command, catch_exceptions=False)
     assert sent == [("127.0.0.1:1", "own"), ("s2:8500", "")]
+
+
+def test_a_program_that_names_another_server_keeps_the_cas_of_the_system():
+    assert filled("https://s1", PLAIN, "", is_command=False) == (("https://s1",), PLAIN, "")
+    assert find_target("127.0.0.1:1").token() == "own"
+    assert find_target(token="").token() == ""
+
+
+def test_sidecars_notice_a_later_grant_and_envoy_never_has_the_token_of_the_host(tmp_path):
+    sidecar, envoy = SidecarSettings().target(), target_of(SidecarSettings())
+    assert (sidecar.addresses, sidecar.token(), envoy.token()) == (["127.0.0.1:1"], "own", "")
+    (tmp_path / "tokens").mkdir()
+    (tmp_path / "tokens" / user_name()).write_text("granted\n")
+    assert sidecar.token() == envoy.token() == "granted"
+
+
+@pytest.mark.parametrize(
+    ("token", "text", "shown"),
+    [
+        ("host-token", "`raftreg forget a`.", "`sudo raftreg forget a` on a server."),
+        ("host-token", "`raftreg invite` on a server", "`sudo raftreg invite` on a server"),
+        ("host-token", "`raftreg leave`, `raftreg nodes`", "`sudo raftreg leave`, `raftreg nodes`"),
+        ("management-token", "`raftreg chaos on`", "`sudo raftreg chaos on`"),
+        ("token", "`raftreg forget a`", "`raftreg forget a`"),
+    ],
+)
+def test_advice_names_sudo_and_the_host(token, text, shown):
+    assert with_sudo(text, ClientFile(token_file=f"/etc/raftreg/{token}")) == shown

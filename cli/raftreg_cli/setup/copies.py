@@ -1,0 +1,36 @@
+"""Tells a copy of a joined host, as from an image, from the original. Both have the same token."""
+
+from __future__ import annotations
+
+import hashlib
+import socket
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from raftreg.client.api import RegistryClient
+from raftreg.config.processes import ProcessSettings
+from raftreg_agent.admission import registered_as, valid_lease
+from raftreg_cli.setup.layout import MACHINE, Layout
+
+_MACHINE_ID: Final = Path("/etc/machine-id")
+
+
+def machine_text() -> str:
+    """Return the host name, and a hash of the machine's id, which machine-id(5) calls secret."""
+    machine_id = b""
+    with suppress(OSError):
+        machine_id = _MACHINE_ID.read_bytes()
+    return f"{socket.gethostname()}\n{hashlib.sha256(b'raftreg' + machine_id).hexdigest()}\n"
+
+
+def is_other_machine(layout: Layout) -> bool:
+    """Return whether name and id have both changed since the join; either alone may change."""
+    path = layout.config / MACHINE
+    return path.exists() and set(path.read_text().split()).isdisjoint(machine_text().split())
+
+
+async def lives_elsewhere(client: RegistryClient, settings: ProcessSettings) -> bool:
+    """Return whether the node of this host is alive at another address. Raises `RaftregError`."""
+    node = await registered_as(client, settings.node)
+    return bool(node and node.address != settings.address and await valid_lease(client, node))

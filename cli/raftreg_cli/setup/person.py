@@ -1,0 +1,105 @@
+"""Lets a person use a cluster from a machine without an agent, by an invitation."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from raftreg.client import client_file
+from raftreg.client.api import RegistryClient
+from raftreg.client.tls import TlsOptions
+from raftreg.clock import new_id
+from raftreg.config import token_in
+from raftreg.config.authority import HTTPS_CA
+from raftreg.core.access.invitations import invitation_id
+from raftreg.core.access.records import hash_secret
+from raftreg.errors import Conflict, RaftregError
+from raftreg.schema.joining import JOIN_PATH, Welcome, Word
+from raftreg_cli.setup import texts
+from raftreg_cli.setup.invited import Inviter
+from raftreg_cli.setup.layout import MARK, PRIVATE, PUBLIC, Layout, is_ours
+
+_TOKEN: Final = "token"
+_CLAIM: Final = f"{MARK} Commands of this user read it. Invitation:"
+
+
+class Person:
+    """The files of a person. `client.toml` claims the others, so it comes first and goes last.
+
+    Args:
+        directory: Their directory; None: the one in which clients look for this user's file.
+    """
+
+    def __init__(self, directory: Path | None) -> None:
+        self.directory = (directory or client_file.user_directory()).absolute()
+        self._layout = Layout(self.directory, self.directory)
+        self._token, self._ca = self.directory / _TOKEN, self.directory / HTTPS_CA
+        self._files = (self._token, self._ca, self._layout.client_file)
+
+    @property
+    def has_joined(self) -> bool:
+        """True if `join` has written the files, or has begun to."""
+        return is_ours(self._layout.client_file, _CLAIM)
+
+    async def preview(self, word: Word, timeout_s: float) -> dict[str, str]:
+        """Return the files without secrets that `join` would write, by path."""
+        inviter, secret = self._prepared(word, timeout_s)
+        welcome = await inviter.ask(None, secret, dry_run=True)
+        return {str(self._layout.client_file): self._client_text(word, welcome)}
+
+    async def join(self, word: Word, timeout_s: float) -> Welcome:
+        """Write the files, and then use the invitation. A second run updates addresses and CA.
+
+        Raises:
+            RaftregError: The person is refused, or the directory has other files of these names.
+        """
+        layout = self._layout
+        with layout.locked():
+            inviter, secret = self._prepared(word, timeout_s)
+            welcome = await inviter.ask(None, secret, dry_run=True)
+            layout.write(layout.client_file, self._client_text(word, welcome), PUBLIC)
+            layout.write(self._ca, welcome.files[HTTPS_CA], PUBLIC)
+            layout.write(self._token, f"{secret}\n", PRIVATE)
+            return await inviter.ask(None, secret, dry_run=False)
+
+    async def leave(self, *, force: bool) -> None:
+        """Revoke the token unless `force`, and delete the files. Raises `RaftregError`."""
+        with self._layout.locked():
+            if not force and self._token.exists():
+                await self._revoke()
+            for path in self._files:
+                path.unlink(missing_ok=True)
+
+    async def _revoke(self) -> None:
+        own = client_file.read_client_file(self.directory)
+        tls = TlsOptions(ca_file=own.ca_file, server_name=own.tls_server_name)
+        async with RegistryClient(own.http_addr, token=token_in(self._token), tls=tls) as client:
+            try:
+                await client.request("DELETE", JOIN_PATH)
+            except RaftregError as error:
+                if not error.message.startswith("ACL not found"):  # revoked already
+                    error.message += "; run this command again later, or leave anyway with --force"
+                    raise
+
+    def _prepared(self, word: Word, timeout_s: float) -> tuple[Inviter, str]:
+        """Return the cluster, and the secret: that of an earlier run with this invitation."""
+        present = [str(path) for path in self._files if path.exists()]
+        if present and not is_ours(self._layout.client_file, _claim(word)):
+            remedy = "run `raftreg leave`" if self.has_joined else f"move {', '.join(present)} away"
+            raise Conflict(f"{self.directory} is in use: {remedy} first, or name another --dir")
+        secret = token_in(self._token) if self._token.exists() else new_id()
+        return Inviter(word, timeout_s, self._ca), secret
+
+    def _client_text(self, word: Word, welcome: Welcome) -> str:
+        return f"{_claim(word)}\n" + texts.toml_lines(
+            {
+                "http_addr": ",".join(f"https://{address}" for address in welcome.https),
+                "ca_file": self._ca,
+                "tls_server_name": word.server_name,
+                "token_file": self._token,
+            }
+        )
+
+
+def _claim(word: Word) -> str:
+    return f"{_CLAIM} {invitation_id(hash_secret(word.secret.hex()))}"

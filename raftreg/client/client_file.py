@@ -1,0 +1,111 @@
+"""The file `client.toml` of a host or a person, which `raftreg init` and `raftreg join` write."""
+
+from __future__ import annotations
+
+import functools
+import os
+import pwd
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from raftreg.errors import ConfigurationError
+
+NAME: Final = "client.toml"
+DIRECTORY: Final = Path("/etc/raftreg")
+DIRECTORY_VARIABLE: Final = "RAFTREG_DIR"
+#: Names of the token files beside it, and of the folder with the grants.
+SERVER_TOKEN: Final = "management-token"
+AGENT_TOKEN: Final = "host-token"
+LOOKUP_TOKEN: Final = "lookup-token"
+TOKENS: Final = "tokens"
+#: Suffix of the file with hashes of the secrets that an agent's token has had before.
+FORMER: Final = ".former"
+_DATA: Final = Path("/var/lib/raftreg")
+
+
+class ClientFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Defaults of clients. Each is the option of the same name; "" means none."""
+
+    http_addr: str = ""
+    ca_file: str = ""
+    tls_server_name: str = ""
+    token_file: str = ""
+
+    @property
+    def is_of_server(self) -> bool:
+        """True on a server."""
+        return Path(self.token_file).name == SERVER_TOKEN
+
+    @property
+    def is_of_host(self) -> bool:
+        """True on a server or an agent; False for the file of a person."""
+        return self.is_of_server or Path(self.token_file).name == AGENT_TOKEN
+
+    @property
+    def is_owned(self) -> bool:
+        """True if this user may read `token_file`."""
+        return os.access(self.token_file, os.R_OK, effective_ids=True)
+
+    def grant_file(self) -> str:
+        """Return the file with the token that this user was granted; "" if there is none."""
+        path = f"{self.token_file.rpartition('/')[0]}/{TOKENS}/{user_name()}"
+        return path if self.token_file and os.access(path, os.R_OK, effective_ids=True) else ""
+
+    def present_token_file(self) -> str:
+        """Return `grant_file`, or else `token_file`; "" if this user may read neither."""
+        return self.grant_file() or (self.token_file if self.is_owned else "")
+
+    def present_ca_file(self) -> str:
+        """Return `ca_file`, or its successor if this user may read the data of the host."""
+        from raftreg.config.authority import current_ca  # noqa: PLC0415  # heavy; only for a file
+
+        path = Path(self.ca_file)
+        return self.ca_file and str(current_ca(path, data_directory(path.parent)))
+
+
+def host_directory() -> Path:
+    """Return the directory with the files of this host."""
+    return Path(os.environ.get(DIRECTORY_VARIABLE) or DIRECTORY)
+
+
+def data_directory(directory: Path) -> Path:
+    """Return the data directory of the host whose other files are in a directory."""
+    return _DATA if directory == DIRECTORY else directory / "data"
+
+
+def user_directory() -> Path:
+    """Return the directory with the files of a person."""
+    default = os.path.expanduser("~/.config")  # noqa: PTH111  # a user may have no home
+    return Path(os.environ.get("XDG_CONFIG_HOME") or default, "raftreg")
+
+
+def user_name() -> str:
+    """Return the name of the effective user; its number if it has none."""
+    return _name_of(os.geteuid())
+
+
+@functools.cache
+def _name_of(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+def read_client_file(directory: Path | None = None) -> ClientFile:
+    """Read the file, by default that of the host. Without a readable one, all values are empty.
+
+    Raises:
+        ConfigurationError: The file is invalid.
+    """
+    path = (directory or host_directory()) / NAME
+    if not os.access(path, os.R_OK, effective_ids=True):
+        return ClientFile()
+    from raftreg.config.files import decoded_file  # noqa: PLC0415  # heavy; only for a file
+
+    try:
+        return msgspec.convert(decoded_file(path, toml=True), ClientFile)
+    except msgspec.ValidationError as error:
+        raise ConfigurationError(f"{path}: {error}") from None

@@ -1,0 +1,111 @@
+"""Finds address, CA and token for commands, sidecars and Python clients.
+
+The order is: arguments, variables, the `client.toml` of the user, and that of the host.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from ssl import SSLContext
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from raftreg.client.client_file import (
+    DIRECTORY_VARIABLE,
+    ClientFile,
+    read_client_file,
+    user_directory,
+)
+from raftreg.client.retry import base_url
+from raftreg.client.tls import ClientTls, TlsOptions
+from raftreg.client.tokens import TokenFile, TokenSource, token_source
+
+#: The first variable that is set wins.
+ADDRESS_VARIABLES: Final = ("RAFTREG_HTTP_ADDR", "CONSUL_HTTP_ADDR")
+LOCAL_AGENT: Final = "127.0.0.1"  #: port 8500, or 8501 for HTTPS
+
+
+class Target(Struct, frozen=True):
+    """The addresses that a client calls, and its credentials.
+
+    Attributes:
+        file: The file that decides about the token; None if none does.
+    """
+
+    addresses: Sequence[str]
+    tls: SSLContext | TlsOptions | ClientTls
+    token: TokenSource
+    file: ClientFile | None = None
+
+
+def find_target(
+    addresses: str | Sequence[str] | None = None,
+    tls: SSLContext | TlsOptions | ClientTls | None = None,
+    token: str | None = None,
+    token_file: str = "",
+    *,
+    is_local: bool = False,
+    is_command: bool = False,
+) -> Target:
+    """Fill in the arguments that are None. A file's token goes only to its own cluster.
+
+    Args:
+        addresses: A list, or a text with commas between them.
+        tls: Certificates for HTTPS.
+        token: The token; "" for none.
+        token_file: File with the token, if that is None.
+        is_local: The client needs the agent of its host, so the file of the user does not count.
+        is_command: The file's CA verifies any HTTPS address, which then also gets its token.
+            Otherwise the file counts only for its own addresses.
+
+    Raises:
+        ConfigurationError: An address, a variable or a file is invalid.
+    """
+    tls = TlsOptions.from_environment() if tls is None else tls
+    source = token_source(token, token_file)
+    given = _listed(addresses)
+    if not isinstance(tls, TlsOptions) or (
+        given is not None and token is not None and not is_command
+    ):
+        return Target([LOCAL_AGENT] if given is None else given, tls, source or str)
+    files = _files(is_local=is_local)
+    if given is None:
+        default = f"{LOCAL_AGENT}:{8501 if tls.enabled else 8500}"
+        given = _split(default if tls.enabled else files[0].http_addr or default)
+    urls = _urls(given, tls=tls.enabled)
+    own = next((f for f in files if f.http_addr and urls <= _urls(_split(f.http_addr))), None)
+    file = own or (files[0] if is_command else ClientFile())
+    has_ca = (
+        bool(file.ca_file) and tls.verify and not (tls.ca_file or tls.ca_path or tls.server_name)
+    )
+    if has_ca:
+        tls = replace(tls, ca_file=file.present_ca_file(), server_name=file.tls_server_name)
+    if source or not all(has_ca if url.startswith("https:") else own for url in urls):
+        return Target(given, tls, source or str)
+    return Target(given, tls, TokenFile(file.present_token_file), file)
+
+
+def _files(*, is_local: bool) -> list[ClientFile]:
+    """Return the file of the user if it counts, and that of the host, which may be empty."""
+    if is_local or os.environ.get(DIRECTORY_VARIABLE):
+        return [read_client_file()]
+    own = read_client_file(user_directory())
+    return [own, read_client_file()] if own.http_addr else [read_client_file()]
+
+
+def _listed(addresses: str | Sequence[str] | None) -> Sequence[str] | None:
+    """Return the given addresses, or those of the environment; None if there are neither."""
+    if addresses is None:
+        addresses = next(filter(None, map(os.environ.get, ADDRESS_VARIABLES)), None)
+    return _split(addresses) if isinstance(addresses, str) else addresses
+
+
+def _split(text: str) -> list[str]:
+    return [each.strip() for each in text.split(",") if each.strip()] or [text]
+
+
+def _urls(addresses: Sequence[str], *, tls: bool = False) -> set[str]:
+    return {base_url(each, tls=tls) for each in addresses}

@@ -1,0 +1,76 @@
+"""Remedies that fit the host and the user that print them, on a cluster from `raftreg init`."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from typing import Final
+
+from raftreg.client.client_file import ClientFile, user_name
+
+#: Part of each refusal that names a permission.
+LACKS: Final = "lacks permission"
+#: Start of the refusal of an unknown token.
+UNKNOWN_TOKEN: Final = "ACL not found"
+_PERMISSION: Final = re.compile(rf"""{LACKS} '(\w+):\w+'(?: on "(.*?)")?""")
+_SERVICE: Final = re.compile(r"(\w[\w.-]*?)(?:-sidecar-proxy)?$", re.ASCII)
+_KEY: Final = re.compile(r"(?:^| )app/(\w[\w.-]*)(?:/| |$)", re.ASCII)
+#: Commands in a text that need root: on this host, or else on a server.
+_PRIVILEGED: Final = re.compile(
+    r"(?<!after )`raftreg (?:(leave|join|reload|maint|operator recover|acl reset)|acl|chaos on"
+    r"|forget|invite|operator raft remove|snapshot)\b[^`]*`( on (?:a|another) server)?"
+)
+
+
+def token_remedy(
+    refusal: str, file: ClientFile | None, words: str = "", *, is_local: bool = False
+) -> str:
+    """Return how this user gets the right that a refusal names; "" if that is not known.
+
+    Args:
+        refusal: Text of the error.
+        file: See `Target.file`.
+        words: The command line. It names the key for which a session is needed.
+        is_local: The request is about this host.
+    """
+    found = _PERMISSION.search(refusal)
+    if file is None or not (found or refusal.startswith(UNKNOWN_TOKEN)):
+        return ""
+    if not file.is_of_host:
+        return (
+            "For a new token, get an invitation (`sudo raftreg invite --user NAME` on a server), "
+            "and run `raftreg leave` and `raftreg join` here."
+        )
+    grant = f"`sudo raftreg grant {{}} --user {shlex.quote(user_name())}`".format
+    if found is None:
+        if file.grant_file():
+            return f"The grant of this user has ended: run {grant('SERVICE')} again."
+        return "This host has lost its token: run `sudo raftreg join` with a new invitation."
+    sudo = "with sudo" if file.is_of_server or is_local else "with sudo on a server"
+    if file.present_token_file() == file.token_file:
+        return "The invitation of this host does not allow that" + (
+            "." if is_local else f": run it {sudo}."
+        )
+    resource, name = found[1], found[2] or ""
+    named = {
+        "service": _SERVICE.match(name),
+        "key": _KEY.match(name),
+        "session": _KEY.search(words),
+    }
+    if service := named.get(resource):
+        return f"To allow it, run {grant(service[1])}."
+    other = f", or use keys below app/SERVICE/ after {grant('SERVICE')}"
+    return f"Run it {sudo}{other if resource in {'key', 'session'} else ''}."
+
+
+def with_sudo(text: str, file: ClientFile | None) -> str:
+    """Add sudo, and the host, to each command in a text that needs them on a joined host."""
+    if file is None or not file.is_of_host:
+        return text
+    sudo = "sudo " if file.token_file.startswith("/etc/") else ""  # not for a host in `--dir`
+
+    def completed(found: re.Match[str]) -> str:
+        where = "" if found[1] or found[2] or file.is_of_server else " on a server"
+        return f"`{sudo}{found[0][1:]}{where}"
+
+    return _PRIVILEGED.sub(completed, text)

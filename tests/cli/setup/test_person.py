@@ -1,0 +1,67 @@
+"""A person joins by an invitation."""
+
+import pytest
+from msgspec.structs import replace
+
+from raftreg.client import RegistryClient
+from raftreg.client.defaults import find_target
+from raftreg.core import levels
+from raftreg.errors import Conflict, Forbidden
+from raftreg_cli.setup import join
+from raftreg_cli.setup.person import Person
+from tests.server.access_rig import MANAGEMENT, by
+from tests.support.waiting import LIMIT_S
+
+PATH = "/v1/acl/invitations"
+
+
+@pytest.fixture
+def person(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "home"))
+    return Person(None)
+
+
+async def test_a_person_works_until_the_invitation_is_revoked(cluster, person, tmp_path):
+    word = await cluster.invite(User="ops")
+    for _ in range(2):
+        await person.join(word, LIMIT_S)
+    with pytest.raises(Forbidden, match="used up"):
+        await Person(tmp_path / "second").join(word, LIMIT_S)
+    (listed,) = await cluster.api.json("GET", PATH, **by(MANAGEMENT))
+    assert listed["UsedBy"] == ["ops"]
+    async with RegistryClient() as client:
+        assert await client.kv.put("a", "1")
+        await cluster.api.json("DELETE", f"{PATH}/{listed['ID']}", **by(MANAGEMENT))
+        with pytest.raises(Forbidden, match="revoked"):
+            await person.join(word, LIMIT_S)
+        with pytest.raises(Forbidden, match=r"(?s)ACL not found.*`raftreg leave`"):
+            await client.kv.get("a")
+    new = await cluster.invite(User="ops")
+    with pytest.raises(Conflict, match="raftreg leave"):
+        await person.join(new, LIMIT_S)
+    await person.leave(force=False)
+    await person.join(new, LIMIT_S)
+
+
+async def test_a_reader_changes_nothing_gets_no_ca_and_may_leave(cluster, person):
+    await person.join(await cluster.invite(User="ops", ReadOnly=True), LIMIT_S)
+    own = by(find_target().token())
+    assert (await cluster.api.ask("GET", "/v1/kv/a", **own))[0] == 404
+    for request in ("PUT /v1/kv/a", f"PUT {PATH}", "GET /v1/snapshot", "GET /v1/acl/authority"):
+        assert (await cluster.api.ask(*request.split(), **own))[0] == 403
+    assert find_target(is_local=True).token() != find_target().token()
+    await person.leave(force=False)
+    assert (await cluster.api.ask("GET", "/v1/kv/a", **own))[0] == 403
+    assert not list(person.directory.iterdir())
+
+
+async def test_an_invitation_serves_only_its_own_kind(cluster, person):
+    with pytest.raises(Forbidden, match="is for hosts"):
+        await person.join(replace(await cluster.invite(), user="ops"), LIMIT_S)
+    with pytest.raises(Forbidden, match="is for a person"):
+        await join.join(cluster.host(), await cluster.invite(User="ops"), LIMIT_S)
+    for body in ({"ReadOnly": True}, {"User": "ops", "Services": ["web"]}):
+        assert (await cluster.api.ask("PUT", PATH, json=body, **by(MANAGEMENT)))[0] == 400
+    cluster.api.machine.raise_level(levels.GRANTS - 1)
+    _, text, _ = await cluster.api.ask("PUT", PATH, json={"User": "ops"}, **by(MANAGEMENT))
+    assert "feature level" in text
