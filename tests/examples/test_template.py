@@ -97,7 +97,7 @@ async def test_upstreams_follow_without_a_restart(
         await api.register(
             agent, "edge-web", ID="evil", Address="1.1.1.1; return", Tags=["edge-http"]
         )
-        await api.kv_put(agent, "edge/read_timeout_s", b"7")
+        await api.kv_put(agent, "app/edge/read_timeout_s", b"7")
 
         async def adjusted() -> bool:
             return "proxy_read_timeout 7s;" in target.read_text()

@@ -30,7 +30,7 @@ def example_line(path: str, *words: str) -> list[str]:
     """The arguments of the line of a page that holds these words, without its program."""
     for line in (EXAMPLES / path).read_text().splitlines():
         if all(word in line for word in words):
-            return shlex.split(line[line.index("raftreg ") :])[1:]
+            return shlex.split(line[line.index("raftreg ") :], comments=True)[1:]
     raise AssertionError(f"{path} has no line with {words}")
 
 
@@ -87,11 +87,11 @@ async def test_a_job_runs_on_one_host_at_a_time_and_the_standby_takes_over(
     async def running(mark: Path) -> bool:
         return exists(mark)
 
-    holder, first = start(0, "services/scheduler", "first")
+    holder, first = start(0, "app/scheduler/active", "first")
     await until("a first holder", lambda: running(first))
-    _, second = start(1, "services/scheduler", "second")
+    _, second = start(1, "app/scheduler/active", "second")
     tried = programs.start(
-        "tried", at(registry.agents[1], "lock", "--try", "0s", "services/scheduler", "--", "true")
+        "tried", at(registry.agents[1], "lock", "--try", "0s", "app/scheduler/active", "--", "true")
     )
 
     async def refused() -> bool:

@@ -1,6 +1,7 @@
 # /etc/patroni/config.yml of the host pg-1 (10.0.0.21); on each other host change name and address.
 # Patroni keeps its state and its leader lock in the registry, through the agent of its own host.
 
+namespace: /app/ # its keys are below app/orders/, which a grant for "orders" covers
 scope: orders
 name: pg-1
 
