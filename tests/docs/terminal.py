@@ -30,9 +30,19 @@ _SET_NAME = "python3 -c 'import socket; socket.sethostname(\"host-1\")'"
 
 
 class Terminal:
-    """A running shell. Variables and the directory last from one command to the next."""
+    """A running shell. Variables and the directory last from one command to the next.
 
-    def __init__(self, shell: asyncio.subprocess.Process, outputs: Path, limit_s: float) -> None:
+    The tests reach the files of the shell below `root`.
+    """
+
+    def __init__(
+        self,
+        shell: asyncio.subprocess.Process,
+        outputs: Path,
+        limit_s: float,
+        root: Path = Path("/"),
+    ) -> None:
+        self._root = root
         self._shell = shell
         self._outputs = outputs
         self._limit_s = limit_s
@@ -48,9 +58,10 @@ class Terminal:
             await self._change_shell(step)
             return
         file = self._output(step)
+        inside = "/" / file.relative_to(self._root)
         where = f"line {step.line}: {step.command}"
         in_background = step.keeps_running or step.is_job
-        script = f"{{ {step.command}\n}} >{file} 2>&1 </dev/null; echo $?"
+        script = f"{{ {step.command}\n}} >{inside} 2>&1 </dev/null; echo $?"
 
         async def as_shown() -> bool:
             code = "0" if in_background else await self.ask(script)
@@ -60,8 +71,8 @@ class Terminal:
             return True
 
         if step.keeps_running:
-            file.touch()
-            pid = await self.ask(f"( {step.command}\n) >{file} 2>&1 </dev/null & echo $!")
+            await self.ask(f": >{inside}; echo")
+            pid = await self.ask(f"( {step.command}\n) >{inside} 2>&1 </dev/null & echo $!")
             self._running[pid] = step
         elif step.is_job:
             await self.ask(script)

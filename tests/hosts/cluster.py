@@ -129,7 +129,8 @@ class Cluster:
         return output
 
     def _with_invitation(self, name: str, command: str) -> str:
-        return command.replace(INVITATION, self._invitations.get(is_server(name), INVITATION))
+        for_server = is_server(name) and "invite revoke" not in command
+        return command.replace(INVITATION, self._invitations.get(for_server, INVITATION))
 
     async def _as_shown(self, step: Step) -> bool:
         output = await self.run(step.host, step.command)

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import shutil
+
 import pytest
 
-from tests.hosts.cluster import Cluster
+from tests.hosts.cluster import INVITATION, Cluster
 from tests.hosts.load import Load
 from tests.hosts.rig import rig
+from tests.support.wheel import ROOT
 
 
 def pytest_itemcollected(item):
@@ -27,3 +31,13 @@ def load(cluster):
     programs = Load(cluster)
     yield programs
     print(programs)  # noqa: T201 - pytest captures it
+
+
+@pytest.fixture
+async def host(cluster):
+    """The agent of a cluster with one server, with a copy of `deploy/`."""
+    await cluster.install(*await asyncio.gather(*map(cluster.add, ("server-1", "host-1"))))
+    await cluster.run("server-1", "sudo raftreg init")
+    await cluster.run("host-1", f"sudo raftreg join {INVITATION}")
+    shutil.copytree(ROOT / "deploy", cluster["host-1"].home / "deploy")
+    return cluster["host-1"]

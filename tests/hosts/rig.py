@@ -8,6 +8,7 @@ a folder that begins with its name.
 from __future__ import annotations
 
 import asyncio
+import re
 import subprocess
 import sysconfig
 import tempfile
@@ -34,6 +35,13 @@ class Result:
 
     code: int
     output: str
+
+    @property
+    def remedy(self) -> str:
+        """The first command with sudo that the output advises."""
+        found = re.search(r"`(sudo [^`]+)`", self.output)
+        assert found, self.output
+        return found[1]
 
 
 class Host:

@@ -1,0 +1,142 @@
+"""A user without root follows the guides and the examples on a cluster from `raftreg init`."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import shutil
+import subprocess
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+from tests.docs.page import KEEPS_RUNNING, Step, host_steps, steps
+from tests.docs.terminal import Terminal
+from tests.docs.test_pages import PAGES, STEP_LIMIT_S
+from tests.hosts.cluster import section
+from tests.support.tools import find
+from tests.support.wheel import ROOT
+
+GUIDES = ("services", "dns", "keys", "locks", "mesh-configuration")
+EXAMPLES = ("haproxy", "nginx", "template", "watch", "lock", "mesh-client", "python-services")
+RESOLVERS = {
+    "dnsmasq": "dnsmasq --keep-in-foreground --no-resolv --conf-file={}",
+    "unbound": "unbound -d -c {}",
+}
+LAPTOP = "docs/operations/laptop.md"
+
+
+def on_hosts(page):
+    """Return the steps of a page whose prompts name a host."""
+    return [step for found in host_steps((ROOT / page).read_text()).values() for step in found]
+
+
+def guide(name):
+    """Return the steps of a guide for a real cluster, with the exceptions that it states."""
+    page = f"docs/guides/{name}.md"
+    found = on_hosts(page)
+    for step in steps((ROOT / page).read_text()):
+        if re.search("services/|raftreg reload", step.command):
+            script = shlex.quote(f"cd /etc/raftreg; {step.command}")
+            found.append(replace(step, command=f"sudo sh -ec {script}"))
+        elif not step.command.startswith("raftreg dev"):
+            found.append(step)
+    return found
+
+
+@asynccontextmanager
+async def following(cluster, host, page_steps):
+    """Follow steps in a new shell. After the block, end its programs, instances and grant."""
+    outputs = host.path((await host.run("mktemp -d")).strip())
+    environment = "PATH=$(dirname $(readlink -f $(which raftreg))):$PATH PYTHONUNBUFFERED=1"
+    shell = await host.start(
+        f"{environment} exec setsid bash -o pipefail", stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    )
+    terminal = Terminal(shell, outputs, STEP_LIMIT_S, host.path("/"))
+    session = await terminal.ask("echo $$")
+    try:
+        for step in page_steps:
+            is_here = step.host in ("", host.name)
+            await (terminal.follow(step) if is_here else cluster.follow([step]))
+        yield terminal
+    finally:
+        for file in outputs.iterdir():
+            shutil.copy(file, host.logs / f"{outputs.name}-{file.stem}.log")
+        await host.run(f"sudo kill -KILL $(ps -o pid= -s {session}) || true")
+    agent = "127.0.0.1:8500/v1/agent"
+    for name in json.loads(await host.run(f"curl -fsS {agent}/services")):
+        put = 'curl -s -X PUT -H "X-Consul-Token: $(sudo cat /etc/raftreg/host-token)"'
+        await host.run(f"{put} {agent}/service/deregister/{name}")
+    await host.run("sudo raftreg grant revoke")
+
+
+def test_no_guide_or_example_is_left_out():
+    with_dev = {
+        p.stem for p in PAGES if p.parent.name == "guides" and "$ raftreg dev" in p.read_text()
+    }
+    assert with_dev == {*GUIDES, "mesh"}
+    elsewhere = {"by-name", "pod", "prometheus"}
+    folders = {path.parent.name for path in ROOT.glob("deploy/examples/*/README.md")}
+    assert folders == {*EXAMPLES, *RESOLVERS, "patroni", *elsewhere}
+
+
+async def test_each_guide_takes_one_grant(cluster, host):
+    for name in GUIDES:
+        (grant,) = on_hosts(f"docs/guides/{name}.md")
+        assert grant.command.startswith("sudo raftreg grant ")
+        async with following(cluster, host, guide(name)):
+            pass
+    async with following(cluster, host, on_hosts("docs/operations/grants.md")):
+        await host.run("sudo raftreg grant web --user www-data")
+        assert "denied" in (await host.attempt("cat /etc/raftreg/tokens/www-data")).output
+        await host.run("sudo raftreg grant shop")
+        program = "import consul; assert consul.Consul().agent.service.register('shop', port=80)"
+        await host.run(f'CONSUL_HTTP_TOKEN=$(raftreg token) python3 -c "{program}"')
+        await host.until("raftreg lookup shop")
+
+
+async def test_the_mesh_with_a_rollout_and_an_experiment(cluster, host):
+    async with following(cluster, host, guide("mesh")) as terminal:
+        calls = f"while sleep 0.1; do curl -so /dev/null 127.0.0.1:9191; done {KEEPS_RUNNING}"
+        await terminal.follow(Step(0, calls))
+        assert "1 % of the calls go to v2" in await host.run("raftreg rollout start api v2")
+        await host.run("raftreg rollout undo api && raftreg mesh split api v2=50")
+        await cluster.follow(on_hosts("docs/guides/chaos.md"))
+        await host.run(
+            "raftreg services register --name api --id api-3 --port 8083 --meta version=v2"
+        )
+        await host.run("raftreg mesh split api v2=0")
+        await host.until("raftreg chaos start api delay 1ms --yes", "begins")
+        await host.run("raftreg chaos stop")
+
+
+async def test_the_examples(cluster, host):
+    find("haproxy"), find("nginx"), find("patronictl")
+    for name in EXAMPLES:
+        async with following(cluster, host, on_hosts(f"deploy/examples/{name}/README.md")):
+            pass
+    for name, command in RESOLVERS.items():
+        find(name)
+        start = (
+            f"sudo {command.format(f'$PWD/deploy/examples/{name}/raftreg.conf')} {KEEPS_RUNNING}"
+        )
+        ask = Step(1, "dig @127.0.0.1 +short consul.service.consul", "10.0.0.11\n", only_reads=True)
+        async with following(cluster, host, [Step(0, start), ask]):
+            pass
+    # The package makes these, and a host has its own /var.
+    await host.run("sudo install -d -o postgres /var/lib/postgresql /run/postgresql")
+    async with following(cluster, host, on_hosts("deploy/examples/patroni/README.md")):
+        assert "pg-1" in await host.run("sudo -u postgres raftreg kv get app/orders/leader")
+
+
+async def test_a_person_on_a_laptop(cluster):
+    server, laptop = await cluster.add("server-1"), await cluster.add("laptop", "10.0.0.99")
+    await cluster.install(server, laptop)
+    await server.run("sudo raftreg init")
+    await cluster.follow(section(LAPTOP, "Commands"))
+    # The web page sends this request through the tunnel, after the sign-in.
+    header = shlex.quote((await laptop.run("raftreg token --header")).strip())
+    read = f"curl -s -H {header} '127.0.0.1:8500/v1/kv/greeting?raw'"
+    assert await server.run(read) == "hello"
+    await cluster.follow(section(LAPTOP, "Ending the access"))
+    assert "ACL not found" in await server.run(read)
