@@ -10,10 +10,9 @@ from urllib.parse import urlsplit
 from raftreg.config import is_loopback
 from raftreg.errors import NoLeader
 from raftreg.model import SERVER_SERVICE
-from raftreg_agent.host_rights import agent_token_remedy, service_token_remedy
+from raftreg_agent.host_rights import agent_token_remedy, program_remedy, service_token_remedy
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.problems import Problem
-from raftreg_agent.registration.state import Source
 from raftreg_agent.tokens import DENIALS
 from raftreg_agent.view import CatalogView
 
@@ -48,7 +47,7 @@ def host_problems(
     yield from _refused_rows(local)
     for name in local.denied.services():
         fact = f"A program of this host may not register the service {name}."
-        yield Problem("registration_refused", fact, service_token_remedy(local, name))
+        yield Problem("registration_refused", fact, program_remedy(local, name))
     yield from _loopback(local, view)
     for error in local.tokens.unreadable.values():
         fact = f"A token file can't be used, so its last token stays in use: {error}."
@@ -170,9 +169,7 @@ def _refused_rows(local: LocalAgent) -> Iterator[Problem]:
         remedy = "Correct its definition, and register it again."
         if service is not None and reason.startswith(DENIALS):
             owner = state.services.get(service.sidecar_of, service)
-            remedy = service_token_remedy(
-                local, owner.row.name, in_file=owner.source is Source.CONFIG
-            )
+            remedy = service_token_remedy(owner.row.name)
         fact = f"The registry refuses the {key} ({_short(reason)})."
         yield Problem("registration_refused", fact, remedy)
     if len(rows) > ROWS_SHOWN_MAX:

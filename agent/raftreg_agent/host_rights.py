@@ -135,7 +135,7 @@ class HostRights:
                 "registration_at_risk",
                 f"After {when}the next restart of this agent, the registry may refuse "
                 f"{listed(names)} for lack of service:write.",
-                service_token_remedy(self._local, names[0], in_file=True),
+                service_token_remedy(names[0]),
                 warning=True,
             )
 
@@ -193,7 +193,7 @@ def agent_token_remedy(local: LocalAgent) -> str:
     """Return how an agent gets the token that it needs."""
     if _has_joined(local):
         if local.settings.invitation_file:
-            return f"Restart the agent with a valid invitation in {local.settings.invitation_file}."
+            return f"Put a valid invitation into {local.settings.invitation_file}."
         return (
             "Get an invitation by `sudo raftreg invite` on a server, and `sudo raftreg join` here."
         )
@@ -201,14 +201,16 @@ def agent_token_remedy(local: LocalAgent) -> str:
     return f"{create}, and {how_to_set(local.tokens, TokenKind.AGENT)}."
 
 
-def service_token_remedy(local: LocalAgent, name: str, *, in_file: bool = False) -> str:
-    """Return how a service gets the token that it needs. No grant helps a definition `in_file`."""
+def program_remedy(local: LocalAgent, name: str) -> str:
+    """Return how a program gets the token with which it registers a service."""
     name = shlex.quote(name.removesuffix("-sidecar-proxy"))
-    if _has_joined(local) and not (in_file or local.settings.invitation_file):
-        return (
-            f"Run `sudo raftreg grant {name}`, with --user if its program has another user, and "
-            "register it again."
-        )
+    if _has_joined(local) and not local.settings.invitation_file:
+        return f"Run `sudo raftreg grant {name}`, with --user if the program has another user."
+    return service_token_remedy(name)
+
+
+def service_token_remedy(name: str) -> str:
+    """Return how a service gets the token that it needs."""
     return (
         f"Create a token with `raftreg acl token create --service-identity {name}`. Put it into "
         'the definition file as "token" and reload the agent, or register again with it.'

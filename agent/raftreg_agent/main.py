@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from random import Random, SystemRandom
 
 import structlog
@@ -21,6 +21,7 @@ from raftreg_agent.notify import READY, STOPPING, keep_sockets, sd_notify
 from raftreg_agent.reloading import SettingsReloader
 from raftreg_agent.stopping import begin_stop, remove_signal_handlers
 
+_Loop = Callable[[LocalAgent], Awaitable[None]]
 _ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT, RESTART_SIGNAL)
 
 log = structlog.get_logger(__name__)
@@ -33,6 +34,7 @@ async def run_agent(
     rng: Random | None = None,
     ready: Callable[[AgentApp], None] | None = None,
     reloader: SettingsReloader | None = None,
+    beside: _Loop | None = None,
 ) -> None:
     """Run an agent until `/v1/agent/leave` or a signal ends it; see `ending_of`.
 
@@ -45,6 +47,7 @@ async def run_agent(
         rng: Source of jitter and ids; None: the system's random numbers.
         ready: Called once the listeners are open.
         reloader: Reads the settings again; None: they stay as they are.
+        beside: A further loop, which runs as long as the agent.
 
     Raises:
         ConfigurationError: The settings or a definition file can't be used, or the registry refuses
@@ -55,10 +58,12 @@ async def run_agent(
         app = AgentApp(settings, clock or SystemClock(), rng or SystemRandom())
         if reloader is not None:
             app.follow(reloader)
-        await _run_agent(app, ready)
+        await _run_agent(app, ready, beside)
 
 
-async def _run_agent(app: AgentApp, ready: Callable[[AgentApp], None] | None) -> None:
+async def _run_agent(
+    app: AgentApp, ready: Callable[[AgentApp], None] | None, beside: _Loop | None = None
+) -> None:
     endings: asyncio.Queue[Ending] = asyncio.Queue()
     hangup = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -67,7 +72,7 @@ async def _run_agent(app: AgentApp, ready: Callable[[AgentApp], None] | None) ->
     loop.add_signal_handler(signal.SIGHUP, hangup.set)
     try:
         async with asyncio.TaskGroup() as tasks:
-            await _run(app, tasks, endings, hangup, ready)
+            await _run(app, tasks, endings, hangup, ready, beside)
     except* ConfigurationError as errors:
         # Callers expect a plain error, not the task group's ExceptionGroup.
         raise errors.exceptions[0] from None
@@ -81,6 +86,7 @@ async def _run(
     endings: asyncio.Queue[Ending],
     hangup: asyncio.Event,
     ready: Callable[[AgentApp], None] | None,
+    beside: _Loop | None,
 ) -> None:
     """Run the agent until the first of `endings`. After an error the host stays registered."""
     tasks_here: list[asyncio.Task[None]] = []
@@ -90,6 +96,8 @@ async def _run(
         reloading = keep_running("reload", lambda: reload_on(hangup, app.local))
         tasks_here.append(tasks.create_task(reloading))
         tasks_here.append(tasks.create_task(_end_with(app.local, endings)))
+        if beside is not None:
+            tasks_here.append(tasks.create_task(keep_running("beside", lambda: beside(app.local))))
         sd_notify(READY)
         if ready is not None:
             ready(app)

@@ -28,6 +28,8 @@ from raftreg_agent.own_rows import METRICS_PORT_META
 CONNECTIONS_MAX: Final = 32
 TIMEOUT_S: Final = 10.0
 HEAD_BYTES_MAX: Final = 8 * 1024
+#: Time for which the addresses of the hosts are kept, so that a stranger causes no scan.
+_MEMBERS_S: Final = 1.0
 _TEXT: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
@@ -58,8 +60,8 @@ class MetricsListener:
         )
         self._servers: list[asyncio.Server] = []
         self._connections: Counter[bool] = Counter()  # by "is permitted"
-        #: An index of the catalog, and the addresses of its hosts.
-        self._members: tuple[int, frozenset[str]] = (-1, frozenset())
+        self._members: frozenset[str] = frozenset()
+        self._members_until_s = 0.0
 
     async def start(self) -> None:
         """Open the port, if the settings have one. Raises `ConfigurationError`."""
@@ -84,10 +86,11 @@ class MetricsListener:
         address, catalog = ip_address(client), self._catalog()
         if address.is_loopback or any(address in network for network in self._networks):
             return True
-        if self._members[0] != catalog.index:
+        if (now_s := asyncio.get_running_loop().time()) >= self._members_until_s:
             hosts = (row for row in catalog.nodes.values() if catalog.check(row.name, SERF_HEALTH))
-            self._members = catalog.index, frozenset(row.address for row in hosts)
-        return client in self._members[1]
+            self._members = frozenset(row.address for row in hosts)
+            self._members_until_s = now_s + _MEMBERS_S
+        return client in self._members
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         peer = writer.get_extra_info("peername")

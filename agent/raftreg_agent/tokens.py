@@ -10,7 +10,6 @@ import asyncio
 import enum
 import re
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -18,10 +17,9 @@ import msgspec
 import structlog
 
 from raftreg.background import finish_in_thread
-from raftreg.client.client_file import FORMER
 from raftreg.config.acl import AccessSettings, TokenName
 from raftreg.core.access.principals import Principal
-from raftreg.core.access.records import hash_secret, stored_secret
+from raftreg.core.access.records import hash_secret
 from raftreg.core.access.rights import Level, Resource, Rights, Rule
 from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, Forbidden, InvalidRequest, RaftregError, Rejected
@@ -90,7 +88,6 @@ class ProcessTokens:
         self._from_settings: dict[TokenKind, str] = {}
         self._from_api: dict[TokenKind, str] = {}
         self.unreadable: dict[TokenKind, str] = {}
-        self._former: list[str] = []
         self._writing = asyncio.Lock()
         self._changed: list[Callable[[], None]] = []
         rules = (
@@ -120,10 +117,6 @@ class ProcessTokens:
     def definitions(self) -> str:
         """Secret for services from definition files that name none; "" for none."""
         return self._get(TokenKind.FILES) or self.default
-
-    def successor(self, secret: str) -> str:
-        """Return the agent's token for one that `raftreg join` has replaced; else `secret`."""
-        return self.agent if self._former and stored_secret(secret) in self._former else secret
 
     def own_principal(self, secret: str) -> Principal | None:
         """Return the principal of the recovery token; None for any other secret."""
@@ -222,9 +215,6 @@ class ProcessTokens:
         secret = self._settings.token(name)
         if secret and not _SECRET.fullmatch(secret):
             raise ConfigurationError(f"acl.{name}_token_file must hold one token and nothing else")
-        if kind is TokenKind.AGENT and (file := self._settings.agent_token_file):
-            with suppress(OSError, ValueError):
-                self._former = Path(file + FORMER).read_text("ascii").split()
         return secret
 
     def _notify(self) -> None:

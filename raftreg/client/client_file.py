@@ -20,8 +20,6 @@ SERVER_TOKEN: Final = "management-token"
 AGENT_TOKEN: Final = "host-token"
 LOOKUP_TOKEN: Final = "lookup-token"
 TOKENS: Final = "tokens"
-#: Suffix of the file with hashes of the secrets that an agent's token has had before.
-FORMER: Final = ".former"
 _DATA: Final = Path("/var/lib/raftreg")
 
 

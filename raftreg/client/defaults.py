@@ -75,8 +75,12 @@ def find_target(
     if given is None:
         default = f"{LOCAL_AGENT}:{8501 if tls.enabled else 8500}"
         given = _split(default if tls.enabled else files[0].http_addr or default)
+    elif _is_by_localhost(_urls(given, tls=tls.enabled), files[-1]):
+        given = [files[-1].http_addr]  # another user could listen at ::1
     urls = _urls(given, tls=tls.enabled)
-    own = next((f for f in files if f.http_addr and urls <= _urls(_split(f.http_addr))), None)
+    own = next(
+        (f for f in files if f.http_addr and set() < urls <= _urls(_split(f.http_addr))), None
+    )
     file = own or (files[0] if is_command else ClientFile())
     has_ca = (
         bool(file.ca_file) and tls.verify and not (tls.ca_file or tls.ca_path or tls.server_name)
@@ -94,6 +98,12 @@ def _files(*, is_local: bool) -> list[ClientFile]:
         return [read_client_file()]
     own = read_client_file(user_directory())
     return [own, read_client_file()] if own.http_addr else [read_client_file()]
+
+
+def _is_by_localhost(urls: set[str], host: ClientFile) -> bool:
+    """Return whether addresses name the agent of this host as `localhost`."""
+    address, _, port = host.http_addr.partition(":")
+    return address == LOCAL_AGENT and urls == {f"http://localhost:{port}"}
 
 
 def _listed(addresses: str | Sequence[str] | None) -> Sequence[str] | None:

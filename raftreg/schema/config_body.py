@@ -32,10 +32,7 @@ from raftreg.schema.coerce import suggestion, typed
 from raftreg.schema.fields import fold
 from raftreg.schema.filter import Predicate, compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, Struct, fields_of
-from raftreg.schema.ignored_limits import (
-    in_entry,
-    refuse_ignored,
-)
+from raftreg.schema.ignored_limits import in_entry, refuse_ignored
 
 ENTRY_BYTES_MAX: Final = 256 * 1024
 _TENANCY: Final = ("Namespace", "Partition")

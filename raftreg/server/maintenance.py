@@ -28,10 +28,7 @@ from raftreg.model import SERF_HEALTH, SERVER_SERVICE, ConfigEntry, Status
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.schema.config_body import config_entry
 from raftreg.schema.config_files import FiledEntry, read_entries
-from raftreg.schema.ignored_limits import (
-    in_entry,
-    refuse_ignored,
-)
+from raftreg.schema.ignored_limits import in_entry, refuse_ignored
 from raftreg.schema.servers import HTTP_META
 from raftreg.server.acl.upkeep import AccessUpkeep
 from raftreg.server.machine import RegistryMachine

@@ -37,6 +37,7 @@ async def test_only_hosts_with_an_agent_and_named_networks_are_permitted(served)
     assert not listener.permits("10.0.0.1")
     registry.run(NodeSync(node=Node(name="host", address="10.0.0.1")))
     registry.run(Register(node=Node(name="external", address="10.0.0.2")))
+    await eventually(lambda: listener.permits("10.0.0.1"))
     clients = ("::1", "10.0.0.1", "10.1.2.3", "10.0.0.2", "10.0.0.3", "fd00::1")
     assert tuple(filter(listener.permits, clients)) == clients[:3]
 

@@ -91,7 +91,8 @@ def test_the_token_does_not_follow_a_command_to_a_further_plain_address(client_f
 def test_a_program_that_names_another_server_keeps_the_cas_of_the_system():
     assert filled("https://s1", PLAIN, "", is_command=False) == (("https://s1",), PLAIN, "")
     assert find_target("127.0.0.1:1").token() == "own"
-    assert find_target(token="").token() == ""
+    assert filled("localhost:1", PLAIN, "") == filled("", PLAIN, "")
+    assert find_target([]).token() == find_target(token="").token() == ""
 
 
 def test_sidecars_notice_a_later_grant_and_envoy_never_has_the_token_of_the_host(tmp_path):

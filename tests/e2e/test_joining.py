@@ -41,6 +41,10 @@ async def set_up(host: Member, *command):
     return summary
 
 
+async def is_listed(server, host):
+    return host.name in await run(server, "nodes")
+
+
 async def well(host):
     return re.search(rf"{host.name} +\S+ +passing", await run(host, "nodes"))
 
@@ -110,6 +114,11 @@ async def test_an_agent_joins_by_a_file_and_the_cas_outlast_a_restore(new_cluste
             )
         )
         await until("the agent works", lambda: well(agent))
+        if file.exists():  # the running agent joins again, with a new secret
+            revoked = (agent.directory / "host-token").read_text()
+            await run(server, "forget", "--force", agent.name)
+            await until("it is back", lambda: is_listed(server, agent))
+            assert (agent.directory / "host-token").read_text() != revoked
         assert await agent.stop() == 0
         file.unlink(missing_ok=True)
     assert "revoked its tokens" in await run(server, "forget", agent.name)

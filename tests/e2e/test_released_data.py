@@ -197,6 +197,13 @@ async def test_a_cluster_from_init_opens_whole_and_admits_a_host(archive: Path, 
         await run("raftreg agent --config a2/agent.toml &")
         await run("RAFTREG_DIR=a2 raftreg nodes", "…\na2 … passing…\n…")
 
+        # Neither the old host nor the old invitation has gained keys, or can grant them.
+        for name, address in (("a1", "127.0.2.1"), ("a2", "127.0.2.2")):
+            await run(f"RAFTREG_DIR={name} raftreg kv put app/web/a 1  # exit code 3")
+            body = f'{{"User": "u", "Services": ["web"], "Token": "{name * 16}"}}'
+            put = f"curl -sS -X PUT -H @<(RAFTREG_DIR={name} raftreg token --header) -d '{body}'"
+            await run(f"{put} {address}:8500/v1/acl/hosts/{name}/grants", '…["web"],"Keys":[],…')
+
 
 async def test_a_snapshot_restores_whole(api: Api, new_cluster: NewCluster, released: Path):
     """A backup of the released version fills a new cluster."""

@@ -34,11 +34,14 @@ def on_hosts(page):
 def guide(name):
     """Return the steps of a guide for a real cluster, with the exceptions that it states."""
     page = f"docs/guides/{name}.md"
-    found = on_hosts(page)
+    (grant,) = found = on_hosts(page)
+    assert grant.command.startswith("sudo raftreg grant ")
     for step in steps((ROOT / page).read_text()):
         if re.search("services/|raftreg reload", step.command):
             script = shlex.quote(f"cd /etc/raftreg; {step.command}")
             found.append(replace(step, command=f"sudo sh -ec {script}"))
+        elif "service-intentions" in step.command:
+            found.append(replace(step, command=f"sudo {step.command}", host="server-1"))
         elif not step.command.startswith("raftreg dev"):
             found.append(step)
     return found
@@ -82,8 +85,6 @@ def test_no_guide_or_example_is_left_out():
 
 async def test_each_guide_takes_one_grant(cluster, host):
     for name in GUIDES:
-        (grant,) = on_hosts(f"docs/guides/{name}.md")
-        assert grant.command.startswith("sudo raftreg grant ")
         async with following(cluster, host, guide(name)):
             pass
     async with following(cluster, host, on_hosts("docs/operations/grants.md")):

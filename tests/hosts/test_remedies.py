@@ -51,9 +51,6 @@ async def test_refusals_and_problems(cluster, host):
     await host.until("raftreg status; true", "`sudo raftreg join` here")
     await cluster.run("server-1", (await host.attempt("raftreg status | grep invit")).remedy)
     await cluster.run("host-1", f"sudo raftreg join {INVITATION}")
-    await host.until("raftreg status; true", "refuses the service web")
-    await host.run((await host.attempt("raftreg status | grep -A1 'the service web '")).remedy)
-    await host.run("raftreg services register --name web --port 80")
     await server.until("raftreg lookup web")
 
     await cluster.lose("host-1")

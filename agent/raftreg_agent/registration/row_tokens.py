@@ -50,8 +50,7 @@ class RowTokens:
                 yield key, self._own(key) or self._of_service(check.service_id)
 
     def _own(self, key: str) -> str:
-        own = self._persistence.tokens.get(key) or self._defined().get(key, "")
-        return self._process.successor(own)
+        return self._persistence.tokens.get(key) or self._defined().get(key, "")
 
     def _of_service(self, service_id: str) -> str:
         service = self._state.services.get(service_id)

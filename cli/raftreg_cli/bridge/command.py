@@ -190,8 +190,8 @@ def with_both(
             tls=msgspec.structs.replace(client_tls(tls), **_TLS_SETTINGS),
             clock=call.client.clock,
             rng=SystemRandom(),
+            refuse_hidden=True,
         )
-        client.refuse_hidden = True
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(client)
             return await command(Sides(call, client, name), **options)  # type: ignore[call-arg]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -45,13 +46,17 @@ def agent(settings: AgentSettings, read_settings: Callable[[], AgentSettings]) -
     imports.load_server_libraries()
     from raftreg_agent.main import run_agent  # noqa: PLC0415  # heavy; not for --help
 
+    beside = None
     if settings.invitation_file:
-        from raftreg_cli.setup.join import join_for_agent  # noqa: PLC0415  # likewise
+        from raftreg_cli.setup.join import join_for_agent, stay_joined  # noqa: PLC0415  # likewise
 
+        beside = partial(stay_joined, read_settings)
         read_settings = join_for_agent(settings, read_settings)
         settings = read_settings()
     reloader = _prepare(settings, read_settings)
-    process.run(run_agent(settings, reloader=reloader), stays=True, stop_s=process.STOP_S)
+    process.run(
+        run_agent(settings, reloader=reloader, beside=beside), stays=True, stop_s=process.STOP_S
+    )
 
 
 @click.command()

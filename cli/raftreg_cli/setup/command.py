@@ -182,9 +182,7 @@ def join(
         was_set_up = host.is_set_up
         changed = process.run(joining.join(host, word, timeout_s))
         if changed and was_set_up:
-            click.echo(
-                "This host has new tokens. Repeat its grants, and restart their programs.", err=True
-            )
+            click.echo("This host has new tokens. Its grants have ended: repeat them.", err=True)
         _show_host(output, process.run(host.start(changed=changed)), layout)
 
 

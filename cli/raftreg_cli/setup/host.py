@@ -19,7 +19,7 @@ import msgspec
 from raftreg import config
 from raftreg.client import client_file
 from raftreg.client.api import RegistryClient
-from raftreg.client.client_file import FORMER, LOOKUP_TOKEN
+from raftreg.client.client_file import LOOKUP_TOKEN
 from raftreg.client.tls import TlsOptions
 from raftreg.config import AgentSettings, ServerSettings, is_wildcard, join_host_port, token_in
 from raftreg.config.acl import AclTokens
@@ -28,7 +28,6 @@ from raftreg.config.authority import AUTHORITY_FILES, HTTPS_CA
 from raftreg.config.files import decoded_file
 from raftreg.config.processes import ProcessSettings
 from raftreg.core.access.host_tokens import lookup_secret
-from raftreg.core.access.records import stored_secret
 from raftreg.errors import ConfigurationError, Conflict, RaftregError
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema.joining import Welcome
@@ -164,18 +163,10 @@ class Host:
         layout.write(client_file.NAME, texts.client_text(layout, self.role, settings), PUBLIC)
         if layout.has_systemd:
             layout.write(MACHINE, copies.machine_text(), PUBLIC)
-        self._write_tokens(secret)
+        self.write_tokens(secret)
 
-    def replace_secret(self, secret: str) -> None:
-        """Replace tokens that have ended. An agent keeps what the old one has registered."""
-        if not self.is_server:
-            path = self.layout.config / (self.role.token_file + FORMER)
-            former = path.read_text() if path.exists() else ""
-            self.layout.write(path, f"{former}{stored_secret(self.secret())}\n", PROCESS)
-        self.layout.delete_grants()
-        self._write_tokens(secret)
-
-    def _write_tokens(self, secret: str) -> None:
+    def write_tokens(self, secret: str) -> None:
+        """Write the token of the host, and the one for look-ups that follows from it."""
         mode = PRIVATE if self.is_server else PROCESS  # a server itself needs no token
         self.layout.write(self.role.token_file, f"{secret}\n", mode)
         self.layout.write(LOOKUP_TOKEN, f"{lookup_secret(secret)}\n", PROCESS)

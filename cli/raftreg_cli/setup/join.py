@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
+import structlog
+
+from raftreg.client.remedies import UNKNOWN_TOKEN
 from raftreg.clock import new_id
 from raftreg.config import AgentSettings
 from raftreg.config.authority import HTTPS_CA, current_ca
@@ -29,10 +33,18 @@ from raftreg_cli.setup.host import Host
 from raftreg_cli.setup.invited import Inviter, NotVerified
 from raftreg_cli.setup.layout import Layout, Role, explained_files
 
+if TYPE_CHECKING:
+    from raftreg_agent.local import LocalAgent
+
 TIMEOUT_S: Final = 20.0
 #: Time limit for a host that is set up: it also starts without servers.
 _AGAIN_S: Final = 3.0
 _ON_A_COPY: Final = "run `raftreg leave`, which does not affect the original, and join again"
+#: Time between two looks of a running agent for a lost token, and after a failed join.
+_LOOK_S: Final = 2.0
+_REFUSED_S: Final = 20.0
+
+_log = structlog.get_logger(__name__)
 
 
 def read_word(file: BinaryIO, place: str) -> Word:
@@ -67,7 +79,8 @@ async def join(host: Host, word: Word, timeout_s: float) -> bool:
             return False
         node, secret = host.settings().node, new_id()
         await inviter.ask(node, secret, dry_run=True)
-        host.replace_secret(secret)
+        host.layout.delete_grants()
+        host.write_tokens(secret)
         await inviter.ask(node, secret, dry_run=False)
         return True
     has_token = await inviter.knows(host.secret())
@@ -142,18 +155,42 @@ def join_for_agent(
     Returns:
         A function that loads the settings, with the written ones for what they leave open.
     """
+    host, file = _host_in_data_dir(settings, read), Path(settings.invitation_file)
+    with explained_files():
+        make_directory_durably(host.layout.data)
+    with host.layout.locked():
+        if file.exists() or not host.is_set_up:  # a used invitation may be taken away
+            process.run(join(host, _word_for_agent(file), TIMEOUT_S))
+    return partial(read, base_file=host.settings_file)
+
+
+async def stay_joined(read: Callable[..., AgentSettings], local: LocalAgent) -> None:
+    """Join again by `invitation_file` whenever a running agent has lost its token, until cancelled.
+
+    A host with `forget_after_s` loses it while it is cut off, and nothing restarts its container.
+    """
+    host, file = _host_in_data_dir(local.settings, read), Path(local.settings.invitation_file)
+    while True:
+        await asyncio.sleep(_LOOK_S)
+        if local.lease.outage.reason.startswith(UNKNOWN_TOKEN):
+            try:
+                await join(host, _word_for_agent(file), TIMEOUT_S)
+            except RaftregError as error:
+                _log.warning("not_joined_again", reason=error.message)
+                await asyncio.sleep(_REFUSED_S)
+            local.tokens.reload()
+
+
+def _host_in_data_dir(settings: AgentSettings, read: Callable[..., AgentSettings]) -> Host:
     directory = Path(settings.data_dir).absolute()
     layout = Layout(directory, directory)
-    host = Host(layout, Role.AGENT, {"node": settings.node}, lambda file: read(base_file=file))
-    with explained_files():
-        make_directory_durably(directory)
-    with layout.locked():
-        file = Path(settings.invitation_file)
-        if file.exists() or not host.is_set_up:  # a used invitation may be taken away
-            with explained_files(), file.open("rb") as opened:
-                word = read_word(opened, str(file))
-            if word.server or word.user:
-                kind = "server" if word.server else "person"
-                raise ConfigurationError(f"{file} invites a {kind}: use `raftreg join` for that")
-            process.run(join(host, word, TIMEOUT_S))
-    return partial(read, base_file=host.settings_file)
+    return Host(layout, Role.AGENT, {"node": settings.node}, lambda file: read(base_file=file))
+
+
+def _word_for_agent(file: Path) -> Word:
+    with explained_files(), file.open("rb") as opened:
+        word = read_word(opened, str(file))
+    if word.server or word.user:
+        kind = "server" if word.server else "person"
+        raise ConfigurationError(f"{file} invites a {kind}: use `raftreg join` for that")
+    return word

@@ -16,7 +16,6 @@ from typing import Final
 from raftreg.client import client_file
 from raftreg.client.client_file import (
     AGENT_TOKEN,
-    FORMER,
     LOOKUP_TOKEN,
     SERVER_TOKEN,
     TOKENS,
@@ -64,11 +63,7 @@ class Role(enum.Enum):
     @property
     def files(self) -> tuple[str, ...]:
         """Names of all its files but `client.toml`."""
-        keys = (
-            (*AUTHORITY_FILES, KEY_FILE)
-            if self is Role.SERVER
-            else (HTTPS_CA, AGENT_TOKEN + FORMER)
-        )
+        keys = (*AUTHORITY_FILES, KEY_FILE) if self is Role.SERVER else (HTTPS_CA,)
         return (self.settings_file, self.token_file, LOOKUP_TOKEN, MACHINE, *keys)
 
 

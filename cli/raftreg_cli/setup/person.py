@@ -7,6 +7,7 @@ from typing import Final
 
 from raftreg.client import client_file
 from raftreg.client.api import RegistryClient
+from raftreg.client.remedies import UNKNOWN_TOKEN
 from raftreg.client.tls import TlsOptions
 from raftreg.clock import new_id
 from raftreg.config import token_in
@@ -77,7 +78,7 @@ class Person:
             try:
                 await client.request("DELETE", JOIN_PATH)
             except RaftregError as error:
-                if not error.message.startswith("ACL not found"):  # revoked already
+                if not error.message.startswith(UNKNOWN_TOKEN):  # revoked already
                     error.message += "; run this command again later, or leave anyway with --force"
                     raise
 

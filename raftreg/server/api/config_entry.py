@@ -23,10 +23,7 @@ from raftreg.schema import json
 from raftreg.schema.config_body import config_entry, entry_filter, known_kind
 from raftreg.schema.config_warnings import config_warnings
 from raftreg.schema.filter import selected
-from raftreg.schema.ignored_limits import (
-    in_entry,
-    refuse_ignored,
-)
+from raftreg.schema.ignored_limits import in_entry, refuse_ignored
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.config_entry import config_entry_json
 from raftreg.server.permissions import (

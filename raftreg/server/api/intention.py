@@ -35,11 +35,7 @@ from raftreg.schema.config_body import typed
 from raftreg.schema.fields import Fields, meta_of, name_of
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import fields_of
-from raftreg.schema.ignored_limits import (
-    TENANCY_PARAMETERS,
-    in_fields,
-    refuse_ignored,
-)
+from raftreg.schema.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
 from raftreg.schema.json import dumps
 from raftreg.server.api.base import Endpoints, ReadRequest, read_body
 from raftreg.server.json.config_entry import IntentionJson, intention_json
