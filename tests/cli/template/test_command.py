@@ -106,7 +106,6 @@ async def test_a_file_is_replaced_only_if_it_differs(
     real.chmod(0o640)
     link.symlink_to(real)
     (tmp_path / "t.j2").write_text("{{ kv('tmpl/a', '-') }} {{ kv('tmpl/b', '-') | length }}\n")
-    first = real.stat().st_ino
     command = f'{sys.executable} -c "{_NOTE}" {ran} /nonexistent'
     async with running(dev.http, tmp_path, "--template", f"t.j2:link.conf:{command}"):
         await holds(real, "- 1\n")
@@ -120,7 +119,7 @@ async def test_a_file_is_replaced_only_if_it_differs(
         await until("the command ran again", lambda: _true(lines(ran) == 3))
     assert link.is_symlink()
     assert real.stat().st_mode & 0o777 == 0o640
-    assert real.stat().st_ino not in {first, before.st_ino}
+    assert real.stat().st_ino != before.st_ino  # the number of an earlier file may be reused
     assert _hidden(tmp_path) == [], "nothing is left over"
 
 
