@@ -27,6 +27,23 @@ _PROBLEM: Final = "ca_not_followed"
 log = structlog.get_logger(__name__)
 
 
+def period_s(hosts: int) -> float:
+    """Return the time between two requests of an agent in a fleet of this size."""
+    return max(PERIOD_S, hosts / REQUESTS_PER_S)
+
+
+async def history(client: RegistryClient, node: str, trusts: str) -> bytes:
+    """Report the fingerprint of a host's CA, and return the servers' CAs. Raises `RaftregError`."""
+    response = await client.request(
+        "GET",
+        f"{HISTORY_PATH}/{node}",
+        params={"trusts": trusts},
+        repeat_s=0.0,
+        body_bytes_max=AUTHORITY_FILE_BYTES_MAX,
+    )
+    return response.body
+
+
 class Trust:
     """Keeps the successor of `tls.ca_file` in the data directory.
 
@@ -45,27 +62,22 @@ class Trust:
     async def run(self, hosts: Callable[[], Awaitable[int]]) -> None:
         """Follow until cancelled. `hosts` returns the size of the fleet."""
         while True:
-            period_s = max(PERIOD_S, await hosts() / REQUESTS_PER_S)
+            pause_s = period_s(await hosts())
             if await self.follow():
                 await self.follow()  # reports the new CA
-            await asyncio.sleep(period_s)
+            await asyncio.sleep(pause_s)
 
     async def follow(self) -> bool:
         """Report the trusted CA to a server, and take its successor; return whether it had one."""
         try:
             trusted = await asyncio.to_thread(lambda: read_plain_pem(current_ca(*self._place)))
-            response = await self._client.request(
-                "GET",
-                f"{HISTORY_PATH}/{self._settings.node}",
-                params={"trusts": "".join(fingerprints(trusted)[-1:])},
-                repeat_s=0.0,
-                body_bytes_max=AUTHORITY_FILE_BYTES_MAX,
-            )
+            own = "".join(fingerprints(trusted)[-1:])
+            offered = await history(self._client, self._settings.node, own)
         except RaftregError as error:  # also from a server of version 0.3
             log.debug("ca_not_compared", reason=error.message)
             return False
         self._problems.clear(_PROBLEM)
-        if (new := followed(trusted, response.body)) == trusted:
+        if (new := followed(trusted, offered)) == trusted:
             return False
         try:
             await asyncio.to_thread(store_ca, *self._place, new)

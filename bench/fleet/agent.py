@@ -24,6 +24,7 @@ from raftreg.http.authorizer import TOKEN_FROM_HEADER
 from raftreg.http.denials import encode_report
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import Node
+from raftreg_agent import trust
 from raftreg_agent.app import ATTEMPT_S
 from raftreg_agent.coordinates import YOUNG_ROUNDS, CoordinateKeeper, HttpProber, pace_s, scale_of
 from raftreg_agent.host_rights import DENIALS_PATH, REPORT_EVERY_S
@@ -200,12 +201,22 @@ class Agent:
                 tasks.create_task(run())
             if self.has_links:  # agents without them only call the addresses of `join`
                 tasks.create_task(self._finder.run())
+            tasks.create_task(self._compare_ca(at_once=is_new))
             if is_new:
                 tasks.create_task(self._report_denials())
             else:
                 pause_s = pace_s(self._coordinates.rounds, scale_of(len(self._shared.nodes)))
                 await asyncio.sleep(pause_s * self._shared.rng.random())
             await self._coordinates.run()
+
+    async def _compare_ca(self, *, at_once: bool) -> None:
+        """Send the requests of `Trust`."""
+        period_s = trust.period_s(await self.count_hosts())
+        await asyncio.sleep(0.0 if at_once else period_s * self._shared.rng.random())
+        while True:
+            with contextlib.suppress(RaftregError):
+                await trust.history(self.client, self.rows.node.name, "00000000")
+            await asyncio.sleep(period_s)
 
     async def _report_denials(self) -> None:
         """Send the one empty report of `HostRights`."""

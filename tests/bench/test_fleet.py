@@ -26,6 +26,7 @@ from raftreg.config.acl import AccessSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.http.link import LinkStream
 from raftreg.http.reply import AGENT_HEADER
+from raftreg.schema.authority import HISTORY_PATH
 from raftreg.schema.node_sync import FAILURE
 from raftreg.schema.servers import IDENTITY_PATH
 from raftreg_agent import host_rights
@@ -38,7 +39,7 @@ from tests.support.waiting import eventually
 
 #: What an agent sends after a restart and one change.
 PATHS = {RENEW_PATH, VIEW_PATH, IDENTITY_PATH, PING_PATH, UPDATE_PATH, SYNC_PATH}
-PATHS.add(host_rights.DENIALS_PATH)
+PATHS |= {host_rights.DENIALS_PATH, HISTORY_PATH}
 
 
 class Requests:
@@ -81,6 +82,7 @@ class Requests:
             body, data = data[:size], data[size:]
             method, target, _ = start.split()
             path, _, query = target.partition("?")
+            path = HISTORY_PATH if path.startswith(HISTORY_PATH) else path  # ends with the host
             claim = msgspec.json.decode(body)["nodes"][0] if path == RENEW_PATH else ()
             params = parse_qs(query, keep_blank_values=True).keys() - {FAILURE}  # depends on checks
             names = [*params, *headers, *claim]
