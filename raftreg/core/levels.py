@@ -31,7 +31,7 @@ NEWEST: Final = 3
 FEATURES: Final = {
     1: "access control",
     2: "invitations, limits of rows, request ids by token",
-    3: "grants, invitations for people, lock delays for semaphores and after a restore",
+    3: "grants, access for people, lock delays for semaphores and after a restore",
 }
 #: What a cluster lacks at the level before `NEWEST`.
 NEWEST_FEATURES: Final = FEATURES[NEWEST]

@@ -167,7 +167,7 @@ async def test_a_cluster_from_init_opens_whole_and_admits_a_host(archive: Path, 
     """The hosts run in a network of their own, since their files have fixed addresses."""
     find("curl")
     home, lines = tmp_path / "home", itertools.count()
-    async with terminal(tmp_path, Path(sys.executable).parent) as shell:
+    async with terminal(tmp_path, Path(sys.executable).parent, limit_s=120) as shell:
         with tarfile.open(archive) as files:
             extract(files, home)
         for settings in home.glob("*/*.toml"):
@@ -198,7 +198,7 @@ async def test_a_cluster_from_init_opens_whole_and_admits_a_host(archive: Path, 
         await run("RAFTREG_DIR=a2 raftreg nodes", "…\na2 … passing…\n…")
 
         # Neither the old host nor the old invitation has gained keys, or can grant them.
-        for name, address in (("a1", "127.0.2.1"), ("a2", "127.0.2.2")):
+        for name, address in (("a1", "127.0.2.1"), ("a2", "127.0.0.1")):
             await run(f"RAFTREG_DIR={name} raftreg kv put app/web/a 1  # exit code 3")
             body = f'{{"User": "u", "Services": ["web"], "Token": "{name * 16}"}}'
             put = f"curl -sS -X PUT -H @<(RAFTREG_DIR={name} raftreg token --header) -d '{body}'"

@@ -25,7 +25,7 @@ from raftreg_cli.envoy.sidecar import (
     EnvoySidecar,
     admin_address,
     bootstrap_of,
-    token_of,
+    target_of,
     written,
 )
 from raftreg_cli.main import cli
@@ -169,7 +169,9 @@ def test_the_token_is_in_a_file_of_its_user_alone(tmp_path: Path) -> None:
     file = tmp_path / "token"
     file.write_text("secret\n")
     settings = SidecarSettings(service="web", http_token_file=str(file))
-    body = bootstrap_of(settings, "web-sidecar-proxy", ("127.0.0.1", 1), token_of(settings)())
+    body = bootstrap_of(
+        settings, "web-sidecar-proxy", ("127.0.0.1", 1), target_of(settings).token()
+    )
     with written(body) as name:
         written_file = Path(name)
         assert written_file.stat().st_mode & 0o777 == 0o600
