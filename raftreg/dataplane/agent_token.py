@@ -49,4 +49,5 @@ def log_refused_token(
 def _remedy(service: str, agent: AgentClient, reason: str) -> str:
     return agent.remedy(reason) or (
         f'use a token with service:write on "{service}" (--token-file, or RAFTREG_HTTP_TOKEN_FILE)'
+        ", or run as a user with a grant (`raftreg grant --help`)"
     )

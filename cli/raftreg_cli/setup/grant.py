@@ -129,8 +129,8 @@ def _user(name: str) -> str:
 _user_option = click.option(
     "--user",
     type=_user,
+    envvar=("SUDO_USER", "USER"),  # without sudo, the error must be about sudo
     required=True,
-    envvar="SUDO_USER",
     metavar="NAME",
     help="User of this host; by default the one who runs sudo.",
 )

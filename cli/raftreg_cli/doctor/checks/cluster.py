@@ -52,7 +52,8 @@ def _number(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             what="The cluster has one server.",
             why="If it fails, changes are refused, and if its disk is lost, so are all data.",
-            fix="Add two servers, started with --join and without --bootstrap-expect.",
+            fix="Add two servers by `raftreg invite --server --uses 2`. In a cluster that was set "
+            "up by hand, start them with --join and without --bootstrap-expect.",
             severity=Severity.WARNING,
         )
     elif count % 2 == 0:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import stat
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
@@ -188,7 +189,7 @@ def _exposed(files: Iterable[File]) -> Iterator[Finding]:
         yield Finding(
             what=f"Every user of this host can {right} {file.path}, which holds {file.content}.",
             why="So can every program that runs here.",
-            fix=f"chmod o-{'rw' if file.is_secret else 'w'} {file.path}",
+            fix=f"sudo chmod o-{'rw' if file.is_secret else 'w'} {shlex.quote(str(file.path))}",
         )
 
 
