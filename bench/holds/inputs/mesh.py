@@ -17,7 +17,7 @@ from bench.holds.inputs.variants import (
     listing,
 )
 from bench.holds.request import BODY_BYTES_MAX, Kept, Request, Token, filling
-from bench.holds.store import Size, write_entry
+from bench.holds.store import QUICK, Size, write_entry
 from raftreg.core.config.entry_writes import OPERATIONS_MAX
 from raftreg.core.config.intention_writes import SOURCES_MAX
 from raftreg.core.patterns import ENTRY_INSTRUCTIONS_MAX
@@ -40,7 +40,7 @@ def inputs(size: Size) -> Iterator[Request]:
     yield from _intentions()
     yield from _gateways()
     yield from _authority()
-    yield from _calls()
+    yield from _calls(size)
     yield from _experiments()
 
 
@@ -161,7 +161,7 @@ def _authority() -> Iterator[Request]:
     yield Request("PUT /v1/connect/ca/configuration", {"Rotate": True})
 
 
-def full_report(reporter: str, size_bytes: int = BODY_BYTES_MAX) -> dict[str, Any]:
+def full_report(reporter: str, size_bytes: int) -> dict[str, Any]:
     """Return a report of the proxy of `web` of up to this size, with rows of every kind."""
     latency = [1, 20_000_000, 1_000_000, [1, 1] * 20]
 
@@ -184,8 +184,10 @@ def full_report(reporter: str, size_bytes: int = BODY_BYTES_MAX) -> dict[str, An
     }
 
 
-def _calls() -> Iterator[Request]:
-    sent = Request("PUT /v1/internal/mesh/report", full_report("agent"))
+def _calls(size: Size) -> Iterator[Request]:
+    # To sum full reports, a busy machine needs more time than a request to the leader has.
+    size_bytes = BODY_BYTES_MAX // 10 if size is QUICK else BODY_BYTES_MAX
+    sent = Request("PUT /v1/internal/mesh/report", full_report("agent", size_bytes))
     yield from also_refused(sent.but(headers={AGENT_HEADER: "agent-1"}))
     reports = [
         sent.but(body=sent.body | {"Reporter": f"{n}"}, headers={AGENT_HEADER: f"node-{n}"})
