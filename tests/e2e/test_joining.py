@@ -41,6 +41,14 @@ async def set_up(host: Member, *command):
     return summary
 
 
+async def start_as_container(agent, file):
+    """Start an agent that joins by a file, and wait until it has its lease."""
+    flags = ("--node", agent.name, "--bind", agent.address, "--client", agent.address)
+    files = ("--data-dir", str(agent.directory), "--invitation-file", str(file))
+    agent.start(raftreg("agent", *flags, *files))
+    await until("the agent works", lambda: well(agent))
+
+
 async def is_listed(server, host):
     return host.name in await run(server, "nodes")
 
@@ -90,6 +98,25 @@ async def test_hosts_join_while_the_leader_dies_and_leave_unless_the_majority_wo
     await set_up(third, "join", await run(first, "invite", "--server"))
 
 
+async def test_a_container_returns_after_a_change_of_the_cas_and_a_recovery(cluster):
+    (survivor, *_), (container, _) = cluster.servers, cluster.agents
+    file = survivor.directory / "invitation"
+    file.write_text(cluster.invitation)
+    await start_as_container(container, file)
+    assert await container.stop() == 0
+    await until("new CAs", lambda: run(survivor, "tls", "ca", "rotate", "--wait", "0s"))
+
+    await start_as_container(container, file)
+    await run(survivor, "forget", "--force", container.name)
+    await until("it has joined by its old invitation", lambda: is_listed(survivor, container))
+    for server in cluster.servers:
+        server.kill()
+    assert "cluster of one" in await run(survivor, "operator", "recover", "--yes")
+    survivor.start(raftreg("server", "--config", str(survivor.directory / "server.toml")))
+    status = await until("it reports the new CA", lambda: run(survivor, "tls", "ca", "status"))
+    assert "1 of 1 agents trust no former CA" in status
+
+
 async def test_a_host_gets_only_the_addresses_that_its_invitation_was_given(new_cluster):
     cluster = new_cluster(servers=1, agents=1)
     (server,), (agent,) = cluster.servers, cluster.agents
@@ -106,14 +133,8 @@ async def test_an_agent_joins_by_a_file_and_the_cas_outlast_a_restore(new_cluste
     assert "knows no other server" in await run(server, "leave", code=5)
     file = server.directory / "invitation"
     file.write_text(f"{word}\r\n", "utf-16")
-    flags = ("--node", agent.name, "--bind", agent.address, "--client", agent.address)
     for _ in range(2):
-        agent.start(
-            raftreg(
-                "agent", *flags, "--data-dir", str(agent.directory), "--invitation-file", str(file)
-            )
-        )
-        await until("the agent works", lambda: well(agent))
+        await start_as_container(agent, file)
         if file.exists():  # the running agent joins again, with a new secret
             revoked = (agent.directory / "host-token").read_text()
             await run(server, "forget", "--force", agent.name)
