@@ -144,8 +144,7 @@ class ServerProxy:
         limits: Time limits of reads and writes, and the largest size of a snapshot.
         node: Name of this host. Sessions that name no node are bound to it.
         default_token: Returns the secret for a request without a token, by whether it is from this
-            host; "" for none. It is never the
-            agent's own one, which the clients must not have either.
+            host; "" for none. It is never the agent's own one, which the clients must not have.
 
     Attributes:
         watches: Number of blocking queries and streams at present.

@@ -14,7 +14,7 @@ LACKS: Final = "lacks permission"
 UNKNOWN_TOKEN: Final = "ACL not found"
 _PERMISSION: Final = re.compile(rf"""{LACKS} '(\w+):\w+'(?: on "(.*?)")?""")
 _SERVICE: Final = re.compile(r"(\w[\w.-]*?)(?:-sidecar-proxy)?$", re.ASCII)
-_KEY: Final = re.compile(r"(?:^| )app/(\w[\w.-]*)(?:/| |$)", re.ASCII)
+_KEY: Final = re.compile(r"(?:^|[ '])app/(\w[\w.-]*)(?:[/ ']|$)", re.ASCII)
 #: Commands in a text that need root: on this host, or else on a server.
 _PRIVILEGED: Final = re.compile(
     r"(?<!after )`raftreg (?:(leave|join|reload|maint|operator recover|acl reset)|acl|chaos on"
@@ -30,7 +30,7 @@ def token_remedy(
     Args:
         refusal: Text of the error.
         file: See `Target.file`.
-        words: The command line. It names the key for which a session is needed.
+        words: The command line, or a session's name. It names the key that needs the session.
         is_local: The request is about this host.
     """
     found = _PERMISSION.search(refusal)

@@ -398,7 +398,9 @@ class Requester:
         try:
             return await self._try_servers(send, request, attempts)
         except Forbidden as error:
-            if remedy := token_remedy(error.message, self._file):
+            is_session = request.path == "/v1/session/create" and isinstance(request.body, bytes)
+            words = request.body.decode(errors="replace") if is_session else ""
+            if remedy := token_remedy(error.message, self._file, words):
                 error.add_note(remedy)
             raise
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from tests.hosts.cluster import INVITATION
 
-PUT_KEY = "from raftreg.client.sync import *; RegistryClient().kv.put('app/python/a', '1')"
+PYTHON = '/opt/raftreg-*/bin/python -c "from raftreg.client.sync import *\n{}"'.format
+LOCK = PYTHON("with RegistryClient() as client, client.lock('app/jobs/a'): pass")
 REGISTER = """curl -fs -H @<(raftreg token --header) -X PUT -d '{"Name": "curl"}' \
     127.0.0.1:8500/v1/agent/service/register"""
 
@@ -21,12 +22,14 @@ async def test_refusals_and_problems(cluster, host):
         "raftreg proxy --service api --local-port 82 --drain-s 1 -- true",
         "raftreg kv put app/keys/a 1",
         "raftreg template --once --template t.j2:t.out",
-        f'/opt/raftreg-*/bin/python -c "{PUT_KEY}"',
+        PYTHON("RegistryClient().kv.put('app/python/a', '1')"),
     ):
         refused = await host.attempt(command)
-        assert refused.code == (1 if PUT_KEY in command else 3), refused.output
+        assert refused.code == (1 if "python -c" in command else 3), refused.output
         assert refused.remedy.startswith("sudo raftreg grant ")
         await host.run(f"{refused.remedy} && {command}")
+
+    await server.run(f"{(await server.attempt(LOCK)).remedy} && {LOCK}")
 
     for where, words, command in (
         (host, "with sudo.", "raftreg reload"),
