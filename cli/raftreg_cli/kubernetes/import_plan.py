@@ -148,10 +148,16 @@ def _slices(service: Service, targets: Sequence[Target]) -> Iterator[Slice]:
     (namespace, name), ports = service.key, service.spec.ports[:1]
     groups: defaultdict[tuple[str, int], dict[str, bool]] = defaultdict(dict)
     for family, number, address, is_ready in targets:
+        if service.spec.publish_not_ready_addresses and not is_ready:
+            continue  # that field asks the readers of a slice to ignore its conditions
         group = groups[family, number or next((port.port or 0 for port in ports), 0)]
         group[address] = is_ready or group.get(address, False)
     for (family, number), group in groups.items():
-        endpoints = [Endpoint((address,), Conditions(ready)) for address, ready in group.items()]
+        # A missing condition counts as true, and Traefik reads only `serving`.
+        endpoints = [
+            Endpoint((address,), Conditions(ready=is_ready, serving=is_ready))
+            for address, is_ready in group.items()
+        ]
         for part, start in enumerate(range(0, len(endpoints), _SLICE_ENDPOINTS_MAX)):
             yield Slice(
                 metadata=Metadata(

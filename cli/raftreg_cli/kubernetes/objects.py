@@ -87,6 +87,7 @@ class ServiceSpec(_Json, frozen=True):
     ports: tuple[Port, ...] = ()
     selector: dict[str, str] = {}
     ip_families: tuple[str, ...] = ()
+    publish_not_ready_addresses: bool = False
 
 
 class Ingress(_Json, frozen=True):

@@ -9,7 +9,7 @@ from raftreg.client.records import HealthEntry
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg_cli.kubernetes.export_plan import wanted
 from raftreg_cli.kubernetes.import_plan import IMPORTS_MAX, answer_of, failed, plan
-from raftreg_cli.kubernetes.objects import Labels
+from raftreg_cli.kubernetes.objects import Conditions, Endpoint, Labels
 from tests.cli.kubernetes.objects import SYNC, cluster, pod, service, slice_
 
 IMPORT = {"raftreg/import": "db"}
@@ -51,9 +51,23 @@ def test_a_slice_for_each_family_port_and_thousand_addresses():
 
 
 @pytest.mark.parametrize("status", Status)
-def test_only_critical_instances_are_not_ready(status):
+def test_only_critical_instances_are_neither_ready_nor_serving(status):
     (found,) = slices(entry("10.2.0.1", status=status))
-    assert found.endpoints[0].is_ready is (status is not Status.CRITICAL)
+    is_usable = status is not Status.CRITICAL
+    assert found.endpoints[0].conditions == Conditions(ready=is_usable, serving=is_usable)
+
+
+def test_a_slice_without_the_condition_serving_is_corrected():
+    critical = entry("10.2.0.1", status=Status.CRITICAL)
+    (own,) = slices(critical)
+    old = replace(own, endpoints=(Endpoint(("10.2.0.1",), Conditions(ready=False)),))
+    assert plan(cluster(DB, old), answers(critical)).writes == [("PUT", own)]
+
+
+def test_a_service_whose_readers_ignore_conditions_gets_no_critical_instance():
+    db = service(IMPORT, ports=ONE_PORT, publishNotReadyAddresses=True)
+    both = answers(entry("10.2.0.1"), entry("10.2.0.2", status=Status.CRITICAL))
+    assert plan(cluster(db), both).writes == [("POST", *slices(entry("10.2.0.1")))]
 
 
 @pytest.mark.parametrize(
