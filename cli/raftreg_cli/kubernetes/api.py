@@ -28,6 +28,7 @@ NODES: Final = "/api/v1{}/nodes"
 _WATCH_S: Final = 15
 _REQUEST_S: Final = 30.0
 _CONNECT_S: Final = 5.0
+_LIST_S: Final = 300.0  #: for all pages of a list; the server keeps their version about as long
 _WATCH_PERIOD_S_MIN: Final = 1.0
 _PAGE_OBJECTS: Final = 200
 _BODY_BYTES_MAX: Final = 128 * 1024 * 1024
@@ -105,7 +106,7 @@ class Kubernetes:
         """
         own: set[Key] = set()
         while True:
-            try:
+            async with _pausing_if_expired():
                 version, listed = await self._list(path, kind)
                 for key in own - listed.keys():
                     del objects[key]
@@ -121,13 +122,17 @@ class Kubernetes:
                         own.add(key)
                         objects[key] = found
                     changed()
-            except KubernetesError as error:
-                if error.status != HTTPStatus.GONE:  # the version of a watch or page has expired
-                    raise
-                await asyncio.sleep(_WATCH_PERIOD_S_MIN)
 
     async def _list(self, path: str, kind: type[_T]) -> tuple[str, dict[Key, _T]]:
-        """Return the version of a collection and all of its objects."""
+        """Return the version of a collection and all of its objects. Restarts an expired list."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LIST_S):
+                while True:
+                    async with _pausing_if_expired():
+                        return await self._pages(path, kind)
+        raise KubernetesError(f"GET {path}: no complete list in {_LIST_S:g} s")
+
+    async def _pages(self, path: str, kind: type[_T]) -> tuple[str, dict[Key, _T]]:
         decoder = msgspec.json.Decoder(_Page[kind])  # type: ignore[valid-type]  # known at run time
         found: dict[Key, _T] = {}
         params = {"limit": str(_PAGE_OBJECTS)}
@@ -159,6 +164,8 @@ class Kubernetes:
                         yield head.key, None
                     elif event.type != "BOOKMARK":
                         yield head.key, msgspec.json.decode(event.object, type=kind)
+            if not stream.content.total_bytes and loop.time() < next_at:  # as in client-go
+                raise KubernetesError(f"watch of {path}: it ended at once, without an event")
             await asyncio.sleep(next_at - loop.time())
 
     @asynccontextmanager
@@ -193,6 +200,17 @@ class Kubernetes:
         except (aiohttp.ClientError, HttpProcessingError, OSError, ValueError) as error:
             reason = _REASONS.get(type(error), error)
             raise KubernetesError(f"{method} {path}: {reason}") from error
+
+
+@asynccontextmanager
+async def _pausing_if_expired() -> AsyncIterator[None]:
+    """Pause instead of failing if the version of a watch or page has expired."""
+    try:
+        yield
+    except KubernetesError as error:
+        if error.status != HTTPStatus.GONE:
+            raise
+        await asyncio.sleep(_WATCH_PERIOD_S_MIN)
 
 
 async def _body(response: aiohttp.ClientResponse) -> bytearray:

@@ -103,3 +103,16 @@ async def test_a_part_of_a_list_never_counts(follow, fault):
 async def test_a_dead_or_broken_watch_fails(follow, fault, reason):
     states, _, error = await follow(page("a"), fault)
     assert (states, reason in error) == (["a"], True)
+
+
+async def test_a_watch_that_ends_at_once_without_an_event_fails(follow, monkeypatch):
+    monkeypatch.setattr(api, "_WATCH_PERIOD_S_MIN", 20)
+    _, _, error = await follow(page("a"), events(), FORBIDDEN)
+    assert "ended at once" in error
+
+
+@pytest.mark.parametrize("second", [page("b", more="next"), (410, "{}")])
+async def test_a_list_that_never_ends_fails(follow, monkeypatch, second):
+    monkeypatch.setattr(api, "_LIST_S", 0.05)
+    states, _, error = await follow(*[page("a", more="next"), second] * 10_000)
+    assert (states, "no complete list" in error) == ([], True)
