@@ -178,11 +178,11 @@ class Site:
 
         async def is_equal() -> bool:
             found = {
-                f"{row['addresses'][0]}:{each['ports'][0]['port']}": row["conditions"]["ready"]
+                f"{row['addresses'][0]}:{each['ports'][0]['port']}": row["conditions"]
                 for each in await self.slices(service)
                 for row in each["endpoints"]
             }
-            assert found == wanted, found
+            assert found == {key: {"ready": on, "serving": on} for key, on in wanted.items()}, found
             return True
 
         await until(f"the endpoints of {service}", is_equal)

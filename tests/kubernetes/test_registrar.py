@@ -159,9 +159,10 @@ async def test_an_import_follows_the_registry_but_no_filtered_answer(site):
     await site.register("db", "10.2.0.2", 5433, "critical")
     await site.register("db", "2001:db8::1", 5432)
     await site.register("db", "127.0.0.1", 5432)
-    wanted = {"10.2.0.1:5432": True, "10.2.0.2:5433": False, "2001:db8::1:5432": True}
+    wanted = {"10.2.0.1:5432": True, "10.2.0.2:5433": False}
     await site.until_imported("db", wanted)
     await until_logged(registrar, "'127.0.0.1' is left out")
+    await until_logged(registrar, "IPv6 instances are left out")
 
     await site.delete("endpointslices", "db.raftreg-ipv4-5433-0")
     await site.until_imported("db", wanted)

@@ -65,6 +65,7 @@ def wanted(
             exports = notes.exports_of(service, by_default=export_all)
             if exports:
                 _claim_default_name(service, default_names)
+                mistakes += (Mistake(where, each) for each in _family_faults(cluster, service, own))
             instances: Iterable[Instance] = (
                 Instance(export.name, address, port, export.tags, export.meta, is_ready)
                 for export in exports
@@ -112,7 +113,8 @@ def _targets(
     cluster: Cluster, service: Service, slices: Sequence[Slice], port: Port | int
 ) -> Iterator[tuple[str, int, bool]]:
     """Yield address, port number and readiness of each instance; some may repeat."""
-    pods = _pods(service, slices, port)
+    families = _families(service, slices)
+    pods = _pods((each for each in slices if each.address_type in families[:1]), port)
     match service.spec.type:
         case "LoadBalancer":
             number = port if isinstance(port, int) else port.port or 0
@@ -124,23 +126,37 @@ def _targets(
             number = port if isinstance(port, int) else port.node_port
             for pod, _ in pods:
                 node = cluster.nodes.get(("", pod.node_name))
-                if node is not None and node.address:
-                    yield node.address, number, pod.is_ready
+                if node is not None and (address := node.address_in(families)):
+                    yield address, number, pod.is_ready
         case _:
             yield from ((pod.addresses[0], number, pod.is_ready) for pod, number in pods)
 
 
-def _pods(
-    service: Service, slices: Sequence[Slice], port: Port | int
-) -> Iterator[tuple[Endpoint, int]]:
-    """Yield the endpoints that have a port, with its number, in one address family."""
+def _families(service: Service, slices: Sequence[Slice]) -> list[str]:
+    """Return the address families in which a Service exists and has endpoints, in its order."""
     present = {each.address_type for each in slices}
-    family = next((f for f in (*service.spec.ip_families, "IPv4", "IPv6") if f in present), None)
+    return [family for family in service.families if family in present]
+
+
+def _family_faults(cluster: Cluster, service: Service, slices: Sequence[Slice]) -> Iterator[str]:
+    """Describe the endpoints and nodes that are left out because of their address family."""
+    families = _families(service, slices)
+    if slices and not families:
+        yield "its endpoints are left out: add their address family to its ipFamilies"
+    elif service.spec.type == "NodePort":
+        for name in {pod.node_name for pod, _ in _pods(slices, 0)}:
+            node = cluster.nodes.get(("", name))
+            if node is not None and not node.address_in(families):
+                yield f"node {name} is left out: give it an {families[0]} address with --node-ip"
+
+
+def _pods(slices: Iterable[Slice], port: Port | int) -> Iterator[tuple[Endpoint, int]]:
+    """Yield the endpoints that have a port, with its number."""
     for each in slices:
         # A named target port may have another number in each slice, or be missing.
         numbers = {target.name: target.port for target in each.ports or ()}
         number = port if isinstance(port, int) else numbers.get(port.name)
-        if each.address_type == family and number is not None:
+        if number is not None:
             yield from ((pod, number) for pod in each.endpoints or () if pod.addresses)
 
 

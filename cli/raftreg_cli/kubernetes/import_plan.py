@@ -25,6 +25,7 @@ from raftreg_cli.kubernetes.objects import (
     Owner,
     Service,
     Slice,
+    family_of,
     subject,
 )
 from raftreg_cli.mistakes import Mistake
@@ -79,7 +80,7 @@ def answer_of(entries: Iterable[HealthEntry], own_node: str) -> Answer:
         if entry.node.name == own_node:
             faults.add("the exports of this cluster are left out")
         elif address := _routable(entry.address):
-            family, is_ready = "IPv6" if ":" in address else "IPv4", entry.status != Status.CRITICAL
+            family, is_ready = family_of(address), entry.status != Status.CRITICAL
             targets.append(Target(family, entry.service.port, address, is_ready))
         else:
             faults.add(f"{entry.address!r} is left out: pods need a routable IP address")
@@ -136,11 +137,24 @@ def _answer(service: Service, answers: Mapping[str, Answer], names: set[str]) ->
     if name not in names and len(names) == IMPORTS_MAX:
         return failed(f"{IMPORT}: a registrar imports at most {IMPORTS_MAX} services")
     names.add(name)
-    answer = answers.get(name, Answer())
+    answer = _in_families(answers.get(name, Answer()), service.families)
     faults = [f"{IMPORT} of {name}: {fault}" for fault in answer.faults]
     if len(spec.ports) > 1:
         faults.append(f"{IMPORT} fills only the first port: write a Service for each")
     return Answer(answer.targets, tuple(faults))
+
+
+def _in_families(answer: Answer, families: Sequence[str]) -> Answer:
+    """Leave out the instances of other address families, whose slices kube-proxy would ignore."""
+    if answer.targets is None:
+        return answer
+    faults = (
+        f"{family} instances are left out: add {family} to the Service's ipFamilies, "
+        f"or register them with {families[0]} addresses"
+        for family in {each.family for each in answer.targets}.difference(families)
+    )
+    targets = tuple(each for each in answer.targets if each.family in families)
+    return Answer(targets, (*answer.faults, *faults))
 
 
 def _slices(service: Service, targets: Sequence[Target]) -> Iterator[Slice]:

@@ -5,6 +5,7 @@ https://kubernetes.io/docs/reference/kubernetes-api/service-resources/
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 import msgspec
@@ -14,6 +15,7 @@ OWN: Final = "raftreg/"
 IMPORT: Final = f"{OWN}import"
 #: Value of the label `managed-by` on the slices that the registrar writes.
 MANAGER: Final = "raftreg"
+FAMILIES: Final = ("IPv4", "IPv6")
 
 #: Namespace and name of an object.
 Key = tuple[str, str]
@@ -115,6 +117,11 @@ class Service(Object, frozen=True):
     spec: ServiceSpec = ServiceSpec()
     status: ServiceStatus = ServiceStatus()
 
+    @property
+    def families(self) -> tuple[str, ...]:
+        """The address families in which it exists, the primary one first."""
+        return self.spec.ip_families or FAMILIES
+
 
 class Conditions(_Json, frozen=True):
     """State of an endpoint. None: unknown, which counts as ready."""
@@ -177,7 +184,12 @@ class Node(Object, frozen=True):
     @property
     def address(self) -> str:
         """Its first external IP address, or else its first internal one; "" if it has none."""
-        kinds, rows = ("ExternalIP", "InternalIP"), self.status.addresses
+        return self.address_in(FAMILIES)
+
+    def address_in(self, families: Collection[str]) -> str:
+        """Choose as `address` does, among the addresses of some families."""
+        kinds = ("ExternalIP", "InternalIP")
+        rows = [row for row in self.status.addresses if family_of(row.address) in families]
         return next((row.address for kind in kinds for row in rows if row.type == kind), "")
 
 
@@ -187,6 +199,11 @@ class Cluster(msgspec.Struct, frozen=True):
     services: dict[Key, Service] = {}
     slices: dict[Key, Slice] = {}
     nodes: dict[Key, Node] = {}
+
+
+def family_of(address: str) -> str:
+    """Return the family of an IP address, as Kubernetes names it."""
+    return "IPv6" if ":" in address else "IPv4"
 
 
 def subject(service: Key) -> str:

@@ -126,6 +126,23 @@ def test_a_pod_with_two_families_is_one_instance():
     assert list(instances(dual, POD)) == [f"web-shop:{A}:8080"]
 
 
+def test_endpoints_outside_the_families_of_the_service_are_named():
+    found, (mistake,) = exported(service(SYNC, ipFamilies=["IPv6"]), POD)
+    assert (found, "ipFamilies" in mistake) == ({}, True)
+
+
+def test_a_node_port_is_exported_in_a_family_that_serves_it():
+    both = node("a", ExternalIP="2001:db8::1", InternalIP="10.0.0.1")
+    four, six = slice_(pod(A, "a")), slice_(pod("fd00::1", "a"), name="b")
+    single = service(SYNC, type="NodePort", ipFamilies=["IPv4"])
+    dual = service(SYNC, type="NodePort", ipFamilies=["IPv4", "IPv6"])
+    assert exported(single, four, six, both) == ({"web-shop:10.0.0.1:30080": True}, [])
+    assert exported(dual, four, both) == ({"web-shop:10.0.0.1:30080": True}, [])
+    assert exported(dual, four, six, both) == ({"web-shop:2001:db8::1:30080": True}, [])
+    found, (mistake,) = exported(single, four, node("a", InternalIP="fd00::a"))
+    assert (found, "node a" in mistake, "--node-ip" in mistake) == ({}, True, True)
+
+
 def test_a_node_is_ready_with_any_of_its_pods():
     nodes = node("a", InternalIP="10.0.0.1", ExternalIP="192.0.2.1"), node("b", InternalIP=B)
     pods = pod(A, "a", ready=False), pod(B, "a"), pod(A, "b", ready=False), pod(A, "gone")

@@ -121,3 +121,11 @@ def test_further_ports_and_too_many_imports_are_named():
 def test_imported_instances_are_not_exported_again():
     both = cluster(service(IMPORT | SYNC, ports=ONE_PORT), *slices(entry("10.2.0.1")))
     assert wanted(both, {}, export_all=True) == ({}, [])
+
+
+@pytest.mark.parametrize("families", [["IPv4"], ["IPv6"], ["IPv4", "IPv6"]])
+def test_instances_outside_the_families_of_the_service_are_named(families):
+    db = service(IMPORT, ports=ONE_PORT, ipFamilies=families)
+    found = plan(cluster(db), answers(entry("10.2.0.1"), entry("fd00::1"), entry("fd00::2")))
+    assert [write.slice.address_type for write in found.writes] == families
+    assert ["ipFamilies" in each.reason for each in found.mistakes] == [True] * (2 - len(families))
