@@ -10,10 +10,9 @@ from contextlib import AsyncExitStack, aclosing
 import click
 
 from raftreg.errors import ConfigurationError
-from raftreg_agent.checks.runners import reason
 from raftreg_agent.docker_api import docker_host
 from raftreg_cli.call import Call, with_client
-from raftreg_cli.containers.engine import ENGINE_ERRORS, Engine
+from raftreg_cli.containers.engine import ENGINE_ERRORS, Engine, explain
 from raftreg_cli.containers.instances import Rules
 from raftreg_cli.containers.registrar import Registrar
 from raftreg_cli.processes import logs, process
@@ -66,6 +65,6 @@ async def _run(call: Call, rules: Rules) -> None:
         except ENGINE_ERRORS as error:
             is_denied = isinstance(error, OSError) and error.errno in {errno.EACCES, errno.EPERM}
             advice = _ADVICE_FOR_PERMISSION if is_denied else _ADVICE
-            text = f"can't use the container engine at {host}: {reason(error)}. {advice}"
+            text = f"can't use the container engine at {host}: {explain(error)}. {advice}"
             raise ConfigurationError(text) from error
         await Registrar(engine, info, call.client.agent, rules, call.client.clock).run()

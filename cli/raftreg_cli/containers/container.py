@@ -56,6 +56,8 @@ class _HostConfig(_Json, frozen=True):
 class _Network(_Json, frozen=True):
     ipv4: str = msgspec.field(default="", name="IPAddress")
     ipv6: str = msgspec.field(default="", name="GlobalIPv6Address")
+    gateway: str = ""
+    ipv6_gateway: str = msgspec.field(default="", name="IPv6Gateway")
 
 
 class _NetworkSettings(_Json, frozen=True):

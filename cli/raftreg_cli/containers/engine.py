@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final, TypeVar
@@ -10,6 +11,7 @@ from urllib.parse import quote
 import aiohttp
 import msgspec
 
+from raftreg_agent.checks.runners import reason
 from raftreg_agent.docker_api import connector_for, read_body
 from raftreg_cli.containers.container import Container
 
@@ -19,6 +21,8 @@ LIVE_STATES: Final = ("running", "paused")
 _TIMEOUT: Final = aiohttp.ClientTimeout(total=30)
 #: The engine does not answer for a container that hangs. That must not delay the others for long.
 _INSPECT_TIMEOUT: Final = aiohttp.ClientTimeout(total=5)
+#: Podman 5.2 sends the head of its response only with the first event (podman#23712).
+_SUBSCRIBE_S: Final = 30.0
 _BODY_BYTES_MAX: Final = 64 << 20
 _EVENT_BYTES_MAX: Final = 1 << 20
 #: Events that may change an instance. Some versions of Podman send `died` for `die`.
@@ -60,6 +64,10 @@ class Info(msgspec.Struct, frozen=True):
 
 class _Listed(msgspec.Struct, frozen=True, rename="pascal"):
     id: str
+
+
+class _Network(msgspec.Struct, frozen=True, rename="pascal"):
+    driver: str
 
 
 class _Actor(msgspec.Struct, frozen=True):
@@ -117,17 +125,28 @@ class Engine:
         async with self._session.get(url, timeout=_INSPECT_TIMEOUT) as response:
             return None if response.status == 404 else await _decoded(response, Container)
 
+    async def network_driver(self, name: str) -> str:
+        """Return the driver of a network, such as "bridge"."""
+        async with self._session.get(f"{self._base}/networks/{quote(name, safe='')}") as response:
+            return (await _decoded(response, _Network)).driver
+
     @asynccontextmanager
     async def events(self) -> AsyncIterator[AsyncIterator[Event]]:
         """Subscribe to the events that may change an instance. Their iterator ends by an error."""
-        async with self._session.get(
-            f"{self._base}/events",
-            params={"filters": '{"type":["container"]}'},
-            timeout=aiohttp.ClientTimeout(connect=_TIMEOUT.total),
-        ) as response:
+        url, query = f"{self._base}/events", {"filters": '{"type":["container"]}'}
+        async with (
+            asyncio.timeout(_SUBSCRIBE_S) as subscribing,
+            self._session.get(url, params=query, timeout=aiohttp.ClientTimeout()) as response,
+        ):
             if response.status != 200:
                 await read_body(response)
+            subscribing.reschedule(None)
             yield _events(response.content)
+
+
+def explain(error: BaseException) -> str:
+    """Return the text of one of `ENGINE_ERRORS`."""
+    return "no response in time" if isinstance(error, TimeoutError) else reason(error)
 
 
 async def _events(lines: aiohttp.StreamReader) -> AsyncIterator[Event]:

@@ -24,6 +24,7 @@ from raftreg_cli.mistakes import Mistake
 
 #: A container may expose a range of thousands of ports.
 PORTS_MAX: Final = 64
+_BRIDGE: Final = "a bridge, which other hosts can't reach without a route"
 _KEY: Final = re.compile(r"SERVICE_(?:([0-9]{1,5})_)?(.+)")
 _PORT: Final = re.compile(r"([0-9]{1,5})/(tcp|udp)")
 _NAME: Final = re.compile(r"[^\x00-\x20\x7f]{1,200}")
@@ -110,7 +111,7 @@ _Settings = Mapping[str, _Setting]
 
 
 def instances_of(container: Container, rules: Rules) -> tuple[list[Instance], list[Mistake]]:
-    """Return the instances of a container, and its mistakes. A port with a mistake is left out."""
+    """Return the instances of a container, and its mistakes. An unusable port is left out."""
     settings = _settings(container, rules)
     general = _for_port(settings, 0)
     names = [each for each in settings if each.field == "name"]
@@ -129,9 +130,32 @@ def instances_of(container: Container, rules: Rules) -> tuple[list[Instance], li
         if ("name" in own or rules.registrator) and not _is_on(own, "ignore"):
             try:
                 found.append(_instance(container, port, own, rules, is_alone=len(ports) == 1))
+                reasons += _on_bridge(found[-1], port, rules.address)
             except InvalidRequest as error:
                 reasons.append(f"{error.message}; port {port.number} is not registered")
     return found, [Mistake(container.subject, reason) for reason in reasons]
+
+
+def network_mistakes(rules: Rules, driver: str) -> list[Mistake]:
+    """Warn of a `--network` whose addresses pass the agent's checks, and end at this host."""
+    if driver != "bridge" or _is_loopback(rules.address):
+        return []
+    reason = f"it is {_BRIDGE}: add routes, or publish ports with -p and leave out --network"
+    return [Mistake(f"network {rules.network}", reason)]
+
+
+def _on_bridge(instance: Instance, port: _Port, host: str) -> Iterable[str]:
+    """Warn of a port that is published at the host's address in a network of its container."""
+    address = instance.body["Address"]
+    networks = (instance.container.network_settings.networks or {}).values()
+    is_gateway = any(address in (each.gateway, each.ipv6_gateway) for each in networks)
+    if address and is_gateway and not _is_loopback(host):
+        yield f"{address} is on {_BRIDGE}: {_publish_advice(host, instance.body['Port'], port)}"
+
+
+def _publish_advice(host: str, number: int | str, port: _Port) -> str:
+    address = f"[{host}]" if ":" in host else host
+    return f"publish it with -p {address}:{number}:{port.number}{'/udp' if port.is_udp else ''}"
 
 
 def _settings(container: Container, rules: Rules) -> list[_Setting]:
@@ -236,10 +260,10 @@ def _endpoint(container: Container, port: _Port, rules: Rules) -> tuple[str, int
             raise InvalidRequest(f"it has no address in the network {rules.network}")
         return network.ipv4 or network.ipv6, port.number
     key = f"{port.number}/{'udp' if port.is_udp else 'tcp'}"
-    return _published((container.network_settings.ports or {})[key] or [], rules.address)
+    return _published((container.network_settings.ports or {})[key] or [], rules.address, port)
 
 
-def _published(bindings: list[Binding], host: str) -> tuple[str, int]:
+def _published(bindings: list[Binding], host: str, port: _Port) -> tuple[str, int]:
     """Choose a binding: one at the host's address, or else one that other hosts can reach."""
     at_host = {"", "::" if ":" in host else "0.0.0.0", host}  # compared, not bound
     usable = [
@@ -252,7 +276,8 @@ def _published(bindings: list[Binding], host: str) -> tuple[str, int]:
     ]
     if not usable:
         addresses = " and ".join(sorted({each.host_ip for each in bindings}))
-        raise InvalidRequest(f"it is published only on {addresses}, and this host is {host}")
+        advice = _publish_advice(host, bindings[0].host_port, port)
+        raise InvalidRequest(f"it is published only on {addresses}: {advice}")
     return min(usable)
 
 

@@ -17,10 +17,9 @@ import structlog
 from raftreg.client.agent import AgentAPI
 from raftreg.clock import Clock
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError, Rejected, TooLarge
-from raftreg_agent.checks.runners import reason
 from raftreg_cli.containers.container import Container, is_stop_signal
-from raftreg_cli.containers.engine import ENGINE_ERRORS, LIVE_STATES, Engine, Info
-from raftreg_cli.containers.instances import Rules, instances_of
+from raftreg_cli.containers.engine import ENGINE_ERRORS, LIVE_STATES, Engine, Info, explain
+from raftreg_cli.containers.instances import Rules, instances_of, network_mistakes
 from raftreg_cli.containers.plan import AgentState, Change, plan, state_check_id
 from raftreg_cli.mistakes import Mistake, MistakeLog
 
@@ -81,6 +80,8 @@ class Registrar:
         #: Ids of the containers to inspect next, and of those that ask for an instance.
         self._due: set[str] = set()
         self._wanted: set[str] = set()
+        self._driver = ""
+        self._must_list = asyncio.Event()
         self._must_inspect = asyncio.Event()
         self._must_write = asyncio.Event()
         self._has_list = asyncio.Event()
@@ -95,30 +96,62 @@ class Registrar:
             Forbidden: The agent does not accept the token at the start.
         """
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._follow_engine())
+            group.create_task(self._follow_events())
+            group.create_task(self._follow_containers())
+            group.create_task(self._read_network())
             await self._has_list.wait()
             await self._write_to_agent()
 
     # -- the engine --------------------------------------------------------------------------
 
-    async def _follow_engine(self) -> None:
+    async def _follow_events(self) -> None:
+        """Handle events. Ask for a list whenever their stream opens, and when it first fails."""
+        has_failed = False
         while True:
             try:
-                async with self._engine.events() as events, asyncio.TaskGroup() as group:
-                    await _each(self._inspect, await self._list())
-                    self._has_list.set()
-                    self._note_outage("engine", "")
-                    group.create_task(self._keep_listing())
-                    group.create_task(self._keep_inspecting())
+                async with self._engine.events() as events:
+                    self._must_list.set()
+                    await self._has_list.wait()  # a container may have a stop signal of its own
                     async for event in events:
-                        key = event.actor.id
+                        has_failed, key = False, event.actor.id
                         if is_stop_signal(event.signal, self._containers.get(key)):
                             self._stops[key] = _Stop(event.time_ns / 1e9, self._clock.monotonic())
                             self._must_write.set()
                         self._inspect_soon({key})
-            except* ENGINE_ERRORS as errors:
-                self._note_outage("engine", reason(errors.exceptions[0]))
+            except ENGINE_ERRORS as error:
+                if not has_failed:
+                    has_failed = True
+                    self._must_list.set()
+                    effect = f"changes may take {self._every_s:g} s until events arrive"
+                    _log.warning("events_unavailable", error=explain(error), effect=effect)
             await asyncio.sleep(_RETRY_S)
+
+    async def _follow_containers(self) -> None:
+        """List and inspect containers, with or without events."""
+        while True:
+            await _take(self._must_list, _RETRY_S)
+            try:
+                await _each(self._inspect, await self._list())
+                self._has_list.set()
+                self._note_outage("engine", "")
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(self._keep_listing())
+                    group.create_task(self._keep_inspecting())
+                    group.create_task(self._list_on_request())
+            except* ENGINE_ERRORS as errors:
+                self._note_outage("engine", explain(errors.exceptions[0]))
+
+    async def _list_on_request(self) -> None:
+        while True:
+            await _take(self._must_list)
+            self._inspect_soon(await self._list())
+
+    async def _read_network(self) -> None:
+        """Learn the driver of `--network`, which may be created later."""
+        while self._rules.network and not self._driver:
+            with suppress(*ENGINE_ERRORS):
+                self._driver = await self._engine.network_driver(self._rules.network)
+            await asyncio.sleep(self._every_s)
 
     def _inspect_soon(self, keys: set[str]) -> None:
         self._due |= keys
@@ -139,8 +172,8 @@ class Registrar:
                 self._inspect_soon(listed - (self._containers.keys() - self._wanted))
 
     async def _keep_inspecting(self) -> None:
-        while await self._must_inspect.wait():
-            self._must_inspect.clear()
+        while True:
+            await _take(self._must_inspect)
             due, self._due = self._due, set()
             await _each(self._inspect, due)
 
@@ -164,9 +197,8 @@ class Registrar:
         try:
             container = await self._engine.inspect(key)
         except ENGINE_ERRORS as error:
-            if key not in self._containers:
-                text = f"the engine does not describe it: {reason(error)}"
-                self._unread[key] = Mistake(f"container {key[:12]}", text)
+            text = f"the engine does not describe it: {explain(error)}"
+            self._unread[key] = Mistake(f"container {key[:12]}", text)
             return
         if container is None or container.state.status not in LIVE_STATES:
             self._forget(key)
@@ -194,10 +226,7 @@ class Registrar:
                     raise
                 self._note_outage("agent", str(error))
                 wait_s = min(wait_s, _RETRY_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await self._must_write.wait()
-            self._must_write.clear()
+            await _take(self._must_write, wait_s)
 
     async def _compare(self) -> None:
         member = (await self._agent.self())["Member"]
@@ -210,9 +239,10 @@ class Registrar:
         self._wanted = {key for key, (found, wrong) in mapped.items() if found or wrong}
         instances = [instance for found, _ in mapped.values() for instance in found]
         mistakes = [mistake for _, wrong in mapped.values() for mistake in wrong]
-        mistakes += self._unread.values()
+        mistakes += [*self._unread.values(), *network_mistakes(rules, self._driver)]
+        unknown = self._unread.keys() - self._containers.keys()
         changes, conflicts = plan(
-            instances, agent, self._info.directory, stopping=self._stops, unread=self._unread
+            instances, agent, self._info.directory, stopping=self._stops, unread=unknown
         )
         refusals = await _each(self._apply, changes)
         self._mistakes.update([*mistakes, *conflicts, *filter(None, refusals)])
@@ -245,6 +275,14 @@ class Registrar:
         elif not error and side in self._outages:
             self._outages.remove(side)
             _log.info("connection_restored", to=side)
+
+
+async def _take(event: asyncio.Event, limit_s: float | None = None) -> None:
+    """Wait for an event, or for a time; then clear it."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(limit_s):
+            await event.wait()
+    event.clear()
 
 
 async def _each(function: Callable[[T], Awaitable[U]], items: Iterable[T]) -> list[U]:

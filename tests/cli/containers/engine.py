@@ -23,13 +23,14 @@ def described(name="web-1", *, ports=None, image="shop/nginx:1", config=None, **
         key: [{"HostIp": ip, "HostPort": str(port)} for ip, port in pairs] or None
         for key, pairs in ports.items()
     }
+    back = {"IPAddress": "172.18.0.2", "Gateway": "172.18.0.1"}
     return {
         "Id": f"id-of-{name}",
         "Name": f"/{name}",
         "State": {"Status": "running", "StartedAt": datetime.now(UTC).isoformat()},
         "Config": {"Image": image, "Labels": labels, "Env": None, **(config or {})},
         "HostConfig": {"NetworkMode": "default"},
-        "NetworkSettings": {"Ports": bindings, "Networks": {"back": {"IPAddress": "172.18.0.2"}}},
+        "NetworkSettings": {"Ports": bindings, "Networks": {"back": back}},
     } | more
 
 
@@ -38,7 +39,9 @@ class StandIn:
 
     Attributes:
         containers: By name.
-        broken: Names of containers for which it answers with status 500; "json" for the list.
+        driver: That of the network "back".
+        broken: Paths and names of containers that get status 500; "json" for the list.
+        events_open: While it is clear, a request for events gets no response.
         requests: Paths of all requests.
     """
 
@@ -46,7 +49,10 @@ class StandIn:
         self.host = f"unix://{path}"
         self.info = {"DockerRootDir": str(path)}
         self.containers = {}
+        self.driver = "bridge"
         self.broken = set()
+        self.events_open = asyncio.Event()
+        self.events_open.set()
         self.requests = []
         self._path = path
         self._streams = []
@@ -87,10 +93,12 @@ class StandIn:
     async def _handle(self, request):
         self.requests.append(request.path)
         name = request.path.split("/containers/")[-1].removeprefix("id-of-").split("/")[0]
-        if name in self.broken:
+        if self.broken & {name, request.path}:
             return web.json_response({"message": "broken"}, status=500)
         if request.path == "/info":
             return web.json_response(self.info)
+        if request.path == "/networks/back":
+            return web.json_response({"Driver": self.driver})
         if request.path == "/events":
             return await self._events(request)
         if name == "json":
@@ -102,6 +110,7 @@ class StandIn:
         )
 
     async def _events(self, request):
+        await self.events_open.wait()
         self._streams.append(stream := asyncio.Queue())
         response = web.StreamResponse()
         await response.prepare(request)

@@ -114,6 +114,14 @@ def test_ports_that_are_not_published(container, network, expected):
     assert (row.address, row.port) == expected
 
 
+def test_a_port_that_is_published_on_a_bridge_is_registered_with_a_warning():
+    container = described(ports={"80/tcp": [("172.18.0.1", 8080)]}, SERVICE_NAME="web")
+    [found], [reason] = mapped(container)
+    assert found.service.address == "172.18.0.1"
+    assert "publish it with -p 10.0.0.21:8080:80" in reason
+    assert mapped(container, address="127.0.0.1")[1] == []
+
+
 def test_a_container_outside_the_network():
     found, [reason] = mapped(described(SERVICE_NAME="web"), network="front")
     assert found == []
@@ -180,6 +188,7 @@ def test_a_mistake_names_no_value_and_leaves_other_ports_alone(key, value):
         ({"ports": {"80/tcp": []}}, "SERVICE_NAME has no port"),
         ({"ports": {"80/tcp": [("127.0.0.1", 1), ("::1", 1)]}}, "only on 127.0.0.1 and ::1"),
         ({"ports": {"80/tcp": [("::", 1)]}}, "only on ::"),
+        ({"ports": {"80/tcp": [("127.0.0.1", 8080)]}}, "publish it with -p 10.0.0.21:8080:80"),
         ({"ports": {f"{port}/udp": [("", port)] for port in range(1, 999)}}, "more than 64 ports"),
         ({f"SERVICE_{port}_NAME": "a" for port in range(1, 999)}, "more than 64 ports"),
         ({"SERVICE_CHECK_HTPP": "/"}, "SERVICE_CHECK_HTPP is not known"),

@@ -17,6 +17,7 @@ from raftreg.client.agent import AgentAPI
 from raftreg.client.api import RegistryClient
 from raftreg.clock import ManualClock
 from raftreg.errors import Unreachable
+from raftreg_cli.containers import engine as engine_module
 from raftreg_cli.containers.engine import Engine
 from raftreg_cli.containers.instances import Rules
 from raftreg_cli.containers.registrar import Registrar
@@ -54,11 +55,11 @@ class Host:
         (engine or self.engine).run(described(name, **labels | more))
 
     @asynccontextmanager
-    async def registrar(self, every_s, stand_in=None):
+    async def registrar(self, every_s, stand_in=None, **rules):
         """Run a registrar, by default for the engine of this host."""
         async with aclosing(Engine((stand_in or self.engine).host)) as engine:
             info = await engine.info()
-            registrar = Registrar(engine, info, AgentAPI(self), Rules(), self.clock, every_s)
+            registrar = Registrar(engine, info, AgentAPI(self), Rules(**rules), self.clock, every_s)
             async with asyncio.TaskGroup() as group:
                 running = group.create_task(registrar.run())
                 yield
@@ -225,6 +226,63 @@ async def test_mistakes_and_refusals_are_logged_once_and_stop_nothing(host):
     assert len([line for line in log if line["log_level"] == "warning"]) == 2
     assert found["container wrong"].startswith("SERVICE_CHECK_TTL must be a duration")
     assert found["container refused"].startswith("the agent refuses it: Invalid Service Meta")
+
+
+async def test_containers_are_listed_before_the_events_open_and_again_after(host):
+    host.engine.events_open.clear()
+    host.run("a")
+    async with host.registrar(NEVER_S):
+        await host.shows(a="passing")
+        host.run("b")  # its event is lost
+        host.engine.events_open.set()
+        await host.shows(a="passing", b="passing")
+
+
+@pytest.mark.parametrize(
+    ("broken", "error"), [(set(), "no response in time"), ({"/events"}, "broken")]
+)
+async def test_lists_replace_events_that_are_silent_or_refused(host, monkeypatch, broken, error):
+    if not broken:
+        monkeypatch.setattr(engine_module, "_SUBSCRIBE_S", 0.2)
+    host.engine.events_open.clear()
+    host.engine.broken = broken
+    with capture_logs() as log:
+        async with host.registrar(OFTEN_S):
+            await eventually(lambda: host.engine.requests.count("/events") > 1)
+            host.run("a")
+            await host.shows(a="passing")
+    warnings = [(line["event"], line["error"]) for line in log if line["log_level"] == "warning"]
+    assert warnings == [("events_unavailable", error)]
+
+
+async def test_a_container_that_the_engine_stops_describing_is_logged_and_stays(host):
+    host.run("a")
+    with capture_logs() as log:
+        async with host.registrar(OFTEN_S):
+            await host.shows(a="passing")
+            host.engine.broken = {"a"}
+            await eventually(lambda: "does not describe it" in str(log))
+    assert await host.statuses() == {"a": "passing"}
+
+
+@pytest.mark.parametrize(
+    ("driver", "address", "warnings"),
+    [("bridge", "10.0.0.21", 1), ("macvlan", "10.0.0.21", 0), ("bridge", "127.0.0.1", 0)],
+)
+async def test_a_network_that_ends_at_this_host(host, monkeypatch, driver, address, warnings):
+    async def member(agent):
+        await agent_self(agent)
+        return {"Member": {"Name": "host-1", "Addr": address}}
+
+    agent_self = AgentAPI.self
+    monkeypatch.setattr(AgentAPI, "self", member)
+    host.engine.driver = driver
+    host.run("a")
+    with capture_logs() as log:
+        async with host.registrar(OFTEN_S, network="back"):
+            await host.shows(a="passing")
+            await host.compares_again()
+    assert str(log).count("leave out --network") == warnings
 
 
 async def test_two_engines_share_an_agent(host, tmp_path_factory):
