@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 
+from raftreg.config.certificates import client_context
 from raftreg.schema.checks import CheckDefinition
 
 
@@ -27,15 +28,7 @@ class ProbeTls:
         return self._contexts[check.tls_skip_verify]
 
     def _build(self, *, verify: bool) -> ssl.SSLContext:
-        context = ssl.create_default_context()
-        # Python 3.13 sets this flag by default. It refuses CA certificates without keyUsage, which
-        # `openssl req -x509` makes.
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        # SSL_CERT_FILE may hold an intermediate CA. Python 3.13 sets this flag itself.
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        if not verify:
-            context.check_hostname = False
-            context.verify_mode = ssl.CERT_NONE
+        context = client_context(verify=verify)
         if self._protocols:
             context.set_alpn_protocols(list(self._protocols))
         return context

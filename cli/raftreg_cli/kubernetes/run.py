@@ -14,6 +14,7 @@ import click
 
 from raftreg.client.aiohttp_connector import tcp_connector
 from raftreg.client.retry import base_url
+from raftreg.config.certificates import client_context
 from raftreg.errors import ConfigurationError
 from raftreg_cli.call import Call, with_patient_client
 from raftreg_cli.kubernetes.api import Kubernetes
@@ -100,7 +101,4 @@ def _api_server(
     url = base_url(kube_addr, tls=True, https_port=443)
     if not url.startswith("https://"):
         raise ConfigurationError("--kube-addr must be https://HOST:PORT")
-    try:
-        return url, ssl.create_default_context(cafile=kube_ca_file), kube_token_file
-    except OSError as error:
-        raise ConfigurationError(f"the CA in {kube_ca_file} can't be used: {error}") from error
+    return url, client_context(ca_file=str(kube_ca_file or "")), kube_token_file
