@@ -11,7 +11,9 @@ from raftreg.dataplane.http.errors import HeadTooLarge, ProtocolError
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.http.parse_cache import ParseCache
 from raftreg.dataplane.http.response_head import ResponseHead
+from raftreg.dataplane.http.unread import had_ended, unread_bytes
 from raftreg.dataplane.log import get_logger
+from raftreg.tls.transport import TlsTransport
 
 SWITCHED: Final = 101
 _BEGINNING: Final = b"HTTP/1."
@@ -218,8 +220,14 @@ class UpstreamConnection(asyncio.Protocol):
             receiver.body_received(b"", b"")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Fail the request under way, if any."""
-        self.transport = None
+        """Fail the request under way, if any, unless its response is still in the socket."""
+        transport, self.transport = self.transport, None
+        if isinstance(exc, ConnectionError) and transport is not None:
+            lowest = transport if isinstance(transport, TlsTransport) else self
+            if data := unread_bytes(transport):
+                lowest.data_received(data)
+            if had_ended(exc):
+                lowest.eof_received()
         self.reusable = False
         self._pool.lost(self)
         why = str(exc) if exc else "the instance closed the connection"
@@ -277,6 +285,8 @@ class UpstreamConnection(asyncio.Protocol):
         """Hand over the final head, with `data` that followed it."""
         length = 0 if handler.method == "HEAD" else head.length
         if head.status == SWITCHED:
+            if self.transport is None:  # no tunnel is possible, so `connection_lost` fails the call
+                return
             length = UNTIL_CLOSE
         self.idle_s = head.idle_s
         self.reusable = not head.close and length != UNTIL_CLOSE
@@ -373,7 +383,7 @@ class Pool:
         request, if the pool is full, or if the instance was deregistered.
         """
         full = connection.write_paused or len(self._idle) >= self._limits.pool_idle_max
-        if full or self.retired or not connection.reusable:
+        if full or self.retired or not connection.reusable or connection.transport is None:
             connection.close()
             return
         keep_s = self._limits.pool_idle_s
