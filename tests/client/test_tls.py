@@ -132,7 +132,7 @@ def test_https_has_a_port_of_its_own() -> None:
     ("address", "tls", "url"),
     [
         ("https://a", None, "https://a:8500"),
-        ("a", ssl.create_default_context(), "https://a:8500"),
+        ("a", ssl.create_default_context(), "https://a:8500"),  # noqa: TID251
         ("a", TlsOptions(enabled=True), "https://a:8501"),
         ("https://a", TlsOptions(enabled=True), "https://a:8501"),
     ],

@@ -75,7 +75,7 @@ class ControlPlane:
             "Content-Type": f"application/{kind}",
         }
         data = None if body is None else json.dumps(body)
-        tls = ssl.create_default_context(cafile=self.ca_file)
+        tls = ssl.create_default_context(cafile=self.ca_file)  # noqa: TID251
         async with (
             aiohttp.ClientSession(self.address, headers=headers) as session,
             session.request(method, path, data=data, ssl=tls) as response,

@@ -129,7 +129,7 @@ async def test_a_certificate_out_of_its_time_may_mean_a_wrong_clock(
 async def test_a_client_without_a_certificate_is_refused(files: Files) -> None:
     """TLS alone does not let anybody in."""
     node = Node("a", security=files.security("role"), limits=_LIMITS)
-    context = ssl.create_default_context(cafile=str(files.folder / "ca.pem"))
+    context = ssl.create_default_context(cafile=str(files.folder / "ca.pem"))  # noqa: TID251
     context.check_hostname = False
     async with running(node):
         reader, writer = await asyncio.open_connection(

@@ -241,7 +241,7 @@ async def test_a_host_gets_no_key_and_unusable_files_are_refused(servers, call):
 
 async def test_a_strict_client_with_the_oldest_ca_verifies_the_servers_name(servers, call):
     settings = servers[0].api.server.settings
-    context = ssl.create_default_context(cafile=Path(settings.authority_dir, "ca.pem"))
+    context = ssl.create_default_context(cafile=Path(settings.authority_dir, "ca.pem"))  # noqa: TID251
     context.verify_flags |= ssl.VERIFY_X509_STRICT
     for _ in range(FORMER_MAX):
         await rotation.rotate(call)

@@ -55,7 +55,7 @@ def contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
     authority = trustme.CA()
     called = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("here").configure_cert(called)
-    calling = ssl.create_default_context()
+    calling = ssl.create_default_context()  # noqa: TID251
     authority.configure_trust(calling)
     return calling, called
 
