@@ -140,10 +140,10 @@ async def _with_destination(host: str, port: int, options: dict[str, Any]) -> di
 
 async def connect_protocol(
     protocol: asyncio.Protocol, host: str, port: int, **options: Any
-) -> None:
+) -> asyncio.Transport:
     """Connect a protocol as `loop.create_connection` does."""
     options = await _with_destination(host, port, options)
-    await asyncio.get_running_loop().create_connection(lambda: protocol, **options)
+    return (await asyncio.get_running_loop().create_connection(lambda: protocol, **options))[0]
 
 
 async def open_streams(

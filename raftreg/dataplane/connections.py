@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from raftreg import resolver
+from raftreg.client.dead_peers import probing
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Instance
@@ -67,19 +68,25 @@ async def connect(
         ValueError: The address is not a valid host name.
     """
     if not instance.secure:
-        await resolver.connect_protocol(protocol, instance.address, instance.port)
+        await _connect(protocol, instance)
         return
     if identity is None:
         raise NoCertificate("the instance needs mutual TLS, and this proxy has no certificate")
     channel = TlsChannel(identity.outgoing(), server=False, name=_server_name(target))
     secured = TlsTransport(channel, lambda: protocol, identity.explain)
-    await resolver.connect_protocol(secured, instance.address, instance.port)
+    await _connect(secured, instance)
     try:
         await secured.ready
         identity.check(channel.certificate, target.service)
     except BaseException:
         secured.abort()
         raise
+
+
+async def _connect(protocol: asyncio.Protocol, instance: Instance) -> None:
+    transport = await resolver.connect_protocol(protocol, instance.address, instance.port)
+    if (sock := transport.get_extra_info("socket")) is not None:
+        probing(sock)
 
 
 def _server_name(target: Target) -> str | None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 
 from raftreg.clock import Clock
 from raftreg.core.changes import fold
+from raftreg.dataplane.long_connections import LongConnections
 from raftreg.mesh.decide import Mesh
 from raftreg.mesh.events import Event
 from raftreg.mesh.proxy_config import (
@@ -39,6 +40,7 @@ class MeshEngine:
         outbound: Decisions on calls from this process's service to others.
         inbound: Decisions on calls from others to this process's service, its only upstream.
         config: The configuration in use; None before the first one.
+        long_connections: Connections that `sweep` ends when they are due.
     """
 
     def __init__(
@@ -55,6 +57,7 @@ class MeshEngine:
         self.outbound = Mesh(rng, outbound_sink, moment=self._moment())
         self.inbound = Mesh(rng, inbound_sink, moment=self._moment())
         self.config: ProxyConfig | None = None
+        self.long_connections = LongConnections(self._places)
         self._tables = (MeshTable(), MeshTable())
         self._first_seen_s: dict[str, float] = {}
 
@@ -106,6 +109,19 @@ class MeshEngine:
         now_s = self.now_s()
         self.outbound.sweep(now_s)
         self.inbound.sweep(now_s)
+        self.long_connections.sweep(now_s)
+
+    def _places(self, mesh: Mesh, upstream: str) -> set[tuple[str, int]]:
+        """Return address and port of each instance of an upstream that is not withdrawn."""
+        config = self.config
+        assert config is not None
+        found: Iterable[Instance | Endpoint] = ()
+        if mesh is self.outbound:
+            targets = mesh.upstreams[upstream].targets
+            found = (each for id_ in targets for each in config.endpoints.get(id_, ()))
+        elif config.inbound is not None and not config.inbound.withdrawn:
+            found = local_instances(config.inbound).values()
+        return {(each.address, each.port) for each in found}
 
     def _update_instances(self, config: ProxyConfig, now_s: float) -> None:
         """Set the instances of all targets, with the time at which each was first seen."""

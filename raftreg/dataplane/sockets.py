@@ -11,6 +11,8 @@ import socket
 import struct
 from typing import Final
 
+from raftreg.client.dead_peers import probing
+
 BACKLOG: Final = 4096
 PORTS_TRIED_MAX: Final = 1000
 #: SO_LINGER with a time of 0: closing drops unsent bytes and resets the connection (socket(7)).
@@ -32,10 +34,7 @@ def bound(address: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     listening = socket.create_server((address, port), family=family, backlog=BACKLOG)
     listening.setblocking(False)
-    # Accepted connections inherit this. For a call without a time limit, it is the only way to
-    # notice that the client's host has vanished.
-    listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    return listening
+    return probing(listening)
 
 
 def bound_from(address: str, first_port: int) -> socket.socket:

@@ -53,7 +53,10 @@ def _no_instance(refusal: Refusal, tried: str) -> str:
     del tried
     if " " in refusal.detail:  # a sentence, not names
         return refusal.detail
-    return f"there is no healthy instance of {_services(refusal)}; is it registered, by this name?"
+    return (
+        f"there is no healthy instance of {_services(refusal)}; is it registered by this name, "
+        "passing, and out of maintenance?"
+    )
 
 
 def _breaker_open(refusal: Refusal, tried: str) -> str:

@@ -49,7 +49,7 @@ from raftreg.mesh.resilience.retry_on import NOT_BEGUN, UNBEGUN_HEADER
 from raftreg.mesh.route import Routed
 from raftreg.mesh.steps import STATUSES, Done, Refusal, Send, Step, Substitute, Wait, WaitFor
 from raftreg.mesh.target import Assignment, TargetState
-from raftreg.mesh.types import BLOCKING, Call, Failure, Outcome, Reason
+from raftreg.mesh.types import BLOCKING, Call, Failure, Instance, Outcome, Reason
 from raftreg.mesh.upstream import Generation, Leg, Upstream
 
 #: Greatest number of other services that one call can be sent to by fallbacks.
@@ -187,6 +187,12 @@ class CallMachine:
     def timeouts(self) -> TimeoutSettings:
         """Time limits of the call, from its route and its caller."""
         return self._timeouts
+
+    @property
+    def served_by(self) -> tuple[str, Instance]:
+        """Name of the upstream and the instance whose response is being passed on."""
+        assert self._assignment is not None
+        return self._upstream.name, self._assignment.instance
 
     @property
     def last_good(self) -> LastGood | None:

@@ -86,7 +86,7 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_
         key: `node/service id`.
         address: IP address or host name; that of the instance's sidecar if `secure`.
         port: TCP port, in the same way.
-        weight: Weight for its present health.
+        weight: Weight for its present health; 0: it gets no calls, not even in panic.
         zone: Zone of its host; "": unknown.
         health: Present health. Critical instances are called in panic only.
         secure: Whether it uses the TLS of the mesh.
@@ -164,6 +164,7 @@ class InboundBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
         idle_timeout_ms: Time limit without any data, in the same way.
         calls_max: Greatest number of concurrent requests to the service; 0: the default.
         exposed: Paths that can be called without TLS, on ports of their own.
+        withdrawn: Whether the instance is deregistered or in maintenance.
     """
 
     service: str
@@ -181,6 +182,7 @@ class InboundBody(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", om
     idle_timeout_ms: int | None = None
     calls_max: int = 0
     exposed: tuple[ExposedPath, ...] = ()
+    withdrawn: bool = False
 
 
 class ProxyConfig(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
@@ -300,6 +302,7 @@ def inbound_table(config: ProxyConfig) -> MeshTable:
     )
     body = config.settings.get(inbound.service, SettingsBody())
     own = service_settings(*body.blocks)
+    timeouts = _timeouts(inbound, msgspec.structs.replace(own.timeouts, per_try_s=0.0))
     settings = msgspec.structs.replace(
         ServiceSettings(),
         breaker=None,
@@ -311,7 +314,8 @@ def inbound_table(config: ProxyConfig) -> MeshTable:
             adaptive=None,
         ),
         retry=msgspec.structs.replace(own.retry, retries_max=0, per_try_timeout_s=None),
-        timeouts=_timeouts(inbound, msgspec.structs.replace(own.timeouts, per_try_s=0.0)),
+        timeouts=timeouts,
+        tcp_idle_s=own.tcp_idle_s if inbound.idle_timeout_ms is None else timeouts.idle_s,
         rate_limit=own.rate_limit,
     )
     exposed = {

@@ -39,6 +39,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         timeouts: Time limits. A route can override the one of the whole call.
+        tcp_idle_s: Idle timeout of TCP connections; 0: no limit.
         pool: Choice of an instance.
         near_first: Whether instances in the caller's zone are preferred while they can take the
             calls.
@@ -56,6 +57,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     timeouts: TimeoutSettings = TimeoutSettings()
+    tcp_idle_s: float = 3600.0
     pool: PoolSettings = PoolSettings()
     near_first: bool = False
     breaker: BreakerSettings | None = BreakerSettings()

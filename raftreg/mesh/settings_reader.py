@@ -71,13 +71,15 @@ def service_settings(*blocks: Block | None) -> ServiceSettings:
     Raises:
         MeshConfigError: A block is invalid; the text names the field.
     """
-    block: dict[str, Any] = {}
-    for each in blocks:
-        block |= each or {}
     try:
-        return _settings(block)
+        return _settings(merged(blocks))
     except (AttributeError, TypeError) as error:  # a value of the wrong type
         raise MeshConfigError(f"{BLOCK}: {error}") from error
+
+
+def merged(blocks: Sequence[Block | None]) -> Block:
+    """Return the groups that apply, as they were written; see `service_settings`."""
+    return {name: group for each in blocks for name, group in (each or {}).items()}
 
 
 # -- Consul's fields -------------------------------------------------------------------------------
@@ -141,8 +143,10 @@ def _with_health_check(outlier: OutlierSettings, check: PassiveHealthCheck) -> O
 
 
 def _settings(block: Block) -> ServiceSettings:
+    timeouts = _group(TimeoutSettings, block, "Timeouts") or DEFAULTS.timeouts
     return ServiceSettings(
-        timeouts=_group(TimeoutSettings, block, "Timeouts") or DEFAULTS.timeouts,
+        timeouts=timeouts,
+        tcp_idle_s=timeouts.idle_s if "Idle" in block.get("Timeouts", {}) else DEFAULTS.tcp_idle_s,
         pool=_pool(block.get("Balance", {})),
         near_first=block.get("Balance", {}).get("NearFirst", False),
         breaker=_group(BreakerSettings, block, "Breaker", DEFAULTS.breaker),

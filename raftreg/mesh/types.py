@@ -16,7 +16,7 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True):
         key: Its identity as long as it is registered (`node/service id`).
         address: IP address or host name.
         port: TCP port.
-        weight: Share of the traffic relative to others, 1 to 65,535, for its present health.
+        weight: Share of the traffic relative to others, 0 to 65,535, for its present health.
         zone: Zone of its host; "": unknown.
         passing: Whether all checks pass. False if any check warns.
         since_s: Monotonic time when it was first seen, for slow start.

@@ -41,6 +41,10 @@ class UpstreamConfig(msgspec.Struct, frozen=True, kw_only=True):
     intentions: Intentions | None = None
     peer_timeouts: TimeoutSettings | None = None
 
+    def tcp_idle_s(self, settings: ServiceSettings, *, is_peer: bool) -> float:
+        """Return the idle timeout of a TCP connection; 0: no limit."""
+        return self.peer_timeouts.idle_s if is_peer and self.peer_timeouts else settings.tcp_idle_s
+
 
 class MeshTable(msgspec.Struct, frozen=True, kw_only=True):
     """Configuration of a proxy.

@@ -36,6 +36,11 @@ SIDECAR_PORT_MAX: Final = 21_255
 LOCAL_ADDRESS: Final = "127.0.0.1"
 #: Field of `Proxy.Config`. True means that the sidecar has stopped, and calls must bypass it.
 ASIDE: Final = "steps_aside"
+#: Notes of the check by which raftreg's own sidecar differs from Envoy.
+OWN_SIDECAR: Final = "raftreg proxy"
+#: Protocols that it carries as TCP although they have calls, and the kind of that finding.
+HTTP2: Final = frozenset({"http2", "grpc"})
+PASSED_AS_TCP: Final = "passed-as-tcp"
 
 
 class Upstream(TypedDict, total=False):

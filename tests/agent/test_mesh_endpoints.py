@@ -37,7 +37,7 @@ def test_endpoints_are_instances_with_their_health(mesh: Mesh) -> None:
     assert mesh.api() == (
         Endpoint(key="n1/api-1", address="10.1.1.1", port=80, weight=5),
         Endpoint(key="n2/api-2", address="10.0.0.1", port=80, weight=2, health=Health.WARNING),
-        Endpoint(key="n3/api-3", address="10.0.0.1", port=80, weight=5, health=Health.CRITICAL),
+        Endpoint(key="n3/api-3", address="10.0.0.1", port=80, weight=0, health=Health.CRITICAL),
     )
 
 
@@ -158,6 +158,8 @@ def test_a_sidecar_that_steps_aside_leaves_its_instance_for_want_of_others(mesh:
     assert mesh.api() == (
         Endpoint(key="n1/api-1", address="10.0.0.1", port=80, health=Health.CRITICAL),
     )
+    mesh.host("n1", row, ends, checks=(check, Check(node="n1", check_id="d", service_id=row.id)))
+    assert [each.weight for each in mesh.api()] == [0]
     mesh.host("n1", row, ends, sidecar_of(row, id="new"), checks=(check,))
     assert called(mesh) == {"n1/new": True}
     mesh.run(Deregister(node="n1", service_id="new"))
@@ -222,7 +224,7 @@ def test_subsets_choose_by_what_health_entries_say(mesh: Mesh) -> None:
     assert config.upstreams["v1.api"].chain["ServiceName"] == "api"
     warns = Check(node="n1", check_id="c", service_id="api-1", status=Status.WARNING)
     mesh.host("n1", first, sidecar_of(first), checks=(warns,))
-    assert mesh.config("v1.api").endpoints == {f"v1.{API}": ()}
+    assert [each.weight for each in mesh.config("v1.api").endpoints[f"v1.{API}"]] == [0]
 
 
 def test_how_far_services_are_in_the_mesh(mesh: Mesh) -> None:
@@ -237,3 +239,16 @@ def test_how_far_services_are_in_the_mesh(mesh: Mesh) -> None:
         for each in filter(None, coverage(mesh.state.catalog, mesh.state.config))
     ]
     assert found == [("api", 1, 1, ""), ("db", 1, 0, "strict")]
+
+
+def test_a_sidecar_is_withdrawn_with_its_instance(mesh: Mesh) -> None:
+    row = instance()
+    sidecar = sidecar_of(row)
+    alias = Check(node="n1", check_id="a", service_id=sidecar.id, type="alias")
+    mesh.host("n1", row, sidecar, checks=(alias,))
+    assert [each.weight for each in mesh.api()] == [0]
+    mesh.run(Deregister(node="n1", service_id=row.id))
+    assert mesh.api() == ()
+    resting = Check(node="n1", check_id="_service_maintenance:api-1", service_id=row.id)
+    mesh.host("n1", row, sidecar, checks=(resting,))
+    assert mesh.api() == ()

@@ -86,7 +86,7 @@ class Side:
     ) -> None:
         self.engine = MeshEngine(clock, Random(1), lambda _: None, lambda _: None)
         self.seen = Seen()
-        limits = TcpLimits(idle_s=60, connections_max=CONNECTIONS_MAX)
+        limits = TcpLimits(connections_max=CONNECTIONS_MAX)
         self.proxy = TcpProxy(self.engine, clock, tasks, identity, self.seen, limits)
 
 
@@ -370,24 +370,6 @@ async def test_who_is_gone_can_be_told_that_nothing_more_comes() -> None:
         accepted.close()
         stream.finish()
         stream.abort()
-
-
-async def test_connections_on_which_nothing_moves_end() -> None:
-    """Connections with traffic continue."""
-    async with world(echo) as mesh:
-        reader, writer = await mesh.connect()
-        writer.write(b"a")
-        await reader.readexactly(1)
-        mesh.web.proxy.sweep()
-        mesh.clock.skipped_s += 55
-        mesh.web.proxy.sweep()
-        writer.write(b"b")
-        assert await reader.readexactly(1) == b"b"
-        mesh.web.proxy.sweep()
-        mesh.clock.skipped_s += 61
-        mesh.web.proxy.sweep()
-        assert await _rest(reader) == b""
-        writer.close()
 
 
 async def test_an_experiment_resets_open_connections_and_new_ones() -> None:

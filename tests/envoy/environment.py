@@ -23,7 +23,7 @@ from raftreg_agent.app import AgentApp
 from raftreg_cli.envoy.bootstrap import Identity, arguments, bootstrap
 from raftreg_cli.envoy.sidecar import written
 from tests.agent.mesh import running
-from tests.agent.registry import agent_of, registry
+from tests.agent.registry import Registry, agent_of, registry
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
@@ -88,12 +88,16 @@ class Environment:
     """A registry with an agent, and everything that a test starts.
 
     Args:
+        server: The registry.
         agent: The agent of this host.
         http: Client for the agent and for sidecars.
         parts: Stops everything at the end.
     """
 
-    def __init__(self, agent: AgentApp, http: aiohttp.ClientSession, parts: AsyncExitStack) -> None:
+    def __init__(
+        self, server: Registry, agent: AgentApp, http: aiohttp.ClientSession, parts: AsyncExitStack
+    ) -> None:
+        self.registry = server
         self.agent = agent
         self.http = http
         self.parts = parts
@@ -286,4 +290,4 @@ async def environment() -> AsyncIterator[Environment]:
         aiohttp.ClientSession() as http,
         AsyncExitStack() as parts,
     ):
-        yield Environment(agent, http, parts)
+        yield Environment(found, agent, http, parts)

@@ -193,3 +193,12 @@ def test_no_text_shows_the_key(certificates: Certificates) -> None:
     assert "PRIVATE KEY" in str(found.by_kind[Kind.SECRET])
     for text in (repr(certificates), str(certificates), repr(found), f"{[found]}"):
         assert "PRIVATE KEY" not in text
+
+
+@pytest.mark.parametrize(("weights", "sizes"), [((1, 1, 1, 0), [3, 1]), ((1, 0, 0, 0), [2])])
+def test_a_zone_with_too_few_instances_is_not_preferred(weights, sizes) -> None:
+    near = [at(port, zone="a", weight=weight) for port, weight in enumerate(weights, 1)]
+    defaults = entry("service-defaults", "api", Raftreg={"Balance": {"NearFirst": True}})
+    given = config(defaults, upstreams={"api": 1}, endpoints={"api": [*near, at(9)]}, zone="a")
+    (found,) = made(given).by_kind[Kind.ENDPOINTS].values()
+    assert [len(each["lb_endpoints"]) for each in found["endpoints"]] == sizes

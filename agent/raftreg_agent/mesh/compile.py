@@ -30,10 +30,17 @@ from raftreg.mesh.proxy_config import (
     UpstreamBody,
 )
 from raftreg.mesh.route import compile_routes
-from raftreg.mesh.settings_reader import service_settings, with_upstream_config
+from raftreg.mesh.settings_reader import merged, service_settings, with_upstream_config
 from raftreg.model import Node, ServiceInstance
 from raftreg.slices import Steps
-from raftreg_agent.mesh.endpoints import STRICT, Endpoints, Instances, topics_endpoints, zone_of
+from raftreg_agent.mesh.endpoints import (
+    STRICT,
+    Endpoints,
+    Instances,
+    is_withdrawn,
+    topics_endpoints,
+    zone_of,
+)
 from raftreg_agent.mesh.inbound import inbound_of
 from raftreg_agent.mesh.parts import Part, PartCache, digest_of, encode, part_of
 from raftreg_agent.mesh.upstreams import (
@@ -195,8 +202,8 @@ class _Compilation:
             digests["inbound"], pieces["inbound"] = inbound.digest, inbound.json
         revision = digest_of(encode(msgspec.structs.replace(config, **digests)))
         topics = [topic for service in self._services for topic in topics_endpoints(service)]
-        if sidecar is not None:  # its instance may be registered later, or change its port
-            topics.append(("node", sidecar.node))
+        if sidecar is not None:  # its instance may be registered later, change, or be withdrawn
+            topics += [("node", sidecar.node), *topics_endpoints(self._request.service)]
         return Compiled(
             msgspec.structs.replace(config, revision=revision),
             (*TOPICS_CONFIG, *topics),
@@ -297,11 +304,14 @@ class _Compilation:
         if fold(target["Datacenter"]) != fold(self._context.datacenter):
             return _NO_ENDPOINTS
         subset, catalog = target["Subset"], self._context.catalog
+        self._add_settings(target["Service"])
+        block = merged(self._settings[target["Service"]].value.blocks)
         wanted = Instances(
             service=target["Service"],
             filter=subset.get("Filter", ""),
             only_passing=subset.get("OnlyPassing", False),
             strict=self._entries.mutual_tls(target["Service"]) == STRICT,
+            panics=bool(block.get("Balance", {}).get("PanicThreshold")),
         )
         readable = self._context.readable
         if readable is not None and readable is not catalog:
@@ -357,12 +367,15 @@ class _Compilation:
         instance = context.catalog.service(
             sidecar.node, sidecar.proxy.get("DestinationServiceID", "")
         )
+        withdrawn = is_withdrawn(context.catalog, sidecar)
 
         def compiled() -> Part[InboundBody] | None:
             found = inbound_of(sidecar, context.node, instance, self._entries)
-            return None if found is None else part_of(found)
+            if found is None:
+                return None
+            return part_of(msgspec.structs.replace(found, withdrawn=withdrawn))
 
-        source = (self._stamp, sidecar, context.node, instance)
+        source = (self._stamp, sidecar, context.node, instance, withdrawn)
         return self._parts.get(("inbound", sidecar.id), source, compiled)
 
 

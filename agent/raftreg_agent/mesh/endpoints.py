@@ -9,9 +9,14 @@ instances, as it may be about to stop, too.
 A sidecar represents its instance: its health is the worst status of both, and metadata, tags and
 weights come from the instance unless the sidecar has its own.
 
-Instances of hosts whose lease has ended are left out. They stay registered for days, and would keep
-the balancer in panic. If no live host has an instance, they are listed as critical: the servers may
-be cut off from hosts that callers still reach.
+This module decides for all proxies which instances get calls (ADR 44):
+
+* An instance that is deregistered or in maintenance is *withdrawn*: it is left out, and proxies
+  drain its connections.
+* An instance with failing checks has weight 0: it gets no calls, keeps its connections, and counts
+  for the health of its zone. Under a panic threshold that a user wrote, it keeps its weight.
+* Instances of hosts whose lease has ended are left out, as they stay registered for days. If no
+  live host has an instance, they count as failing: callers may reach hosts that the servers don't.
 """
 
 from __future__ import annotations
@@ -26,6 +31,7 @@ from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.reads import aggregate
+from raftreg.core.reserved_checks import is_maintenance
 from raftreg.core.rows import mesh_service
 from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, ServiceInstance, Status, Weights
@@ -60,14 +66,16 @@ class Instances(msgspec.Struct, frozen=True):
     Attributes:
         service: Name of the service.
         filter: Filter expression for their health entries; "" selects all.
-        only_passing: Leave out instances with a warning.
+        only_passing: Instances with a warning get no calls.
         strict: Leave out instances without TLS.
+        panics: Instances with failing checks may get calls, by the panic threshold.
     """
 
     service: str
     filter: str = ""
     only_passing: bool = False
     strict: bool = False
+    panics: bool = False
 
 
 class Endpoints:
@@ -111,19 +119,24 @@ class Endpoints:
         checks: tuple[Check, ...],
     ) -> Endpoint | None:
         """Return the endpoint of an instance; None if it does not belong to the target."""
-        status = aggregate(checks)
-        if self._wanted.only_passing and status is not Status.PASSING:
+        if _is_withdrawn(row, other, checks):
             return None
+        own = status = aggregate(checks)
         if other is not None and row.kind == CONNECT_PROXY:
             row = _with_defaults(row, other)
+        elif other is not None:  # a stopped sidecar makes it critical, but leaves it its weight
+            own = aggregate([each for each in checks if each.service_id != other.id])
+            status = Status.CRITICAL
         if self._admits is not None and not self._admits(health_entry_json(node, row, checks)):
             return None
-        weights = row.weights
+        weight = row.weights.warning if own is Status.WARNING else row.weights.passing
+        is_failing = own is Status.CRITICAL and not self._wanted.panics
+        is_excluded = self._wanted.only_passing and status is not Status.PASSING
         return Endpoint(
             key=f"{row.node}/{row.id}",
             address=row.address or node.address,
             port=row.port,
-            weight=weights.warning if status is Status.WARNING else weights.passing,
+            weight=0 if is_failing or is_excluded else weight,
             zone=zone_of(row, node),
             health=_HEALTH[status],
             secure=speaks_tls(row),
@@ -143,15 +156,37 @@ def _called(catalog: Catalog, wanted: Instances) -> Iterator[_Rows]:
         callable_instances(catalog, wanted), key=lambda each: (each[0].node, each[0].id)
     ):
         node = catalog.nodes.get(row.node)
-        if node is None or not row.port:
-            continue
-        checks = [
-            *catalog.checks_of_node_itself(row.node),
-            *catalog.checks_of_instance(row.node, row.id),
-        ]
-        if other is not None:
-            checks += catalog.checks_of_instance(other.node, other.id)
-        yield node, row, other, tuple(checks)
+        if node is not None and row.port:
+            yield node, row, other, _checks(catalog, row, other)
+
+
+def _checks(
+    catalog: Catalog, row: ServiceInstance, other: ServiceInstance | None
+) -> tuple[Check, ...]:
+    return (
+        *catalog.checks_of_node_itself(row.node),
+        *catalog.checks_of_instance(row.node, row.id),
+        *(catalog.checks_of_instance(other.node, other.id) if other is not None else ()),
+    )
+
+
+def is_withdrawn(catalog: Catalog, sidecar: ServiceInstance) -> bool:
+    """Return whether the instance behind a sidecar is deregistered or in maintenance."""
+    found = sidecars.represented(catalog, sidecar, sidecar.proxy["DestinationServiceName"], ())
+    other = found[0] if len(found) == 1 else None
+    return _is_withdrawn(sidecar, other, _checks(catalog, sidecar, other))
+
+
+def _is_withdrawn(
+    row: ServiceInstance, other: ServiceInstance | None, checks: tuple[Check, ...]
+) -> bool:
+    """A sidecar outlives the registration of its instance, with a failing alias check."""
+    is_alone = other is None and bool(row.proxy.get("DestinationServiceID"))
+    return any(
+        is_maintenance(each.check_id) or (is_alone and each.type == "alias")
+        for each in checks
+        if each.status is Status.CRITICAL
+    )
 
 
 def _lease_has_ended(checks: tuple[Check, ...]) -> bool:

@@ -73,7 +73,7 @@ class EnvoySidecar:
         self._token = self._target.token
         self._envoys_token = ""
         self._agent = AgentClient.of(self._target)
-        self._registration = Registration(self._agent, settings, self._found, has_follower=False)
+        self._registration = Registration(self._agent, settings, self._found, is_envoy=True)
         #: Envoy's configuration file, deleted when Envoy has read it.
         self._file = contextlib.ExitStack()
         #: Reserved ports, released after Envoy has ended.

@@ -303,7 +303,7 @@ class MeshClient:
             RaftregError: See `request`.
         """
         with await self._begin("GET", url, cast(Options, options), WebSocketRequest) as call:
-            socket = await open_websocket(call)
+            socket = await open_websocket(call, self.engine.long_connections)
             try:
                 yield socket
             finally:

@@ -6,16 +6,21 @@ The bulkheads of the mesh limit the number of requests that use a pool at the sa
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import aiohttp
+from aiohttp.client_proto import ResponseHandler
 
 from raftreg.client.aiohttp_connector import tcp_connector
+from raftreg.client.dead_peers import probing
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates
 from raftreg.dataplane.http.limits import Limits
+from raftreg.dataplane.http.unread import unread_bytes
 from raftreg.errors import ConnectionLost, RaftregError
 from raftreg.mesh.route import Target
 from raftreg.mesh.steps import Send
@@ -40,6 +45,7 @@ class TargetPool:
     Args:
         target: The target.
         identity: Certificates for mutual TLS; None without an agent.
+        tls: Verifies hosts outside the mesh; aiohttp's argument `ssl`.
 
     Attributes:
         session: aiohttp's session, which holds the connections.
@@ -48,13 +54,21 @@ class TargetPool:
 
     __slots__ = ("_identity", "session", "uses")
 
-    def __init__(self, target: Target, identity: ServiceCertificates | None) -> None:
+    def __init__(
+        self,
+        target: Target,
+        identity: ServiceCertificates | None,
+        tls: ssl.SSLContext | bool = True,
+    ) -> None:
         self._identity = identity
         connector = tcp_connector(
             limit=0,
+            socket_factory=lambda row: probing(socket.socket(*row[:3])),
             keepalive_timeout=KEEPALIVE_S,
-            ssl=True if identity is None else _IdentityCheck(identity, target.service),
+            ssl=tls if identity is None else _IdentityCheck(identity, target.service),
         )
+        protocol: Any = partial(_EarlyResponses, asyncio.get_running_loop())
+        connector._factory = protocol  # noqa: SLF001  # aiohttp has no argument for it
         self.session = aiohttp.ClientSession(
             connector=connector,
             cookie_jar=aiohttp.DummyCookieJar(),
@@ -74,7 +88,7 @@ class TargetPool:
             NoCertificate: The instance needs mutual TLS, and there is no certificate.
         """
         if not step.instance.secure:
-            return True  # has no effect on http:// URLs
+            return True  # the setting of the pool
         identity = self._identity
         if identity is None:
             raise NoCertificate("without an agent there is no certificate for this instance")
@@ -98,10 +112,13 @@ class ConnectionPools:
     """The pools of all targets.
 
     Args:
-        identity: See `TargetPool`.
+        identity, tls: See `TargetPool`.
     """
 
-    def __init__(self, identity: ServiceCertificates | None) -> None:
+    def __init__(
+        self, identity: ServiceCertificates | None, tls: ssl.SSLContext | bool = True
+    ) -> None:
+        self._tls = tls
         self._identity = identity
         self._pools: dict[str, TargetPool] = {}
         self._closed = False
@@ -121,7 +138,7 @@ class ConnectionPools:
             raise ConnectionLost(f"{target.service}: the client was closed during the call")
         pool = self._pools.get(target.id)
         if pool is None:
-            pool = self._pools[target.id] = TargetPool(target, self._identity)
+            pool = self._pools[target.id] = TargetPool(target, self._identity, self._tls)
         return pool
 
     async def retain(self, target_ids: Collection[str]) -> None:
@@ -135,6 +152,38 @@ class ConnectionPools:
         self._closed = True
         while self._pools:
             await self._pools.popitem()[1].session.close()
+
+
+class _EarlyResponses(ResponseHandler):
+    """aiohttp's protocol, which also finds a response in the socket after a write has failed.
+
+    That works only without TLS. With mutual TLS the peer is a sidecar, which reads the rest.
+    """
+
+    _plaintext: asyncio.BaseTransport | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        if transport.get_extra_info("sslcontext") is None:
+            self._plaintext = transport
+
+    def set_exception(self, exc: BaseException, *cause: Any, **named: Any) -> None:
+        if isinstance(exc, OSError):  # the writer of the body may fail before `connection_lost`
+            self._receive_unread()
+        super().set_exception(exc, *cause, **named)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        if isinstance(exc, ConnectionError):
+            self._receive_unread()
+        self._plaintext = None
+        super().connection_lost(exc)
+
+    def _receive_unread(self) -> None:
+        transport = self._plaintext
+        if transport is not None and transport.is_closing():
+            self._plaintext = None
+            if data := unread_bytes(transport):
+                self.data_received(data)
 
 
 class _IdentityCheck(aiohttp.Fingerprint):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
+from socket import SHUT_RDWR
 
 import aiohttp
 
@@ -10,6 +12,7 @@ from raftreg.dataplane.client.call import ClientCall
 from raftreg.dataplane.client.connection_pools import TargetPool
 from raftreg.dataplane.client.failures import BadStatus
 from raftreg.dataplane.client.request import Request
+from raftreg.dataplane.long_connections import LongConnection, LongConnections
 from raftreg.mesh.steps import Send, Substitute
 
 SWITCHED = 101
@@ -42,11 +45,14 @@ class WebSocketRequest(Request):
         return SWITCHED
 
 
-async def open_websocket(call: ClientCall) -> aiohttp.ClientWebSocketResponse:
+async def open_websocket(
+    call: ClientCall, watched: LongConnections
+) -> aiohttp.ClientWebSocketResponse:
     """Make attempts until the WebSocket is open.
 
     Args:
         call: Call with a `WebSocketRequest`.
+        watched: Ends the WebSocket when it is due.
 
     Raises:
         BadStatus: The service answered without opening a WebSocket.
@@ -58,4 +64,12 @@ async def open_websocket(call: ClientCall) -> aiohttp.ClientWebSocketResponse:
     if request.socket is None:
         status = end.answer.status if isinstance(end, Substitute) else request.refused_status
         raise BadStatus(f"{request.url}: {status}, and no WebSocket", status)
-    return request.socket
+    opened = request.socket
+
+    def abort() -> None:
+        if (raw := opened.get_extra_info("socket")) is not None:
+            with suppress(OSError, ValueError), raw.dup() as same:  # uvloop's own has no `shutdown`
+                same.shutdown(SHUT_RDWR)
+
+    watched.add(LongConnection(request.mesh, call.machine, (opened,), abort))
+    return opened

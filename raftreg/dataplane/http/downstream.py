@@ -26,16 +26,20 @@ from raftreg.dataplane.http.parse_cache import ParseCache
 from raftreg.dataplane.http.pools import Pools
 from raftreg.dataplane.http.request import RequestLine
 from raftreg.dataplane.http.request_fields import RequestFields, with_host, without_upgrade
+from raftreg.dataplane.http.tunnel import Tunnel
 from raftreg.dataplane.http.upload import BUFFER_BYTES_MAX, Upload
+from raftreg.dataplane.long_connections import LongConnection, LongConnections
 from raftreg.dataplane.sockets import reset
 from raftreg.http.fastpath.responses import DateLine
+from raftreg.mesh.call_machine import CallMachine
 
 #: Pipelined bytes that are buffered during a request; above this, reading pauses.
 PIPELINED_BYTES_MAX: Final = 64 * 1024
 #: Pipelined requests of one client that start in a row before other connections get their turn.
 REQUESTS_IN_A_ROW_MAX: Final = 64
 #: Bytes that are read and dropped after the last response; see `_end`.
-LINGER_BYTES_MAX: Final = 4 * 1024 * 1024
+LINGER_BYTES_MAX: Final = 1024 * 1024 * 1024
+_LINGER_S_MAX: Final = 30.0  #: as `lingering_time` of nginx
 _METHOD_BEGINNINGS: Final = frozenset(bytes((char,)) for char in b"ABCDEFGHIJKLMNOPQRSTUVWXYZ\r")
 _EMPTY_LINES: Final = re.compile(rb"(?:\r\n)*+")
 
@@ -85,6 +89,7 @@ class ProxyContext(Protocol):
         now: Returns monotonic seconds.
         unix_s: Returns seconds since the epoch.
         pools: Connections to instances.
+        long_connections: Ends tunnels when they are due.
         request_lines: Parses request lines without their CRLF.
         request_fields: Parses header fields, from the CRLF before them to the empty line.
         dates: Creates the `Date` line.
@@ -94,6 +99,7 @@ class ProxyContext(Protocol):
     now: Callable[[], float]
     unix_s: Callable[[], float]
     pools: Pools
+    long_connections: LongConnections
     request_lines: ParseCache[RequestLine]
     request_fields: ParseCache[RequestFields]
     dates: DateLine
@@ -159,6 +165,7 @@ class DownstreamConnection(asyncio.Protocol):
         "_body_bytes",
         "_buffer",
         "_discard_left",
+        "_discard_until_s",
         "_idle_s",
         "_incomplete",
         "_parse_fields",
@@ -200,6 +207,7 @@ class DownstreamConnection(asyncio.Protocol):
         self._body: BodyDecoder | None = None  # of the active request, while its body arrives
         self._body_bytes = 0
         self._discard_left = -1  # bytes that may still be dropped after the last response; see _end
+        self._discard_until_s = 0.0
         self._incomplete = False  # the timer limits the time for a request that has begun to arrive
         self._unsent_bytes = 0  # write buffer size at the last idle timeout
         self._processing = False  # inside _process_buffer
@@ -235,9 +243,7 @@ class DownstreamConnection(asyncio.Protocol):
         elif self._body is not None:
             self._receive_upload(self._body, data)
         elif self._discard_left >= 0:
-            self._discard_left -= len(data)
-            if self._discard_left < 0:
-                self.transport.abort()
+            self._discard(len(data))
         else:
             self._buffer += data
             if len(self._buffer) > PIPELINED_BYTES_MAX:
@@ -322,6 +328,11 @@ class DownstreamConnection(asyncio.Protocol):
         self._body = None
         received, self._buffer = self._buffer, b""
         return received
+
+    def tunnel_opened(self, tunnel: Tunnel, machine: CallMachine) -> None:
+        """End a tunnel when its instance is withdrawn, or a peer is dead."""
+        watched = LongConnection(self.policy.mesh, machine, tunnel.ends, tunnel.abort)
+        self._proxy.long_connections.add(watched)
 
     def tunnel_closed(self) -> None:
         """Handle the end of the transport that was handed over."""
@@ -540,7 +551,7 @@ class DownstreamConnection(asyncio.Protocol):
 
         If the socket were closed while received bytes are unread, TCP would send a reset, and the
         client could lose the response. So the proxy closes its own direction only, and reads and
-        drops the rest for a short time.
+        drops the rest: many clients read the refusal of an upload only after they have sent it all.
         """
         self._buffer = b""
         self._body = None
@@ -548,10 +559,19 @@ class DownstreamConnection(asyncio.Protocol):
         if self.transport.is_closing():
             return
         self._discard_left = LINGER_BYTES_MAX
+        self._discard_until_s = self.now() + _LINGER_S_MAX
         self.set_reading(on=True)
         self.timer.set(self.now() + self._proxy.limits.linger_s)
         with suppress(OSError):  # closed by its client, which the event loop has not noticed yet
             self.transport.write_eof()
+
+    def _discard(self, size_bytes: int) -> None:
+        """Drop bytes after the last response, and wait for more within the limits."""
+        self._discard_left -= size_bytes
+        if self._discard_left < 0:
+            self.transport.abort()
+        elif (now_s := self.now()) < self._discard_until_s:
+            self.timer.set(max(self.timer.due_s, now_s + self._proxy.limits.linger_s))
 
 
 def _checked(line: RequestLine, fields: RequestFields, policy: ListenerPolicy) -> RequestFields:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from raftreg.client.dead_peers import is_dead
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.http.downstream import DownstreamConnection
@@ -76,6 +77,7 @@ class HttpProxy:
             _CACHED_HEADS_MAX,
             _CACHED_HEAD_BYTES_MAX,
         )
+        self.long_connections = engine.long_connections
         self.dates = DateLine()
         self.pools = Pools(self.limits, response_heads, tasks, identity)
         self._engine = engine
@@ -153,8 +155,11 @@ class HttpProxy:
                 connection.abort()
 
     def sweep(self) -> None:
-        """Close expired connections to instances."""
+        """Close expired connections to instances, and abandon the calls of dead clients."""
         self.pools.sweep(self.now())
+        for connection in list(self._connections):
+            if connection.active is not None and is_dead(connection.transport):
+                connection.abort()
 
     def retire(self) -> None:
         """Close each client connection after its next response, so that clients go elsewhere."""

@@ -540,6 +540,7 @@ class RequestRelay:
 
         idle_s = machine.timeouts.idle_s or math.inf
         tunnel = Tunnel(downstream.transport, instance, idle_s, downstream.now, on_closed)
+        downstream.tunnel_opened(tunnel, machine)
         # Keep the current back pressure: `resume_writing` of the tunnel ends it.
         if upstream.write_paused:
             downstream.transport.pause_reading()

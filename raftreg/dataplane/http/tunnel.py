@@ -23,10 +23,20 @@ class Tunnel:
         on_closed: Called once both connections are closed.
 
     Attributes:
+        ends: The two connections.
         sent_bytes: Bytes that were forwarded to the instance and to the client.
     """
 
-    __slots__ = ("_closed", "_eofs", "_idle_s", "_now", "_on_closed", "_timer", "sent_bytes")
+    __slots__ = (
+        "_closed",
+        "_eofs",
+        "_idle_s",
+        "_now",
+        "_on_closed",
+        "_timer",
+        "ends",
+        "sent_bytes",
+    )
 
     def __init__(
         self,
@@ -42,16 +52,17 @@ class Tunnel:
         self._eofs = 0
         self._closed = 0
         self.sent_bytes = [0, 0]
-
-        def reset_both() -> None:
-            reset(client)
-            reset(instance)
-
-        self._timer = DeadlineTimer(asyncio.get_running_loop(), now, reset_both)
+        self.ends = (client, instance)
+        self._timer = DeadlineTimer(asyncio.get_running_loop(), now, self.abort)
         self._timer.set(now() + idle_s)
         for at, (own, other) in enumerate(((client, instance), (instance, client))):
             own.set_protocol(_TunnelEnd(self, at, own, other))
             own.resume_reading()
+
+    def abort(self) -> None:
+        """Reset both connections."""
+        for each in self.ends:
+            reset(each)
 
     def forwarded(self, at: int, size_bytes: int) -> None:
         """Count forwarded bytes and restart the idle time.

@@ -32,7 +32,7 @@ from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST, SidecarSetting
 from raftreg.dataplane.sockets import bound, bound_from, is_ip, is_reserved, system_error
 from raftreg.errors import ConfigurationError, NotFound, RaftregError, Unreachable
 from raftreg.http.access import AclNotFound
-from raftreg.schema.proxies import ASIDE, CONNECT_PROXY, sidecar_id
+from raftreg.schema.proxies import ASIDE, CONNECT_PROXY, OWN_SIDECAR, sidecar_id
 
 #: Route for the address of the agent's host.
 HOST_PATH: Final = "/v1/agent/mesh/host"
@@ -57,8 +57,8 @@ class Registration:
         settings: Settings of the sidecar.
         registered: Called with the id of the registration each time it was made or found; with ""
             when there is no service to register for.
-        has_follower: A `ConfigFollower` uses the same agent, and logs that the agent can't be
-            reached or does not know the token.
+        is_envoy: The proxy is Envoy. Otherwise a `ConfigFollower` uses the same agent, and logs
+            that the agent can't be reached or does not know the token.
 
     Attributes:
         proxy_id: Id of the registration; "" while there is none.
@@ -75,9 +75,9 @@ class Registration:
         settings: SidecarSettings,
         registered: Callable[[str], None],
         *,
-        has_follower: bool = True,
+        is_envoy: bool = False,
     ) -> None:
-        self._has_follower = has_follower
+        self._is_envoy = is_envoy
         self.proxy_id = ""
         self.instance = ""
         self.own = False
@@ -140,9 +140,9 @@ class Registration:
                 instance may call it directly, without TLS.
         """
         self.serving, self._leaving = False, True
-        await self._send_last("check", self._renew_check)
-        if aside and self.own:
+        if aside and self.own:  # first, or the instance would get no calls in between
             await self._send_last("registration", self._step_aside)
+        await self._send_last("check", self._renew_check)
 
     async def withdraw(self) -> None:
         """Remove the registration, if it is the sidecar's own and no successor uses it.
@@ -395,6 +395,7 @@ class Registration:
         return {
             "CheckID": self._check_id,
             "Name": "Sidecar at work",
+            "Notes": "raftreg envoy" if self._is_envoy else OWN_SIDECAR,
             "TTL": duration_text(CHECK_TTL_S),
             "Status": "critical",
         }
@@ -495,7 +496,7 @@ class Registration:
             return
         if error.message != AclNotFound().message:
             _log.warning("sidecar_not_registered", id=self._id, reason=error.message)
-        elif not self._has_follower:
+        elif self._is_envoy:
             log_refused_token(
                 self._settings.service,
                 self._agent,

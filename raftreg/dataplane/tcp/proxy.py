@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import re
 import socket
 import ssl
@@ -17,6 +18,7 @@ from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.connections import SocketHandler, connect, protocol_handler
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.log import get_logger
+from raftreg.dataplane.long_connections import LongConnection
 from raftreg.dataplane.observe import Exchange, Observer
 from raftreg.dataplane.tcp.relay import Relay
 from raftreg.dataplane.tcp.stream import Stream
@@ -27,9 +29,12 @@ from raftreg.mesh.decide import Mesh, UnknownUpstream
 from raftreg.mesh.resilience.fault import Outage
 from raftreg.mesh.steps import Done, Refusal, Send, Substitute, Wait
 from raftreg.mesh.types import Call, Failure, Outcome, Reason
+from raftreg.schema.proxies import HTTP2
 
 #: After this time without bytes, a response counts as complete: TCP shows no end of a response.
 REST_S: Final = 3.0
+#: After its grace period, a connection to a withdrawn instance may wait this long for a pause.
+PAUSE_WAIT_S: Final = 3.0
 #: Longest and shortest interval at which `drain` checks the connections.
 CHECK_S: Final = 0.25
 CHECK_S_MIN: Final = 0.005
@@ -46,11 +51,9 @@ class TcpLimits(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         connections_max: Connections of clients at the same time; further ones are closed at once.
-        idle_s: A connection without traffic is reset after this time.
     """
 
     connections_max: int = 10_000
-    idle_s: float = 3600.0
 
 
 class TcpProxy:
@@ -84,6 +87,7 @@ class TcpProxy:
         self._observer = observer
         self._limits = limits or TcpLimits()
         self._connections: set[_Connection] = set()
+        self._withdrawn: set[_Connection] = set()  # their grace period is over
         self._connection_closed = asyncio.Event()
         #: Logged refusals, with the time after which they are logged again.
         self._refused: dict[tuple[str, str, Reason], float] = {}
@@ -92,7 +96,11 @@ class TcpProxy:
     # -- listeners -----------------------------------------------------------------------------
 
     def upstream(self, name: str) -> SocketHandler:
-        """Return the handler of a listener for one upstream."""
+        """Return the handler of a listener for one upstream; warn if its protocol has calls."""
+        known = self._engine.outbound.upstreams.get(name)
+        if known is not None and known.config.routes.protocol in HTTP2:
+            remedy = "run `raftreg envoy` to balance, route and retry by call"
+            _log.warning("http2_passed_as_tcp", upstream=name, remedy=remedy)
 
         def connection(client: Stream) -> _Connection:
             config = self._engine.config
@@ -135,13 +143,19 @@ class TcpProxy:
                 connection.deny()
 
     def sweep(self) -> None:
-        """Reset connections that were idle for too long, or that an experiment resets."""
+        """Reset connections that were idle for too long, or that an experiment resets.
+
+        Starts to drain the connections of withdrawn instances.
+        """
+        if due := self._withdrawn:
+            self._withdrawn = set()
+            self._tasks.create_task(self._drain(due.__contains__, PAUSE_WAIT_S))
         now_s = self._engine.now_s()
         for connection in list(self._connections):
             relay = connection.relay
             if relay is None:
                 continue
-            if relay.idle_s(now_s) >= self._limits.idle_s or connection.count_reset(now_s):
+            if relay.idle_s(now_s) >= connection.idle_limit_s() or connection.count_reset(now_s):
                 relay.abort()
 
     def resting(self, direction: str) -> int:
@@ -163,8 +177,11 @@ class TcpProxy:
             direction: "inbound" or "outbound".
             timeout_s: Connections that last longer are aborted.
         """
+        await self._drain(lambda each: each.direction == direction, timeout_s)
+
+    async def _drain(self, chosen: Callable[[_Connection], bool], timeout_s: float) -> None:
         until_s = self._engine.now_s() + timeout_s
-        while active := [each for each in self._connections if each.direction == direction]:
+        while active := list(filter(chosen, self._connections)):
             now_s = self._engine.now_s()
             left_s = max(until_s - now_s, 0.0)
             silence_s = REST_S * left_s / (timeout_s or 1)
@@ -172,7 +189,7 @@ class TcpProxy:
                 if connection.relay is not None and connection.rests(now_s, silence_s):
                     connection.relay.close()
                 elif not left_s:
-                    connection.client.abort()
+                    connection.abort()
             if not left_s:
                 return
             self._connection_closed.clear()
@@ -226,7 +243,7 @@ class TcpProxy:
                     await self._wait(step, woken)
                     machine.resume(self._engine.now_s())
                 case Done():
-                    await self._relay(connection, step)
+                    await self._relay(connection, machine, step)
                     machine.close(self._engine.now_s())
                     return
                 case Refusal():
@@ -259,13 +276,21 @@ class TcpProxy:
                 await woken.wait()
         woken.clear()
 
-    async def _relay(self, connection: _Connection, step: Done) -> None:
+    async def _relay(self, connection: _Connection, machine: CallMachine, step: Done) -> None:
         """Forward bytes until both connections have ended; reset them if cancelled before.
 
         Logs a warning, once per upstream, if an outbound client has sent HTTP.
         """
         assert connection.server is not None
-        connection.relay = relay = Relay(connection.client, connection.server)
+        ends = connection.client, connection.server
+        connection.relay = relay = Relay(*ends)
+
+        def close() -> None:
+            self._withdrawn.add(connection)
+
+        self._engine.long_connections.add(
+            LongConnection(connection.mesh, machine, ends, relay.abort, close)
+        )
         try:
             relay.start(self._engine.now_s, step.bandwidth)
             await relay.closed
@@ -337,14 +362,25 @@ class _Connection:
         self.problem = ""
         self._address = client.address
         self._denied = False
+        self._idle_s = 0.0
 
     def deny(self) -> None:
         """End the connection, as an intention denies it."""
         self._denied = True
+        self.abort()
+
+    def abort(self) -> None:
+        """End the connection at once."""
         if self.relay is not None:
             self.relay.abort()
         else:
             self.client.abort()
+
+    def idle_limit_s(self) -> float:
+        """Return the idle timeout by the last configuration with its upstream; may be infinite."""
+        if (upstream := self.mesh.upstreams.get(self.upstream)) is not None:
+            self._idle_s = upstream.config.tcp_idle_s(upstream.settings, is_peer=bool(self.source))
+        return self._idle_s or math.inf
 
     def count_reset(self, now_s: float) -> bool:
         """Return whether a chaos experiment resets this connection now, and count that as a hit."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from contextlib import suppress
 from typing import Any, Protocol, cast
 
@@ -51,13 +50,17 @@ class Stream(asyncio.Protocol):
     @property
     def address(self) -> str:
         """IP address of the peer; "" after the end of the connection."""
-        name = self._transport.get_extra_info("peername") if self._transport else None
+        name = self.get_extra_info("peername")
         return str(name[0]) if name else ""
 
     @property
     def certificate(self) -> dict[str, Any] | None:
         """The peer's verified certificate; None without TLS, or after the end."""
         return self._transport.get_extra_info("peercert") if self._transport else None
+
+    def get_extra_info(self, name: str) -> Any:
+        """See `asyncio.BaseTransport`; None after the end of the connection."""
+        return self._transport.get_extra_info(name) if self._transport else None
 
     # -- called by the relay -------------------------------------------------------------------
 
@@ -121,9 +124,6 @@ class Stream(asyncio.Protocol):
         """Store the transport, and pause reading."""
         # uvloop's transports are no subclass of asyncio.Transport.
         self._transport = cast(asyncio.Transport, transport)
-        raw = transport.get_extra_info("socket")
-        if raw is not None:
-            raw.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self._transport.pause_reading()
 
     def data_received(self, data: bytes) -> None:

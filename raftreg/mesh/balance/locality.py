@@ -50,11 +50,13 @@ class Level(msgspec.Struct, frozen=True):
 
     Attributes:
         fit: Instances that are healthy and not ejected.
-        total: All instances.
+        total: All instances that may get calls.
+        out: Further instances, which get no calls even in panic. They lower the level's capacity.
     """
 
     fit: int
     total: int
+    out: int = 0
 
 
 class Spread(msgspec.Struct, frozen=True):
@@ -84,7 +86,10 @@ def spread(
         overprovisioning: Factor for the share of healthy instances.
         panic_threshold: Share of healthy instances below which a level is in panic; 0: never.
     """
-    health = [min(1.0, overprovisioning * lv.fit / lv.total) if lv.total else 0.0 for lv in levels]
+    health = [
+        min(1.0, overprovisioning * lv.fit / (lv.total + lv.out)) if lv.total else 0.0
+        for lv in levels
+    ]
     together = min(1.0, sum(health))
     panic = [together < _WHOLE and lv.fit < lv.total * panic_threshold for lv in levels]
     present = sum(lv.total for lv in levels)

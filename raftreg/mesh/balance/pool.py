@@ -24,7 +24,8 @@ class PoolSettings(Settings, frozen=True, kw_only=True):
         policy: Load balancing policy within a level.
         slow_start: Increase of the weight of a new instance; None: full weight at once.
         locality: Order of zones.
-        panic_threshold: Share of healthy instances below which all instances are used; 0: never.
+        panic_threshold: Share of healthy instances below which ejected ones are used, too; 0:
+            never. If you write a value, instances with failing checks are then used as well.
     """
 
     policy: Policy = LeastRequestSettings()
@@ -70,12 +71,15 @@ class Pool:
             unfit: Keys of the instances that are critical or ejected. They are used in panic only.
         """
         members: list[list[Instance]] = [[] for _ in self._balancers]
+        out = [0] * len(members)
         for each in instances:
             if each.weight > 0:
                 members[self._level(each)].append(each)
+            else:
+                out[self._level(each)] += 1
         fit = [[each for each in level if each.key not in unfit] for level in members]
         self.spread = spread(
-            [Level(len(good), len(level)) for good, level in zip(fit, members, strict=True)],
+            list(map(Level, map(len, fit), map(len, members), out)),
             overprovisioning=self._settings.locality.overprovisioning,
             panic_threshold=self._settings.panic_threshold,
         )

@@ -182,3 +182,8 @@ def test_one_that_was_tried_is_avoided_while_there_is_another(
     if choice is not None:
         assert choice in instances
         assert choice.key not in keys or usable <= keys
+
+
+def test_instances_without_weight_lower_the_capacity_and_cause_no_panic() -> None:
+    assert spread([Level(1, 1, out=3), Level(2, 2)]).loads == pytest.approx((0.35, 0.65))
+    assert spread([Level(2, 3, out=7)]).panic == (False,)

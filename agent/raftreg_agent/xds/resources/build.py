@@ -131,7 +131,7 @@ class _Builder:
         needs = frozenset({INBOUND})
         if inbound.protocol != "tcp":
             self._add(Kind.ROUTES, inbound_routes(config, table), needs)
-        self._add(Kind.LISTENER, inbound_listener(inbound, config, self._source), needs)
+        self._add(Kind.LISTENER, inbound_listener(inbound, config, table, self._source), needs)
         for each in inbound.exposed:
             settings = table.settings[exposed_at(each.port)]
             self._add(Kind.CLUSTER, local_cluster(inbound, settings, each))

@@ -20,6 +20,7 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
         settings: Settings of the service that is called, not of its fallback targets.
         pool: Settings of load balancing.
         budget: Limit on retries.
+        tcp_idle_s: Idle timeout of TCP connections; 0: no limit.
         instances: Instances of each target, in the order in which targets are tried.
         protocol: Protocol of the instances.
     """
@@ -28,6 +29,7 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     settings: ServiceSettings
     pool: PoolSettings
     budget: BudgetSettings
+    tcp_idle_s: float
     instances: tuple[tuple[Target, tuple[Endpoint, ...]], ...]
     protocol: str
 
@@ -73,6 +75,7 @@ def cluster_specs(upstream: str, config: ProxyConfig, table: MeshTable) -> list[
             settings=settings,
             pool=balanced(settings, destination.load_balancer, table.zone),
             budget=own.budget,
+            tcp_idle_s=own.tcp_idle_s,
             instances=tuple((each, _members(each, config)) for each in destination.targets),
             protocol=routes.protocol,
         )

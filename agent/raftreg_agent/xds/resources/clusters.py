@@ -4,7 +4,7 @@ A service's own instances come first. Those of its fallback targets are called o
 is healthy. Envoy has priorities for that, but moves some calls to the next priority as soon as a
 part of the instances fails. With a high overprovisioning factor, a priority keeps all calls while
 any of its instances is healthy. Zones are priorities too, nearest first, with the factor of the
-settings.
+settings. Instances with weight 0 are left out, as Envoy calls every listed one in panic.
 https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_balancing/priority
 """
 
@@ -32,14 +32,23 @@ from raftreg.mesh.balance.ring_hash import RingHashSettings
 from raftreg.mesh.proxy_config import Endpoint, ExposedPath, Health, InboundBody, ProxyConfig
 from raftreg.mesh.route import CONNECT_S, Target
 from raftreg.mesh.settings import ServiceSettings
+from raftreg.schema.proxies import HTTP2
 from raftreg_agent.xds.resources.cluster_specs import ClusterSpec
-from raftreg_agent.xds.resources.messages import INBOUND, Json, is_ip, local, socket, span, typed
+from raftreg_agent.xds.resources.messages import (
+    INBOUND,
+    Json,
+    is_ip,
+    local,
+    probes,
+    socket,
+    span,
+    typed,
+)
 from raftreg_agent.xds.resources.secrets import in_the_clear, to_service
 from raftreg_agent.xds.resources.version_log import NAME, STANDS_IN
 
 #: In percent: one healthy instance of a hundred is enough for a priority to keep all calls.
 _WHILE_ANY: Final = 10_000
-_HTTP2: Final = frozenset({"http2", "grpc"})
 #: Idle connections are closed before the other end closes them, which could break a call.
 _IDLE_S: Final = 50.0
 #: Cluster whose addresses are looked up by DNS. `localhost` is 127.0.0.1 for nearly all services.
@@ -67,6 +76,7 @@ def cluster(spec: ClusterSpec, config: ProxyConfig, source: Json, *, certified: 
         "name": spec.name,
         "connect_timeout": span(spec.target.connect_timeout_s),
         "circuit_breakers": limits(spec.settings.bulkhead, spec.budget),
+        "upstream_bind_config": {"socket_options": probes("STATE_PREBIND")},
         **load_balancing(spec.pool),
         **http_options(spec.protocol),
     }
@@ -131,7 +141,7 @@ def http_options(protocol: str) -> Json:
     """Return the protocol options of a cluster."""
     if protocol == "tcp":
         return {}
-    version = "http2_protocol_options" if protocol in _HTTP2 else "http_protocol_options"
+    version = "http2_protocol_options" if protocol in HTTP2 else "http_protocol_options"
     name = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
     options = typed(
         name,
@@ -144,10 +154,18 @@ def http_options(protocol: str) -> Json:
 def _priorities(spec: ClusterSpec) -> list[list[tuple[Target, Endpoint]]]:
     """Return the instances with their targets, by priority. No priority is empty."""
     zones = spec.pool.locality.zones
+    near = [each for each in spec.endpoints() if each.zone in zones[:1]]
+    capacity = sum(each.weight > 0 for each in near) * spec.pool.locality.overprovisioning
+    if capacity < len(near) and not spec.has_fallback:
+        zones = ()  # Envoy does not see the missing instances, and would overload the others
     priorities: list[list[tuple[Target, Endpoint]]] = []
     for target, members in spec.instances:
         for rank in range(len(zones) + 1):
-            found = [(target, each) for each in members if _zone_rank(each.zone, zones) == rank]
+            found = [
+                (target, each)
+                for each in members
+                if each.weight and _zone_rank(each.zone, zones) == rank
+            ]
             if found:
                 priorities.append(found)
     return priorities
@@ -165,7 +183,7 @@ def _endpoint(service: str, endpoint: Endpoint, *, stands_in: bool) -> Json:
     made: Json = {
         "endpoint": {"address": socket(endpoint.address, endpoint.port)},
         "health_status": "UNHEALTHY" if endpoint.health is Health.CRITICAL else "HEALTHY",
-        "load_balancing_weight": max(endpoint.weight, 1),
+        "load_balancing_weight": endpoint.weight,
     }
     if metadata:
         made["metadata"] = {"filter_metadata": metadata}

@@ -7,12 +7,13 @@ change is in routes, clusters and secrets, and listeners have only what is left.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from socket import SO_KEEPALIVE, SOL_SOCKET
+from functools import partial
 from typing import Final
 
 from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, UpstreamBody, exposed_at
 from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
 from raftreg.mesh.types import Reason
+from raftreg.mesh.upstream import MeshTable
 from raftreg_agent.xds.resources.access import connection_filter, intentions_filters
 from raftreg_agent.xds.resources.breaker import breaker_filter
 from raftreg_agent.xds.resources.cluster_specs import ClusterSpec
@@ -24,8 +25,10 @@ from raftreg_agent.xds.resources.messages import (
     Json,
     local,
     outbound,
+    probes,
     raw_path,
     socket,
+    span,
     typed,
     with_status,
 )
@@ -37,13 +40,6 @@ _NETWORK: Final = f"{FILTERS}.network"
 _ROUTER: Final[Json] = {
     "name": "router",
     "typed_config": typed(f"{FILTERS}.http.router.v3.Router"),
-}
-#: Without it, a call without a timeout would not end if its caller's host disappears.
-_KEEPALIVE: Final[Json] = {
-    "level": SOL_SOCKET,
-    "name": SO_KEEPALIVE,
-    "int_value": 1,
-    "state": "STATE_LISTENING",
 }
 #: Responses of Envoy itself, by its response flags: reason and status as in our sidecar.
 _LOCAL_REPLIES: Final[Sequence[tuple[Sequence[str], Reason, int | None]]] = (
@@ -79,7 +75,7 @@ def outbound_listener(
         log_path: Path of the `version_log`; "": none.
     """
     if upstream.protocol == "tcp":
-        filters = [_tcp(specs[0].name)]
+        filters = [_tcp(specs[0].name, specs[0].tcp_idle_s)]
     else:
         own = [rate_limit_filter(), *fault_filters(), breaker_filter()]
         log = access_log("outbound", name) if config.access_log else []
@@ -95,15 +91,20 @@ def outbound_listener(
     }
 
 
-def inbound_listener(inbound: InboundBody, config: ProxyConfig, source: Json) -> Json:
+def inbound_listener(
+    inbound: InboundBody, config: ProxyConfig, table: MeshTable, source: Json
+) -> Json:
     """Build the listener for other services of the mesh.
 
     With `inbound.plain` (mutual TLS is permissive) it also accepts connections without TLS. Their
     metrics are counted apart, under `STRANGERS`.
     """
+    settings = table.settings[inbound.service]
     if inbound.protocol == "tcp":
-        filters = [connection_filter(inbound, config.trust_domain), _tcp(INBOUND)]
-        strange = filters
+        idle_s = partial(table.upstreams[inbound.service].tcp_idle_s, settings)
+        access = connection_filter(inbound, config.trust_domain)
+        filters = [access, _tcp(INBOUND, idle_s(is_peer=True))]
+        strange = [access, _tcp(INBOUND, idle_s(is_peer=False))]
     else:
         own = [*intentions_filters(), peer_filter(), rate_limit_filter()]
         log = access_log("inbound", inbound.service) if config.access_log else []
@@ -114,13 +115,16 @@ def inbound_listener(inbound: InboundBody, config: ProxyConfig, source: Json) ->
         "name": INBOUND,
         "address": socket(inbound.address, inbound.port),
         "traffic_direction": "INBOUND",
-        "socket_options": [_KEEPALIVE],
+        "socket_options": probes("STATE_LISTENING"),
     }
     if inbound.plain:
         chains[0]["filter_chain_match"] = {"transport_protocol": "tls"}
         chains.append({"filters": strange})
         inspector = typed(f"{FILTERS}.listener.tls_inspector.v3.TlsInspector")
         made["listener_filters"] = [{"name": "tls", "typed_config": inspector}]
+    if inbound.protocol == "tcp" and inbound.withdrawn and settings.timeouts.drain_s:
+        # Envoy can't close the connections to one endpoint, only those of a changed filter chain.
+        chains = [{**each, "name": f"withdrawn-{at}"} for at, each in enumerate(chains)]
     return {**made, "filter_chains": chains}
 
 
@@ -146,9 +150,14 @@ def exposed_listener(inbound: InboundBody, port: int) -> Json:
     }
 
 
-def _tcp(cluster: str) -> Json:
+def _tcp(cluster: str, idle_s: float) -> Json:
     """Return the filter that forwards a connection to a cluster."""
-    config = typed(f"{_NETWORK}.tcp_proxy.v3.TcpProxy", stat_prefix=cluster, cluster=cluster)
+    config = typed(
+        f"{_NETWORK}.tcp_proxy.v3.TcpProxy",
+        stat_prefix=cluster,
+        cluster=cluster,
+        idle_timeout=span(idle_s),
+    )
     return {"name": "tcp", "typed_config": config}
 
 

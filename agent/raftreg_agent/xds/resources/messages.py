@@ -9,6 +9,7 @@ import ipaddress
 from typing import Any, Final
 from urllib.parse import quote
 
+from raftreg.client.dead_peers import probe_options
 from raftreg.mesh.proxy_config import ExposedPath
 
 Json = dict[str, Any]
@@ -103,3 +104,11 @@ def with_status(status: int) -> Json:
     """Return the filter of logs and local replies that selects responses with a status."""
     value = {"default_value": status, "runtime_key": f"raftreg.status_{status}"}
     return {"status_code_filter": {"comparison": {"op": "EQ", "value": value}}}
+
+
+def probes(state: str) -> list[Json]:
+    """Return the socket options that detect a dead host; Envoy sets them in this state."""
+    return [
+        {"level": level, "name": name, "int_value": value, "state": state}
+        for level, name, value in probe_options()
+    ]

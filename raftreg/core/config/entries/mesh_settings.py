@@ -50,7 +50,10 @@ class TimeoutSettings(Settings, frozen=True, kw_only=True):
         request_s: Timeout of the whole call, with all attempts and backoff; 0: no limit.
         per_try_s: Timeout of one attempt, until the response headers arrive; 0: the rest of the
             call's time.
-        idle_s: Timeout while no byte is sent in either direction; 0: no limit.
+        idle_s: Timeout while no byte is sent in either direction; 0: no limit. For TCP the
+            default is 1h.
+        drain_s: Grace period after which TCP connections and WebSockets to an instance that is
+            deregistered or in maintenance end; 0: never.
         heed_caller: Whether request headers of the caller can shorten the limit. They never extend
             it.
         hop_s: Time reserved for the response: it is subtracted from the deadline that is passed on
@@ -60,6 +63,7 @@ class TimeoutSettings(Settings, frozen=True, kw_only=True):
     request_s: Day = 15.0
     per_try_s: Day = 0.0
     idle_s: Day = 300.0
+    drain_s: Day = 30.0
     heed_caller: bool = True
     hop_s: Annotated[float, seconds(0, 60)] = 0.0
 
