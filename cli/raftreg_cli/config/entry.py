@@ -15,6 +15,7 @@ from raftreg.schema.config_files import FILE_BYTES_MAX, FiledEntry, entries_in, 
 from raftreg.schema.config_warnings import config_warnings, datacenters
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.config import by_call
 from raftreg_cli.config.batch import change_lines, send
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns, json_text, printable
@@ -71,6 +72,8 @@ async def write(
     for entry in entries:
         for sentence in config_warnings(entry.body, datacenter):
             click.echo(printable(f"Warning: {entry.place}: {sentence}"), err=True)
+    for line in await by_call.warnings(call.client, (entry.body for entry in entries)):
+        click.echo(printable(line), err=True)
 
 
 async def _write_all(

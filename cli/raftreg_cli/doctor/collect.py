@@ -22,6 +22,7 @@ from raftreg.errors import RaftregError, Unreachable
 from raftreg.model import SERVER_SERVICE
 from raftreg.schema.servers import HTTP_META
 from raftreg_cli.call import CONNECT_S_MAX, Call
+from raftreg_cli.config.by_call import passed_as_tcp
 from raftreg_cli.doctor import host, remote
 from raftreg_cli.doctor.acl import access_of
 from raftreg_cli.doctor.facts import (
@@ -36,6 +37,7 @@ from raftreg_cli.doctor.facts import (
     SettingsFile,
     Unknown,
 )
+from raftreg_cli.doctor.published import misplaced
 from raftreg_cli.doctor.remote import Dns, Report
 from raftreg_cli.doctor.wide_rules import wide_rules
 from raftreg_cli.listener import check_listener
@@ -81,6 +83,8 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
         settings=settings or _NO_SETTINGS,
         access=_NO_SERVER if is_cut_off else await access_of(call.client),
         wide_rules=_NO_SERVER if is_cut_off else await wide_rules(call.client),
+        misplaced=() if away or is_closed else await misplaced(call.client),
+        passed_as_tcp=() if is_cut_off else await passed_as_tcp(call.client),
         servers=members or Unknown("no server answers, or the token lacks operator:read"),
         others=tuple(each.process for each in others),
         clocks=_clocks([report, *others]),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Mapping
 from typing import TypeVar
 
 import msgspec
@@ -186,6 +187,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
         named_files: The settings file, and files with secrets that it names.
         data_files: Files in the data directory.
         wide_rules: Ignored limits of stored intentions and policies.
+        misplaced: Instances that don't listen at their published address.
+        passed_as_tcp: Findings of the servers about gRPC behind `raftreg proxy`.
     """
 
     now_s: float
@@ -194,6 +197,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     settings: SettingsFile | Unknown
     access: Access | Unknown
     wide_rules: tuple[str, ...] | Unknown = ()
+    misplaced: tuple[str, ...] = ()
+    passed_as_tcp: tuple[Mapping[str, str], ...] = ()
     servers: tuple[Member, ...] | Unknown
     others: tuple[Process | Unknown, ...]
     clocks: tuple[Clock, ...] | Unknown

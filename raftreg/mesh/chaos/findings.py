@@ -23,10 +23,12 @@ from raftreg.core.dates import DAY_MS, index_at
 from raftreg.core.reads import ServiceEntry
 from raftreg.core.state import State
 from raftreg.durations import format_duration
+from raftreg.mesh.by_call import passed_as_tcp
 from raftreg.mesh.chaos.gates import chaos_settings, service_of
 from raftreg.mesh.settings import DEFAULTS
 from raftreg.mesh.settings_reader import service_settings
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, KVEntry, Status
+from raftreg.schema.proxies import PASSED_AS_TCP
 
 CRITICAL_DAYS: Final = 7
 UNWRITTEN_DAYS: Final = 90
@@ -84,6 +86,7 @@ def findings(
     now_ms: int,
     service: str = "",
     imported_root: Root | None = None,
+    only: str = "",
 ) -> Generator[None, None, FindingsJson]:
     """Return the findings about all services and keys, or about one service, in small steps.
 
@@ -93,14 +96,18 @@ def findings(
         now_ms: Wall time.
         service: Name of the service; "" for all, and for keys and certificates.
         imported_root: The active root certificate of the mesh, unless the registry renews it.
+        only: The kind to look for; "" for all.
     """
-    services = yield from _services(state, service)
+    services = (yield from _services(state, service)) if only in ("", *_FINDERS) else []
     kinds = {kind: find(state, services, now_ms) for kind, find in _FINDERS.items()}
+    kinds[PASSED_AS_TCP] = _passed_as_tcp(state, service)
     if not service:
         kinds["root-ends"] = _ending_root(imported_root, now_ms)
         kinds["old-key"] = _old_keys(state, keys, now_ms)
     found = FindingsJson(Findings=[], Unknown={})
     for kind, rows in kinds.items():
+        if only not in ("", kind):
+            continue
         try:
             found["Findings"] += yield from _first(rows)
         except Undated as error:
@@ -240,6 +247,21 @@ def _settings(state: State, services: Sequence[Service], now_ms: int) -> _Rows:
             )
 
 
+def _passed_as_tcp(state: State, only: str) -> _Rows:
+    """Look for services of HTTP/2 and gRPC that raftreg's own sidecar carries."""
+    for found in passed_as_tcp(state.catalog, state.config):
+        if found is None or fold(only) not in ("", fold(found.service)):
+            yield None
+            continue
+        yield _of_service(
+            PASSED_AS_TCP,
+            found.service,
+            f"{found.sidecar} carries {found.service} as TCP, and sees no single call.",
+            found.why,
+            "Run `raftreg envoy` there in place of `raftreg proxy`: see docs/guides/grpc.md.",
+        )
+
+
 def _write_command(
     state: State, service: str, groups: Iterable[Mapping[str, Mapping[str, Any]]]
 ) -> str:
@@ -377,4 +399,4 @@ _FINDERS: Final[Mapping[str, _Finder]] = {
     "empty-schedule": _empty_schedules,
 }
 #: All kinds of findings.
-FINDING_KINDS: Final = (*_FINDERS, "root-ends", "old-key")
+FINDING_KINDS: Final = (*_FINDERS, PASSED_AS_TCP, "root-ends", "old-key")

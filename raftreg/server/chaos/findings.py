@@ -26,12 +26,17 @@ class Findings(Endpoints):
         needs=BY_HANDLER,
         about="Not in Consul. Examples are services with one instance, and keys that were not "
         "written for 90 days. The request changes nothing.",
-        query=(DATACENTER, Param("service", "only findings about this service")),
+        query=(
+            DATACENTER,
+            Param("service", "only findings about this service"),
+            Param("kind", "only findings of this kind"),
+        ),
         answer=FindingsJson,
     )
     async def findings(self, request: web.Request) -> Reply:
         """Return the findings about services and keys that the caller may read."""
-        service = self._params(request).get("service", "")
+        params = self._params(request)
+        service, kind = params.get("service", ""), params.get("kind", "")
         reading = ReadRequest(self._context, request, cacheable=False)
         index = await reading.ready()
         state = self._context.reads.state
@@ -41,4 +46,4 @@ class Findings(Endpoints):
         root = state.connect.active
         if root is not None and is_generated(root, state.connect.cluster_id):
             root = None
-        return reading.reply(index, await finish(findings(seen, keys, now_ms, service, root)))
+        return reading.reply(index, await finish(findings(seen, keys, now_ms, service, root, kind)))

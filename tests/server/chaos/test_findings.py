@@ -176,3 +176,29 @@ async def test_an_index_is_dated_once_a_day(timed, days):
     _on_day(timed, 1_000 + days)
     await timed.server.dates.write()
     assert timed.machine.state.index == before + days
+
+
+@pytest.mark.parametrize(
+    ("protocol", "sidecar", "services"),
+    [
+        ("grpc", "raftreg proxy", {"api", "web"}),
+        ("grpc", "raftreg envoy", set()),
+        ("http", "raftreg proxy", set()),
+    ],
+)
+async def test_calls_that_a_sidecar_does_not_see(api, protocol, sidecar, services):
+    """The called side needs to see them only for permissions and rate limits."""
+    proxy = {
+        "DestinationServiceName": "web",
+        "Upstreams": [{"DestinationName": "api", "LocalBindPort": 2}],
+    }
+    row = {"Service": "s", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+    checks = [{"CheckID": "c", "ServiceID": "s", "Notes": sidecar}]
+    await api.register("n1", "s", Service=row, Checks=checks)
+    source = {"Name": "*", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/a"}}]}
+    for entry, wanted in (
+        ({"Kind": "proxy-defaults", "Config": {"protocol": protocol}}, services - {"web"}),
+        ({"Kind": "service-intentions", "Name": "web", "Sources": [source]}, services),
+    ):
+        await api.json("PUT", "/v1/config", json=entry)
+        assert {name for _, name in await _kinds(api, kind="passed-as-tcp")} == wanted

@@ -296,6 +296,13 @@ def _require_all(facts: Facts) -> None:
     _require_alive(facts)
 
 
+def _passed_as_tcp(facts: Facts) -> Iterator[Finding]:
+    """Report gRPC behind raftreg's own sidecar. Never passes: not all sidecars are registered."""
+    for each in facts.passed_as_tcp:
+        yield Finding(each["What"], each["Why"], each["Fix"], Severity.WARNING)
+    raise Skip
+
+
 def _require_alive(facts: Facts) -> None:
     """Raise `Skip` if a server is missing, or the servers are unknown."""
     if missing := [server.name for server in known(facts.servers) if not server.alive]:
@@ -316,6 +323,7 @@ CHECKS: Final = (
     Check("clocks", "The clocks of the servers that answer agree.", _clocks),
     Check("feature-level", "All features of this version are on.", _level),
     Check("versions", "All servers have the same version.", _versions),
+    Check("passed-as-tcp", "Only Envoy carries HTTP/2 and gRPC.", _passed_as_tcp),
     Check("quota", "The store is well below its quota.", _quota),
     Check(
         "backups", "Backups are scheduled, or one was saved since the servers started.", _backups

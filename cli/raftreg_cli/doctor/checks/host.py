@@ -297,7 +297,20 @@ def _names(facts: Facts) -> Iterator[Finding]:
         )
 
 
+def _misplaced(facts: Facts) -> Iterator[Finding]:
+    """Report instances at a wrong address. Never passes: only other hosts can tell."""
+    for what in facts.misplaced:
+        yield Finding(
+            what=what,
+            why="Its checks may pass, while every call is refused.",
+            fix="Let it listen on the published address, register another one, or add a sidecar.",
+            severity=Severity.WARNING,
+        )
+    raise Skip
+
+
 CHECKS: Final = (
+    Check("published-address", "Instances listen where they are published.", _misplaced),
     Check("settings", "The settings are valid.", _settings),
     Check("registration", "The registry has this host and its services.", _registration),
     Check("process", "The process reports no other fault.", _process),
