@@ -38,7 +38,7 @@ _HOST_PROMPT = re.compile(r"[\w-]+\$ ")
 #: Commands that change nothing. A reader is slower than a test, so these may be repeated.
 #: `on HOST` is the function by which docs/start.md runs a command on a simulated host.
 _READS = re.compile(
-    r"(sudo |on \S+ )?(curl(?!.* -[XdT])|dig|cat [\w./]+|raftreg "
+    r"(sudo |on \S+ )?(curl(?!.* -[XdT])|dig|cat [\w./]+|tail|python3 client\.py|raftreg "
     r"(lookup|status|members|health|services list|session list|kv get|kv list|mesh top)) "
 )
 _VARYING = {

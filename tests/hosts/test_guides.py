@@ -77,7 +77,7 @@ def test_no_guide_or_example_is_left_out():
     with_dev = {
         p.stem for p in PAGES if p.parent.name == "guides" and "$ raftreg dev" in p.read_text()
     }
-    assert with_dev == {*GUIDES, "mesh"}
+    assert with_dev == {*GUIDES, "mesh", "grpc"}
     elsewhere = {"by-name", "pod", "prometheus"}
     folders = {path.parent.name for path in ROOT.glob("deploy/examples/*/README.md")}
     assert folders == {*EXAMPLES, *RESOLVERS, "patroni", *elsewhere}
@@ -109,6 +109,21 @@ async def test_the_mesh_with_a_rollout_and_an_experiment(cluster, host):
         await host.run("raftreg mesh split api v2=0")
         await host.until("raftreg chaos start api delay 1ms --yes", "begins")
         await host.run("raftreg chaos stop")
+
+
+async def test_grpc(cluster, host):
+    async with following(cluster, host, guide("grpc")) as terminal:
+        assert "as TCP" not in (await host.attempt("raftreg doctor")).output
+        await host.run("raftreg services register --name shop --id other --port 8090")
+        own = "raftreg proxy --service shop --service-id other --upstream prices:9192"
+        await terminal.follow(Step(0, f"{own} {KEEPS_RUNNING}"))
+        said = "other-sidecar-proxy on host-1 carries prices as TCP"
+        await host.until("raftreg doctor || true", said)
+        assert said in await host.run("raftreg doctor --services prices")
+        again = "raftreg config read service-splitter prices | raftreg config write -"
+        assert "divides connections" in await host.run(again)
+        await host.run("sudo raftreg services register --name bare --port 8082")
+        assert "but listens on 127.0.0.1" in (await host.attempt("raftreg doctor")).output
 
 
 async def test_the_examples(cluster, host):
