@@ -134,7 +134,10 @@ async def test_health_signals_and_a_death_while_the_registrar_is_down(host, engi
 
 
 async def test_two_engines_and_networks(host):
-    async with registrar(host, "docker", "--network bridge"), registrar(host, "podman") as log:
+    async with (
+        registrar(host, "docker", "--network bridge") as docker_log,
+        registrar(host, "podman") as log,
+    ):
         await host.run(f"docker run -d --name web-a -l SERVICE_80_NAME=web {HTTPD}")
         named = f"--stop-timeout 0 -l SERVICE_NAME=web {HTTPD}"
         await host.run(f"docker run -d --name web-b --network host --expose 81 {named} -p 81")
@@ -142,6 +145,7 @@ async def test_two_engines_and_networks(host):
         await host.run(f"podman run -d --name web-d -p 127.0.0.1:83:80 {named}")
         await shows(host, a="", b="", c="")
         await host.until(f"cat {log}", "published only on 127.0.0.1")
+        await host.until(f"cat {docker_log}", "leave out --network")
         found = await host.run("raftreg lookup web")
     assert set(re.findall(r"^(\d+)\.[\d.]+:(\d+)", found, re.MULTILINE)) == {
         ("172", "80"),

@@ -22,6 +22,7 @@ from raftreg_cli.containers.engine import ENGINE_ERRORS, LIVE_STATES, Engine, In
 from raftreg_cli.containers.instances import Rules, instances_of, network_mistakes
 from raftreg_cli.containers.plan import AgentState, Change, plan, state_check_id
 from raftreg_cli.mistakes import Mistake, MistakeLog
+from raftreg_cli.own_task import in_own_task
 
 COMPARE_EVERY_S: Final = 10.0
 _RETRY_S: Final = 1.0
@@ -131,20 +132,21 @@ class Registrar:
         while True:
             await _take(self._must_list, _RETRY_S)
             try:
-                await _each(self._inspect, await self._list())
-                self._has_list.set()
-                self._note_outage("engine", "")
-                async with asyncio.TaskGroup() as group:
-                    group.create_task(self._keep_listing())
-                    group.create_task(self._keep_inspecting())
-                    group.create_task(self._list_on_request())
+                await in_own_task(self._read_containers())
             except* ENGINE_ERRORS as errors:
                 self._note_outage("engine", explain(errors.exceptions[0]))
 
-    async def _list_on_request(self) -> None:
-        while True:
-            await _take(self._must_list)
-            self._inspect_soon(await self._list())
+    async def _read_containers(self) -> None:
+        """Read all containers, and keep them up to date until a list fails."""
+        await _each(self._inspect, await self._list())
+        self._has_list.set()
+        self._note_outage("engine", "")
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._keep_listing())
+            group.create_task(self._keep_inspecting())
+            while True:
+                await _take(self._must_list)
+                self._inspect_soon(await self._list())
 
     async def _read_network(self) -> None:
         """Learn the driver of `--network`, which may be created later."""
@@ -197,8 +199,10 @@ class Registrar:
         try:
             container = await self._engine.inspect(key)
         except ENGINE_ERRORS as error:
-            text = f"the engine does not describe it: {explain(error)}"
-            self._unread[key] = Mistake(f"container {key[:12]}", text)
+            # A Docker that exits closes its socket, and then stops its containers.
+            if key not in self._containers or key not in self._stops:
+                text = f"the engine does not describe it: {explain(error)}"
+                self._unread[key] = Mistake(f"container {key[:12]}", text)
             return
         if container is None or container.state.status not in LIVE_STATES:
             self._forget(key)
@@ -218,7 +222,7 @@ class Registrar:
         while True:
             wait_s = self._every_s
             try:
-                await self._compare()
+                await in_own_task(self._compare())
                 self._note_outage("agent", "")
             except* RaftregError as errors:
                 error = errors.exceptions[0]

@@ -22,6 +22,7 @@ from raftreg_cli.kubernetes.importer import Importer
 from raftreg_cli.kubernetes.objects import Cluster, Node, Service, Slice
 from raftreg_cli.kubernetes.writer import NameTaken, Writer
 from raftreg_cli.mistakes import MistakeLog
+from raftreg_cli.own_task import in_own_task
 
 _BACKOFF: Final = Backoff(first_s=0.5, max_s=5.0)
 #: A failure after this time without one has a short backoff again, and is logged again.
@@ -72,7 +73,7 @@ class Registrar:
         try:
             cluster_id = await self._kubernetes.cluster_id()
             async with self._writer.holding(cluster_id, platform.node()):
-                await self._work()
+                await in_own_task(self._work())
         except* RaftregError as errors:
             first: BaseException = errors
             while isinstance(first, BaseExceptionGroup):

@@ -9,6 +9,7 @@ import secrets
 import signal
 from contextlib import aclosing, asynccontextmanager
 from datetime import UTC, datetime
+from unittest.mock import AsyncMock
 
 import pytest
 from structlog.testing import capture_logs
@@ -212,6 +213,28 @@ async def test_outages_delete_nothing_and_are_logged_once(host):
         "engine",
         "agent",
     ]
+
+
+async def test_a_failed_list_is_repeated(host):
+    host.run("a")
+    with capture_logs() as log:
+        async with host.registrar(OFTEN_S):
+            await host.shows(a="passing")
+            host.engine.broken = {"json"}
+            await eventually(lambda: "connection_failed" in str(log))
+            host.engine.broken = set()
+            host.engine.change("a", "", Status="exited")
+            await host.shows()
+
+
+async def test_a_failed_write_is_repeated(host, monkeypatch):
+    failing = AsyncMock(side_effect=Unreachable("cut"))
+    host.run("a")
+    async with host.registrar(OFTEN_S):
+        with monkeypatch.context() as patch:
+            patch.setattr(AgentAPI, "register_service", failing)
+            await eventually(lambda: failing.call_count > 2)
+        await host.shows(a="passing")
 
 
 async def test_mistakes_and_refusals_are_logged_once_and_stop_nothing(host):
