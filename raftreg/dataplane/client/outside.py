@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from yarl import URL
 
+from raftreg.config.certificates import client_context
 from raftreg.dataplane.client.body import Upload
 from raftreg.dataplane.client.connection_pools import ConnectionPools
 from raftreg.dataplane.client.request import Request
@@ -56,7 +57,7 @@ class OutsideHosts:
             host: UpstreamConfig(routes=direct_routes(host)) for host in map(str.lower, hosts)
         }
         self.mesh = Mesh(rng, sink, table=MeshTable(upstreams=upstreams), moment=moment)
-        self.pools = ConnectionPools(None)
+        self.pools = ConnectionPools(None, client_context() if upstreams else True)
         for host in upstreams:
             self.mesh.update(host, [Instance(key=host, address=host, port=0)], moment.now_s)
 
