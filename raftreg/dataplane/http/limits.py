@@ -17,7 +17,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
             nothing is closed after the same time.
         stall_s: Longest pause while a request body arrives.
         idle_s: A client connection without a request is closed after this time.
-        linger_s: Time for which a connection is still read after its last response.
+        linger_s: Longest pause of a client that still sends after its last response.
         connections_max: Client connections on all listeners together; further ones get a 503.
         pool_idle_max: Idle connections per instance.
         pool_idle_s: An idle connection to an instance is closed after this time.
