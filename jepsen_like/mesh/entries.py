@@ -28,7 +28,8 @@ def defaults(service: str = API, policy: str = POLICIES[0]) -> Entry:
     """
     settings = {
         "Timeouts": {"Request": f"{REQUEST_S}s", "PerTry": f"{TRY_S}s"},
-        "Balance": {"Policy": policy},
+        # With a threshold, calls must also succeed while no instance has a lease.
+        "Balance": {"Policy": policy, "PanicThreshold": 0.5},
         "Breaker": {"OpenMax": f"{OPEN_S_MAX}s"},
     }
     return {"Kind": "service-defaults", "Name": service, "Protocol": "http", "Raftreg": settings}
