@@ -26,8 +26,17 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
     """Run a loop until it returns or is cancelled. After an error, log it and start it again."""
     while True:
         with logged_errors(name):
-            return await run()
+            return await in_own_task(run())
         await asyncio.sleep(RESTART_AFTER_S)
+
+
+async def in_own_task(attempt: Awaitable[None]) -> None:
+    """Run a coroutine in a task of its own, and pass on its errors.
+
+    A failed task group may leave its task marked as cancelled. In Python 3.11.2, which Debian 12
+    has, the next `asyncio.timeout` that expires would end that task without an error.
+    """
+    await asyncio.gather(attempt)
 
 
 async def run_logged(name: str, work: Awaitable[None]) -> None:

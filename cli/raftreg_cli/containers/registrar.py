@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 import structlog
 
+from raftreg.background import in_own_task
 from raftreg.client.agent import AgentAPI
 from raftreg.clock import Clock
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError, Rejected, TooLarge
@@ -22,7 +23,6 @@ from raftreg_cli.containers.engine import ENGINE_ERRORS, LIVE_STATES, Engine, In
 from raftreg_cli.containers.instances import Rules, instances_of, network_mistakes
 from raftreg_cli.containers.plan import AgentState, Change, plan, state_check_id
 from raftreg_cli.mistakes import Mistake, MistakeLog
-from raftreg_cli.own_task import in_own_task
 
 COMPARE_EVERY_S: Final = 10.0
 _RETRY_S: Final = 1.0

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import structlog
 
+from raftreg.background import in_own_task
 from raftreg.client.retry import Backoff
 from raftreg.errors import RaftregError
 from raftreg_cli.kubernetes.api import NODES, SERVICES, SLICES, Kubernetes, path_of
@@ -22,7 +23,6 @@ from raftreg_cli.kubernetes.importer import Importer
 from raftreg_cli.kubernetes.objects import Cluster, Node, Service, Slice
 from raftreg_cli.kubernetes.writer import NameTaken, Writer
 from raftreg_cli.mistakes import MistakeLog
-from raftreg_cli.own_task import in_own_task
 
 _BACKOFF: Final = Backoff(first_s=0.5, max_s=5.0)
 #: A failure after this time without one has a short backoff again, and is logged again.

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, TypeVar
 
+from raftreg.background import in_own_task
 from raftreg.dataplane.log import get_logger
 
 RESTART_S: Final = 1.0
@@ -30,7 +31,7 @@ async def always(work: Callable[[], Awaitable[None]]) -> None:
     """Run endless work, and restart it after an exception."""
     while True:
         try:
-            await work()
+            await in_own_task(work())
         except Exception:  # noqa: BLE001 - see above
             _log.exception("fault", part=getattr(work, "__qualname__", ""))
         await asyncio.sleep(RESTART_S)
