@@ -10,15 +10,23 @@ from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import Any, TypeVar
 
-from raftreg.client.forks import forks
+from raftreg.client import greenlets
+from raftreg.client.forks import forks, will_fork
 
 _T = TypeVar("_T")
 _END = object()
 _CLOSED = "this client is closed"
+_OTHER_SCHEDULER = (
+    "this client was first used before gevent's patch, or in another real thread; call "
+    "gevent.monkey.patch_all() first of all, and give each real thread its own client"
+)
+_SETTLE_S = 5.0
 
 
 class _Thread:
     """The thread of one process.
+
+    In the master of a server it runs only during calls, so that no worker inherits its locks.
 
     Args:
         end: Awaited last.
@@ -28,37 +36,87 @@ class _Thread:
         self._last = end
         self._loop: asyncio.AbstractEventLoop | None = None
         self._submitting = threading.RLock()  # garbage collection may call `close` inside `submit`
-        self._open = True
-        self._thread = threading.Thread(target=self._run, name="raftreg-client", daemon=True)
+        self._calls: set[Future[Any]] = set()
+        self._ends_when_idle = will_fork()
+        self._is_running = False
+        self._thread: threading.Thread | None = None
+        self._scheduler = greenlets.scheduler()
+        self.is_open = True
 
     def submit(self, coroutine: Coroutine[Any, Any, _T]) -> Future[_T] | None:
         """Start a coroutine on the loop, and the thread if needed; return None after `close`."""
+        if self._scheduler != greenlets.scheduler():  # the call could wait for ever
+            coroutine.close()
+            raise RuntimeError(_OTHER_SCHEDULER)
         with self._submitting:
-            if not self._open:
+            if not self.is_open:
                 return None
-            if self._loop is None:
-                self._loop = asyncio.new_event_loop()
-                self._thread.start()
-            return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+            future = asyncio.run_coroutine_threadsafe(coroutine, self._started())
+            self._calls.add(future)
+        future.add_done_callback(self._finished)
+        return future
+
+    def settle(self, call: Future[Any]) -> None:
+        """Wait for the end of the thread, if it runs only for this call."""
+        if self._ends_when_idle and all(each.done() for each in self._calls - {call}):
+            self._join(_SETTLE_S)
 
     def close(self) -> None:
         """Cancel all calls, and wait for the thread."""
-        with self._submitting:
-            was_open, self._open = self._open, False
-            if self._loop is None:
-                return
-            if was_open:
-                self._loop.call_soon_threadsafe(self._loop.stop)
-        if threading.current_thread() is not self._thread:  # where garbage may be collected
-            self._thread.join()
+        with self._submitting, suppress(RuntimeError):  # no thread can start at the exit
+            was_open, self.is_open = self.is_open, False
+            if was_open and self._loop is not None:
+                self._started().call_soon_threadsafe(self._stop_if_unused)
+        if self._scheduler == greenlets.scheduler():
+            self._join(None)
 
-    def _run(self) -> None:
-        loop = self._loop
-        assert loop is not None
-        loop.run_forever()
-        loop.run_until_complete(self._end())
-        loop.run_until_complete(loop.shutdown_asyncgens())
-        loop.close()
+    def _join(self, limit_s: float | None) -> None:
+        if self._thread and self._thread is not threading.current_thread():  # collects garbage, too
+            self._thread.join(limit_s)
+
+    def _started(self) -> asyncio.AbstractEventLoop:
+        loop = self._loop = self._loop or greenlets.new_event_loop()
+        if not self._is_running:
+            thread = threading.Thread(None, self._run, "raftreg-client", (loop,), daemon=True)
+            self._is_running = True
+            try:
+                thread.start()
+            except RuntimeError:
+                self._is_running = False
+                raise
+            self._thread = thread
+        return loop
+
+    def _finished(self, call: Future[Any]) -> None:
+        self._calls.discard(call)
+        if self._ends_when_idle and self.is_open and self._loop is not None:
+            self._loop.call_soon_threadsafe(self._stop_if_unused)
+
+    def _stop_if_unused(self) -> None:
+        if self._is_running and not (self.is_open and self._calls):
+            asyncio.get_running_loop().stop()
+
+    def _run(self, loop: asyncio.AbstractEventLoop) -> None:
+        with greenlets.own_asyncio_state():
+            is_idle = False
+            try:
+                is_idle = self._run_until_unused(loop)
+            finally:  # also after a failure: no caller may wait for a thread that has ended
+                if not is_idle:
+                    with self._submitting:
+                        self.is_open = self._is_running = False
+                    loop.run_until_complete(self._end())
+                    loop.run_until_complete(loop.shutdown_asyncgens())
+                    loop.close()
+
+    def _run_until_unused(self, loop: asyncio.AbstractEventLoop) -> bool:
+        """Run the loop. Return True when it is idle, and False when it is closed."""
+        while True:
+            loop.run_forever()
+            with self._submitting:
+                if not (self.is_open and self._calls):
+                    self._is_running = False
+                    return self.is_open
 
     async def _end(self) -> None:
         calls = asyncio.all_tasks() - {asyncio.current_task()}
@@ -91,15 +149,13 @@ class BackgroundLoop:
         self._threads: dict[int, _Thread] = {}
         self._finalizer = weakref.finalize(self, _close, self._threads)
 
+    def _thread(self) -> _Thread:
+        number = forks()
+        return self._threads.get(number) or self._threads.setdefault(number, _Thread(self._end))
+
     def submit(self, coroutine: Coroutine[Any, Any, _T]) -> Future[_T]:
-        """Start a coroutine on the loop. Raises `RuntimeError` if the loop is closed."""
-        future = None
-        if self._finalizer.alive:
-            number = forks()
-            thread = self._threads.get(number) or self._threads.setdefault(
-                number, _Thread(self._end)
-            )
-            future = thread.submit(coroutine)
+        """Start a coroutine on the loop. Raises `RuntimeError` if it is closed or unusable."""
+        future = self._thread().submit(coroutine) if self._finalizer.alive else None
         if future is None:
             coroutine.close()
             raise RuntimeError(_CLOSED)
@@ -109,18 +165,20 @@ class BackgroundLoop:
         """Run a coroutine on the loop and return its result. An interrupt (Ctrl-C) cancels it.
 
         Raises:
-            RuntimeError: The loop is closed, or was closed meanwhile.
+            RuntimeError: The loop is closed, was closed meanwhile, or its thread has failed.
         """
         future = self.submit(coroutine)
         try:
             return future.result()
         except CancelledError:
-            if not self._finalizer.alive:
+            if not self._thread().is_open:
                 raise RuntimeError(_CLOSED) from None
             raise
         except BaseException:
             future.cancel()
             raise
+        finally:
+            self._thread().settle(future)
 
     def iterate(self, values: AsyncIterator[_T]) -> Generator[_T, None, None]:
         """Yield the values of an async iterator; close it when the caller stops."""
@@ -131,10 +189,10 @@ class BackgroundLoop:
             self.discard(values)
 
     def discard(self, values: AsyncIterator[Any]) -> None:
-        """Close an async iterator soon. Never waits, as garbage collection may call it."""
+        """Close an async iterator soon. Garbage collection may call this, in any thread."""
         if isinstance(values, AsyncGenerator):
             with suppress(RuntimeError):  # the closed loop has closed it
-                self.submit(_close_generator(values))
+                self._thread().settle(self.submit(_close_generator(values)))
 
     @contextmanager
     def enter(
@@ -172,10 +230,12 @@ class BackgroundLoop:
 
         process = forks()
         task, value = self.run(begin())
+        holding = self.submit(leave.wait())  # a call, so that the thread keeps running
         try:
             yield value, task
         finally:
             if process == forks():  # what the manager holds belongs to the parent of a fork
+                holding.cancel()
                 self.run(end(task))
 
     def close(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import inspect
+import subprocess
 import sys
 import threading
 
@@ -12,6 +13,7 @@ import pytest
 
 from raftreg.client import LockLost, LockOptions, kv_op, sync
 from raftreg.client import RegistryClient as AsyncClient
+from raftreg.client.blocking import BackgroundLoop
 from raftreg.clock import SystemClock
 from raftreg.errors import Conflict, InvalidRequest, Unreachable
 from tests.client.test_with_server import NODE
@@ -220,3 +222,58 @@ def test_a_wrong_type_is_refused(url):
         with pytest.raises(InvalidRequest, match="must be bytes or str"):
             kv_op("set", "a", 5)
         assert client.kv.keys() == []
+
+
+def test_calls_fail_when_their_thread_has_failed(monkeypatch):
+    """An exception such as SystemExit ends an event loop."""
+
+    async def exits():
+        sys.exit()
+
+    failures = []
+    monkeypatch.setattr(threading, "excepthook", failures.append)
+    loop = BackgroundLoop()
+    waiting = loop.submit(asyncio.Event().wait())
+    loop.submit(exits())
+    with pytest.raises(RuntimeError, match="closed"):
+        loop.run(asyncio.Event().wait())
+    loop.close()
+    assert waiting.cancelled()
+    assert [each.exc_type for each in failures] == [SystemExit]
+
+
+GREENLETS = """
+import asyncio, os, gevent.monkey, pytest
+from raftreg.client.blocking import BackgroundLoop
+
+early = BackgroundLoop()
+early.run(asyncio.sleep(0))
+gevent.monkey.patch_all()
+with pytest.raises(RuntimeError, match="patch_all"):
+    early.run(asyncio.sleep(0))
+
+async def tick():
+    while True:
+        await asyncio.sleep(0.001)
+        processes.append(os.getpid())
+
+async def yields():
+    task = asyncio.current_task()
+    gevent.sleep(0.05)
+    return asyncio.current_task() is task
+
+processes, loops = [], [BackgroundLoop(), BackgroundLoop()]
+calls = [each.submit(yields()) for each in loops]
+assert asyncio.run(yields()) and all(each.result() for each in calls)
+loops[0].submit(tick())
+loops[0].run(asyncio.sleep(0.01))
+if not os.fork():
+    assert loops[0].run(yields())
+    os._exit(os.getpid() in processes)
+assert processes and os.waitpid(-1, 0)[1] == 0
+"""
+
+
+@pytest.mark.system
+def test_loops_in_greenlets_run_side_by_side_and_not_in_a_forked_process():
+    subprocess.run([sys.executable, "-c", GREENLETS], check=True, timeout=60)
