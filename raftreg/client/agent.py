@@ -32,6 +32,13 @@ class AgentAPI:
         """Return configuration and identity of the agent."""
         return await self._object("/v1/agent/self")
 
+    async def host_address(self) -> str:
+        """Return the address of the agent's host, which instances without an address have."""
+        response = await self._client.request("GET", "/v1/agent/mesh/host", accept=(200, 404))
+        if response.status == 404:  # Consul; this request needs more rights
+            return str((await self.self()).get("Member", {}).get("Addr", ""))
+        return str(response.json(dict[str, str])["Address"])
+
     async def members(self) -> list[dict[str, Any]]:
         """Return the members of the cluster (servers and agents) as the agent knows them."""
         response = await self._client.request("GET", "/v1/agent/members")

@@ -165,6 +165,7 @@ class Agent(_BlockingAPI[AgentAPI]):
     """Services and checks of the agent that the client talks to."""
 
     self = _call(AgentAPI.self)
+    host_address = _call(AgentAPI.host_address)
     members = _call(AgentAPI.members)
     services = _call(AgentAPI.services)
     service = _call(AgentAPI.service)

@@ -30,7 +30,8 @@ def register(  # noqa: PLR0913 (settings with defaults, by name)
     """Register a web application as a service, for as long as its port is open.
 
     Returns at once. A thread registers the application when it answers requests, and logs a warning
-    while the agent is away or refuses. A process that only imports it registers nothing.
+    while the agent is away or refuses, or if callers can't reach the instance. A process that only
+    imports the application registers nothing.
 
     Args:
         app: An application of FastAPI, Starlette, Flask or aiohttp, which is changed in place; or
@@ -58,7 +59,7 @@ def register(  # noqa: PLR0913 (settings with defaults, by name)
     )
     endpoint = HealthEndpoint(service.name, service.digest, health or (lambda: True))
     served = cast(App, _with_endpoint(app, endpoint))
-    Registrar(service, endpoint, registry).start()
+    Registrar(app, service, endpoint, registry).start()
     return served
 
 

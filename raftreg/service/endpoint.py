@@ -42,21 +42,21 @@ class HealthEndpoint:
     Attributes:
         path: Path of the endpoint.
         context: Makes the context in which a WSGI application's function is called.
-        is_served: The application has received a request in this process.
+        on_request: Called for each request to the application.
     """
 
     def __init__(self, name: str, digest: str, health: Health) -> None:
         # A name may have any character, and frameworks decode paths differently.
         self.path = "/_raftreg/health/" + "".join(c for c in name if c.isascii() and c.isalnum())
         self.context: Callable[[], AbstractContextManager[object]] = nullcontext
-        self.is_served = False
+        self.on_request: Callable[[], None] = lambda: None
         self._digest = digest
         self._health = health
         self._last_error = ""
 
     def matches(self, path: str) -> bool:
         """Tell whether a request is for the endpoint; a server may have added a root path."""
-        self.is_served = True
+        self.on_request()
         return path.endswith(self.path)
 
     def reply(self, method: str) -> Reply:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 from contextlib import asynccontextmanager
 
 import django.conf
@@ -14,15 +15,21 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from django.core.asgi import get_asgi_application
 from django.core.wsgi import get_wsgi_application
+from django.test import override_settings
 from fastapi import FastAPI
 from starlette.applications import Starlette
+from starlette.middleware import Middleware
+from starlette.middleware.httpsredirect import HTTPSRedirectMiddleware
 from starlette.middleware.trustedhost import TrustedHostMiddleware
+from urllib3.util.connection import HAS_IPV6
 
 from raftreg.client import RegistryClient, sync
 from raftreg.errors import InvalidRequest
 from raftreg.model import Status
 from raftreg.service import register, registrar
+from raftreg.service.listeners import Listener
 from tests.agent.mesh import running, servers, settings_for
+from tests.support.tools import unable
 from tests.support.waiting import until
 
 PATH = "/_raftreg/health/shop"
@@ -34,6 +41,16 @@ def registrars(monkeypatch):
     made = []
     monkeypatch.setattr(registrar.Registrar, "start", lambda self: made.append(self))  # noqa: PLW0108
     return made
+
+
+def configure_django():
+    if not django.conf.settings.configured:
+        names = ("security.SecurityMiddleware", "common.CommonMiddleware")
+        django.conf.settings.configure(
+            MIDDLEWARE=[f"django.middleware.{each}" for each in names],
+            ROOT_URLCONF=__name__,
+            LOGGING_CONFIG=None,
+        )
 
 
 def guarded(kind, health):
@@ -54,11 +71,7 @@ def guarded(kind, health):
 
         app = register(web.Application(middlewares=[refuses]), "shop", health=health)
     else:
-        if not django.conf.settings.configured:
-            common = "django.middleware.common.CommonMiddleware"
-            django.conf.settings.configure(
-                MIDDLEWARE=[common], ROOT_URLCONF=__name__, LOGGING_CONFIG=None
-            )
+        configure_django()
         make = get_asgi_application if kind == "django-asgi" else get_wsgi_application
         app = register(make(), "shop", health=health)
     return app
@@ -156,11 +169,12 @@ async def test_an_instance_lives_as_long_as_its_port(registrars):
         await asyncio.to_thread(blocking.close)
 
 
-def test_an_application_without_a_port_says_so(registrars, caplog):
-    app = register(flask.Flask("shop"), "shop", port=1)
+def test_an_application_without_a_port_says_so(registrars, caplog, monkeypatch):
+    register(flask.Flask("shop"), "shop", port=1)
+    monkeypatch.setattr(registrar, "_start_thread", lambda run: None)
     registrars[0]._keep_registered(60)
     assert not caplog.records
-    app.test_client().get("/")
+    registrars[0]._requested()
     for _ in range(2):
         registrars[0]._keep_registered(60)
     ((_, level, text),) = caplog.record_tuples
@@ -172,3 +186,76 @@ def test_tests_register_only_with_a_registry_that_they_name(monkeypatch):
     assert registrar._is_test_without_registry()
     monkeypatch.setenv("RAFTREG_HTTP_ADDR", "127.0.0.1:1")
     assert not registrar._is_test_without_registry()
+
+
+@pytest.mark.parametrize(
+    ("host", "bind", "address", "status", "remedy"),
+    [
+        ("127.0.0.2", "0.0.0.0", "", "passing", ""),
+        ("::1", "::", "", "passing", ""),
+        ("127.0.0.2", "::", "", "critical", "bind the server to 0.0.0.0"),
+        ("::1", "0.0.0.0", "", "critical", "bind the server to ::"),
+        ("203.0.113.1", "127.0.0.1", "", "passing", "other hosts can't reach 127.0.0.1"),
+        ("203.0.113.1", "127.0.0.1", "127.0.0.1", "passing", ""),
+        ("127.0.0.1", "127.0.0.1", "127.0.0.2", "critical", "address= and port="),
+    ],
+)
+async def test_an_address_that_callers_cannot_reach_is_reported(
+    host, bind, address, status, remedy, registrars, caplog
+):
+    if ":" in host + bind and not HAS_IPV6:
+        unable("IPv6")
+    async with (
+        servers() as (server,),
+        running(settings_for(server, advertise=host)) as agent,
+        RegistryClient(agent.http_address) as client,
+    ):
+        blocking = sync.RegistryClient(agent.http_address)
+        app = register(web.Application(), "shop", address=address, registry=blocking)
+        listener = socket.create_server(
+            (bind, 0), family=socket.AF_INET6 if ":" in bind else socket.AF_INET
+        )
+
+        async def statuses():
+            checks = (await client.agent.checks()).values()
+            return all(each.output for each in checks) and {each.status.value for each in checks}
+
+        async with TestServer(app, socket_factory=lambda *_: listener):
+            await until("the port", lambda: asyncio.to_thread(registrars[0]._keep_registered, 0))
+            assert await until("results of the checks", statuses) == {status}
+            await asyncio.to_thread(registrars[0]._keep_registered, 0)
+        await asyncio.to_thread(blocking.close)
+    warnings = [each.message for each in caplog.records if "calls may fail" in each.message]
+    assert [remedy in each for each in warnings] == ([True] if remedy else [])
+
+
+@pytest.mark.parametrize(
+    ("kind", "hosts", "redirects", "remedy"),
+    [
+        ("django", ["shop.example"], False, "ALLOWED_HOSTS"),
+        ("django", ["*"], True, "SECURE_SSL_REDIRECT"),
+        ("django", [".shop"], False, ""),
+        ("flask", ["shop.example"], False, "TRUSTED_HOSTS"),
+        ("flask", None, False, ""),
+        ("starlette", ["shop.example"], False, "allowed_hosts"),
+        ("starlette", ["shop"], True, "HTTPSRedirectMiddleware"),
+        ("starlette", ["shop"], False, ""),
+    ],
+)
+async def test_a_setting_is_reported_if_it_refuses_calls(
+    kind, hosts, redirects, remedy, registrars
+):
+    configure_django()
+    with override_settings(ALLOWED_HOSTS=hosts or [], SECURE_SSL_REDIRECT=redirects):
+        if kind == "django":
+            app = get_asgi_application()
+        elif kind == "flask":
+            app = flask.Flask("shop")
+            app.config["TRUSTED_HOSTS"] = hosts
+        else:
+            app = Starlette(middleware=[Middleware(HTTPSRedirectMiddleware)] * redirects)
+            app.add_middleware(TrustedHostMiddleware, allowed_hosts=hosts)
+        async with getter(kind, register(app, "shop")) as get:
+            assert ((await get("http://shop/")).status_code == 404) == (not remedy)
+        found = registrars[0]._obstacles(Listener("127.0.0.1", 1, ""), "")
+        assert [remedy in each for each in found] == ([True] if remedy else [])
