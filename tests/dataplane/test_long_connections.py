@@ -22,9 +22,8 @@ from tests.dataplane.client.test_websocket import talks
 from tests.dataplane.http.rig import rig
 from tests.dataplane.http.test_tunnels import UPGRADE, parrot
 from tests.dataplane.test_tcp import BIG, echo, world
+from tests.support.tools import unable
 from tests.support.waiting import eventually
-
-linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's state of connections")
 
 
 class Line:
@@ -125,8 +124,9 @@ async def test_a_websocket_of_the_client_ends():
         assert (await opened.receive()).type is aiohttp.WSMsgType.CLOSED
 
 
-@linux
 async def test_a_peer_that_takes_no_packet_is_dead_and_a_slow_reader_is_not(monkeypatch):
+    if sys.platform != "linux":
+        unable("only Linux shows the state of a connection")
     monkeypatch.setattr(dead_peers, "SILENCE_S", 1)
     async with connected() as dead:
         slow = Line(dead.mesh, *await dead.mesh.connect())

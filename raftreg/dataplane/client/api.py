@@ -349,6 +349,7 @@ class MeshClient:
             raise RuntimeError("a MeshClient belongs to one event loop: create one for each")
         url = _url(url, options.get("params"))
         deadline_s = self._deadline_s(options.get("timeout_s"))
+        silence_s = options.get("silence_s") or math.inf
         upload = Upload(options.get("data"), options.get("json"))
         request: Request
         if kind is Request and self._outside.has(url):
@@ -359,14 +360,16 @@ class MeshClient:
         else:
             upstream = upstream_of(url)
             if not self._source.want(upstream):
-                await self._source.obtain(upstream, deadline_s - self.engine.now_s())
+                await self._source.obtain(
+                    upstream, min(deadline_s - self.engine.now_s(), silence_s)
+                )
             inherited = context.inherited().headers
             headers = _headers(inherited, upload.content_type, options.get("headers"))
             report = self._reporter(headers)
             call = call_of(method, url, headers, self.service)
             request = kind(self.engine.outbound, upstream, call, url, upload, self._pools)
         request.body_bytes_max = self.body_bytes_max
-        request.silence_s = options.get("silence_s") or math.inf
+        request.silence_s = silence_s
         return ClientCall(request, deadline_s, self._clock.monotonic, report)
 
     def _deadline_s(self, timeout_s: float | None) -> float:

@@ -112,6 +112,14 @@ async def test_no_agent() -> None:
         assert caught.value.definite
 
 
+async def test_the_wait_for_an_agent_counts_as_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That is the timeout of requests and httpx."""
+    monkeypatch.setattr("raftreg.dataplane.client.source.OBTAIN_S", 3600.0)
+    async with MeshClient("web", agent=NOBODY) as mesh:
+        with pytest.raises(NoConfiguration):
+            await mesh.get("http://api/", silence_s=0.05)
+
+
 async def test_a_refused_token(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """The error says so, and the next call finds the token that is in the file by then."""
     file = tmp_path / "token"
