@@ -10,6 +10,7 @@ All workers send the same definition. The agent runs the checks and ends the reg
 from __future__ import annotations
 
 import _thread
+import atexit
 import encodings.idna  # noqa: F401 (a fork must not find a probe in the middle of this import)
 import hashlib
 import logging
@@ -139,6 +140,16 @@ class Registrar:
             mine = object()  # a lock would not survive a fork
             if self._serving.setdefault(forks(), mine) is mine:
                 _start_thread(self._run)
+                atexit.register(self._exits, forks())
+
+    def _exits(self, process: int) -> None:
+        """Warn of a worker that had no time to register, as with `--max-requests 1`."""
+        if self._is_in_server and process == forks() and not (self._id or self._last_warning):
+            _log.warning(
+                "this worker ends before raftreg has registered %s; if all do, raise "
+                "--max-requests, or start the server with `raftreg run`",
+                self._service.name,
+            )
 
     def _rounds(self) -> Iterator[float]:
         """Yield the seconds since the start for ever; wait while a test has no registry."""

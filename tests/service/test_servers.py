@@ -174,11 +174,12 @@ async def test_a_new_worker_restores_the_registration(command, site):
     ("command", "remedy"),
     [
         ("gunicorn -b unix:socket", "port="),
+        ("gunicorn -b {at} --preload --max-requests 1", "raise --max-requests"),
         ("uvicorn served:application --uds socket", "port="),
         ("uwsgi --socket {at} --master", "--http-socket"),
     ],
 )
-async def test_a_server_without_an_http_port_names_the_remedy(command, remedy, site):
+async def test_a_server_that_is_not_registered_names_the_remedy(command, remedy, site):
     async with site.serving(command, "asgi" if "uvicorn" in command else ""):
         await eventually(lambda: remedy in site.log.read_text())
         assert "invalid request" not in site.log.read_text()
