@@ -203,7 +203,7 @@ class _Compilation:
         revision = digest_of(encode(msgspec.structs.replace(config, **digests)))
         topics = [topic for service in self._services for topic in topics_endpoints(service)]
         if sidecar is not None:  # its instance may be registered later, change, or be withdrawn
-            topics += [("node", sidecar.node), *topics_endpoints(self._request.service)]
+            topics += [("node", fold(sidecar.node)), ("node-checks", fold(sidecar.node))]
         return Compiled(
             msgspec.structs.replace(config, revision=revision),
             (*TOPICS_CONFIG, *topics),

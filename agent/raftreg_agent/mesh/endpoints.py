@@ -180,7 +180,7 @@ def is_withdrawn(catalog: Catalog, sidecar: ServiceInstance) -> bool:
 def _is_withdrawn(
     row: ServiceInstance, other: ServiceInstance | None, checks: tuple[Check, ...]
 ) -> bool:
-    """A sidecar outlives the registration of its instance, with a failing alias check."""
+    # A sidecar outlives the registration of its instance, with a failing alias check.
     is_alone = other is None and bool(row.proxy.get("DestinationServiceID"))
     return any(
         is_maintenance(each.check_id) or (is_alone and each.type == "alias")
