@@ -81,7 +81,8 @@ async def test_a_withdrawn_instance_has_a_grace_period_that_its_return_ends():
             assert await line.works_after(100)
         line.mesh.call_by()
         await line.wait(30)
-        assert await line.reader.read() == b""
+        with pytest.raises(ConnectionResetError):
+            await line.reader.read()
         await line.mesh.at_rest()
 
 

@@ -149,7 +149,8 @@ class TcpProxy:
         """
         if due := self._withdrawn:
             self._withdrawn = set()
-            self._tasks.create_task(self._drain(due.__contains__, PAUSE_WAIT_S))
+            # By a reset, as the pause may be in the middle of a response.
+            self._tasks.create_task(self._drain(due.__contains__, PAUSE_WAIT_S, Relay.abort))
         now_s = self._engine.now_s()
         for connection in list(self._connections):
             relay = connection.relay
@@ -177,9 +178,11 @@ class TcpProxy:
             direction: "inbound" or "outbound".
             timeout_s: Connections that last longer are aborted.
         """
-        await self._drain(lambda each: each.direction == direction, timeout_s)
+        await self._drain(lambda each: each.direction == direction, timeout_s, Relay.close)
 
-    async def _drain(self, chosen: Callable[[_Connection], bool], timeout_s: float) -> None:
+    async def _drain(
+        self, chosen: Callable[[_Connection], bool], timeout_s: float, end: Callable[[Relay], None]
+    ) -> None:
         until_s = self._engine.now_s() + timeout_s
         while active := list(filter(chosen, self._connections)):
             now_s = self._engine.now_s()
@@ -187,7 +190,7 @@ class TcpProxy:
             silence_s = REST_S * left_s / (timeout_s or 1)
             for connection in active:
                 if connection.relay is not None and connection.rests(now_s, silence_s):
-                    connection.relay.close()
+                    end(connection.relay)
                 elif not left_s:
                     connection.abort()
             if not left_s:
