@@ -24,10 +24,12 @@ _log = structlog.get_logger(__name__)
 
 async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
     """Run a loop until it returns or is cancelled. After an error, log it and start it again."""
+    with logged_errors(name):
+        return await run()  # in this task, so that loops begin in the order of their tasks
     while True:
+        await asyncio.sleep(RESTART_AFTER_S)
         with logged_errors(name):
             return await in_own_task(run())
-        await asyncio.sleep(RESTART_AFTER_S)
 
 
 async def in_own_task(attempt: Awaitable[None]) -> None:
