@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from raftreg.client.api import RegistryClient
 from raftreg.errors import RaftregError
 from raftreg.schema.proxies import HTTP2, PASSED_AS_TCP
+from raftreg_cli.call import Call
 
 _ANSWER_S: Final = 3.0
 _NOTE: Final = (
@@ -16,23 +16,26 @@ _NOTE: Final = (
 )
 
 
-async def passed_as_tcp(client: RegistryClient) -> tuple[Mapping[str, str], ...]:
+async def passed_as_tcp(call: Call) -> tuple[Mapping[str, str], ...]:
     """Return the findings of the servers; none if they can't be asked."""
     try:
-        response = await client.request(
-            "GET",
-            "/v1/mesh/findings",
-            params={"kind": PASSED_AS_TCP},
-            deadline_s=_ANSWER_S,
-            repeat_s=0.0,
-        )
+        # Another client, or the command would report that its results were filtered.
+        last = call.client.last_good
+        async with call.connect([last] if last else call.addresses) as client:
+            response = await client.request(
+                "GET",
+                "/v1/mesh/findings",
+                params={"kind": PASSED_AS_TCP},
+                deadline_s=_ANSWER_S,
+                repeat_s=0.0,
+            )
         found = response.json()["Findings"]  # a server of 0.3 sends all kinds
     except RaftregError:
         return ()
     return tuple(each for each in found if each["Kind"] == PASSED_AS_TCP)
 
 
-async def warnings(client: RegistryClient, entries: Iterable[Mapping[str, Any]]) -> list[str]:
+async def warnings(call: Call, entries: Iterable[Mapping[str, Any]]) -> list[str]:
     """Return the lines about valid entries. Without a known sidecar, a protocol gets a note."""
     bodies = [{key.lower(): value for key, value in each.items()} for each in entries]
     names = {str(each.get("name")).lower() for each in bodies}
@@ -42,7 +45,7 @@ async def warnings(client: RegistryClient, entries: Iterable[Mapping[str, Any]])
     }
     return [
         f"Warning: {each['What']} {each['Why']} {each['Fix']}"
-        for each in await passed_as_tcp(client)
+        for each in await passed_as_tcp(call)
         if is_for_all or each["Service"].lower() in names
     ] or ([_NOTE] if protocols & HTTP2 else [])
 

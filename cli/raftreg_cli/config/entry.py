@@ -72,7 +72,7 @@ async def write(
     for entry in entries:
         for sentence in config_warnings(entry.body, datacenter):
             click.echo(printable(f"Warning: {entry.place}: {sentence}"), err=True)
-    for line in await by_call.warnings(call.client, (entry.body for entry in entries)):
+    for line in await by_call.warnings(call, (entry.body for entry in entries)):
         click.echo(printable(line), err=True)
 
 

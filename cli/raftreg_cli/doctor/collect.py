@@ -84,7 +84,7 @@ async def collect(call: Call, settings: SettingsFile | None, tls: ClientTls) -> 
         access=_NO_SERVER if is_cut_off else await access_of(call.client),
         wide_rules=_NO_SERVER if is_cut_off else await wide_rules(call.client),
         misplaced=() if away or is_closed else await misplaced(call.client),
-        passed_as_tcp=() if is_cut_off else await passed_as_tcp(call.client),
+        passed_as_tcp=() if is_cut_off else await passed_as_tcp(call),
         servers=members or Unknown("no server answers, or the token lacks operator:read"),
         others=tuple(each.process for each in others),
         clocks=_clocks([report, *others]),
