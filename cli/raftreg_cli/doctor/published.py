@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from raftreg import resolver
@@ -23,14 +22,13 @@ _CONNECT_S: Final = 1.0
 
 async def misplaced(client: RegistryClient) -> tuple[str, ...]:
     """Describe each such instance that is found in time. A service with a sidecar is in order."""
-    get = partial(client.request, "GET", deadline_s=ANSWER_S, repeat_s=0.0)
     found = []
     with suppress(RaftregError, TimeoutError):
-        rows = (await get("/v1/agent/services")).json().values()
-        own = (await get("/v1/agent/mesh/host")).json()["Address"]
-        skipped = {(row.get("Proxy") or {}).get("DestinationServiceName") for row in rows}
-        skipped.add(SERVER_SERVICE)
         async with asyncio.timeout(ANSWER_S):
+            rows = (await client.request("GET", "/v1/agent/services", repeat_s=0.0)).json().values()
+            own = await client.agent.host_address()
+            skipped = {(row.get("Proxy") or {}).get("DestinationServiceName") for row in rows}
+            skipped.add(SERVER_SERVICE)
             for row in rows:
                 address, port = row.get("Address") or own, row.get("Port", 0)
                 if row["Service"] not in skipped and (other := await _instead(address, port)):

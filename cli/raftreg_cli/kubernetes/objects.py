@@ -15,7 +15,6 @@ OWN: Final = "raftreg/"
 IMPORT: Final = f"{OWN}import"
 #: Value of the label `managed-by` on the slices that the registrar writes.
 MANAGER: Final = "raftreg"
-FAMILIES: Final = ("IPv4", "IPv6")
 
 #: Namespace and name of an object.
 Key = tuple[str, str]
@@ -120,7 +119,7 @@ class Service(Object, frozen=True):
     @property
     def families(self) -> tuple[str, ...]:
         """The address families in which it exists, the primary one first."""
-        return self.spec.ip_families or FAMILIES
+        return self.spec.ip_families or ("IPv4", "IPv6")
 
 
 class Conditions(_Json, frozen=True):
@@ -181,13 +180,8 @@ class Node(Object, frozen=True):
 
     status: NodeStatus = NodeStatus()
 
-    @property
-    def address(self) -> str:
-        """Its first external IP address, or else its first internal one; "" if it has none."""
-        return self.address_in(FAMILIES)
-
     def address_in(self, families: Collection[str]) -> str:
-        """Choose as `address` does, among the addresses of some families."""
+        """Return its first external address in these families, else an internal one, else ""."""
         kinds = ("ExternalIP", "InternalIP")
         rows = [row for row in self.status.addresses if family_of(row.address) in families]
         return next((row.address for kind in kinds for row in rows if row.type == kind), "")
