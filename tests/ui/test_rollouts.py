@@ -41,7 +41,7 @@ async def test_a_person_leads_a_rollout(service: Service, browser: Browser) -> N
     await press(browser, "Pause")
     await browser.shows("paused, v2 has 1 %", "h1")
     await press(browser, "Resume")
-    await browser.shows("v2 has 1 %", "h1")
+    await browser.shows("api: v2 has 1 %", "h1")
     await press(browser, "Promote to 5 %")
     await browser.shows("v2 has 5 %", "h1")
     # The second click of a double click was not meant for the new text. Nor is a key held down.
@@ -60,6 +60,33 @@ async def test_a_person_leads_a_rollout(service: Service, browser: Browser) -> N
     history = await browser.shows(MARKUP, "section:last-child tbody")
     assert "tester" in history
     assert await browser.js("document.querySelector('main img')") is None
+
+
+# Lists the page's writes in `written`, and holds their responses back until `respond()`.
+SLOW_WRITES = """(() => {
+  const send = fetch;
+  const released = new Promise((resolve) => { window.respond = resolve; });
+  window.written = [];
+  window.fetch = async (url, options) => {
+    if (options.method !== "PUT") return send(url, options);
+    written.push(url.pathname.split("/").pop());
+    return (await Promise.all([send(url, options), released]))[0];
+  };
+})()"""
+
+
+async def test_commands_wait_for_a_slow_response(service: Service, browser: Browser) -> None:
+    """They are sent in the order of the clicks. A repeated click counts once."""
+    await browser.open(f"{service.server.url}/ui/#/rollouts/api")
+    await browser.js(SLOW_WRITES)
+    await press(browser, "Pause")
+    for text in ("Resume", "Resume", "Undo…", "Undo now"):
+        await press(browser, text)
+    assert await browser.js("written") == ["pause"]
+    await browser.js("respond()")
+    await browser.shows("v2 has no share of the calls any more", "section")
+    assert await browser.js("written") == ["pause", "resume", "undo"]
+    assert await service.shares() == {"others": 100, "v2": 0}
 
 
 async def test_a_worse_version_says_why(service: Service, browser: Browser) -> None:

@@ -5,16 +5,21 @@ import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 /**
  * Let a view write. Returns `[run, outcome, forget]`.
  *
- * `run(done, write)` calls the async function `write` unless another write runs. Then it shows the text `done`,
- * or the reason why nothing was written: a text that `write` has returned, or its error. `outcome` is the place for
- * this text, and `forget` removes it.
+ * `run(done, write, id = done)` calls the async function `write` after the earlier writes. Then it shows the text
+ * `done`, or the reason why nothing was written: a text that `write` has returned, or its error. `outcome` is the
+ * place for the text of the latest write, and `forget` removes it. A write with the `id` of the last unfinished write
+ * is a repeated click, and is ignored.
  */
 export function useWrites() {
   const [note, setNote] = useState({});
-  const busy = useRef(false);
-  async function run(done, write) {
-    if (busy.current) return;
-    busy.current = true;
+  const queue = useRef([]).current;
+  async function run(done, write, id = done) {
+    if (queue.at(-1)?.id === id) return;
+    queue.push({ id, done, write });
+    if (queue.length > 1) return;
+    for (; queue.length; queue.shift()) await attempt(queue[0]);
+  }
+  async function attempt({ done, write }) {
     setNote({});
     try {
       const reason = await write();
@@ -22,8 +27,6 @@ export function useWrites() {
     } catch (error) {
       const lead = error.status === 0 ? "May not have been saved" : "Not saved";
       setNote({ isBad: true, text: `${lead}: ${error.message}` });
-    } finally {
-      busy.current = false;
     }
   }
   return [run, html`<p role="status" class=${note.isBad ? "note bad" : "quiet"}>${note.text}</p>`, () => setNote({})];

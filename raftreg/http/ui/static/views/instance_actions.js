@@ -30,7 +30,7 @@ export function Maintenance({ entry }) {
     if (isOn) return put("catalog/deregister", check);
     const Check = { ...check, Name: "Service Maintenance Mode", ServiceID: service.ID, Status: "critical" };
     return put("catalog/register", { Node: node, SkipNodeUpdate: true, Check });
-  });
+  }, isOn);
   return html`<details class="action maintenance" onToggle=${look}><summary>Maintenance</summary>
     ${!hasAgent || ownNode === node
       ? html`<div class="row">${isOn

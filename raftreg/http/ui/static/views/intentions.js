@@ -42,7 +42,7 @@ function Answer({ source, destination, check, rules }) {
   const [run, outcome] = useWrites();
   const lack = useLack("intention", destination);
   const own = rules.find((rule) => rule.SourceName === source && rule.DestinationName === destination);
-  const decide = (action) => () => run("", () => write(source, destination, action));
+  const decide = (action) => () => run("", () => write(source, destination, action), `${source} ${destination} ${action}`);
   if (!check.data) return html`<p class="note bad" role="alert">${check.message}</p>`;
   const isAllowed = check.data.Allowed;
   return html`

@@ -96,7 +96,7 @@ function Form({ name, target, newest }) {
     const { data } = await ask(`${target}?cas=${known.ModifyIndex}${query}`, { method, body });
     if (data !== true) return "Not saved: the key has changed meanwhile, or it is locked";
     setDraft((now) => (now === draft ? null : now)); // the user may have gone on typing
-  });
+  }, `${method} ${body}`);
   const save = (event) => {
     event.preventDefault();
     // A write without flags and TTL would remove them.

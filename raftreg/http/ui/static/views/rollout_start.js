@@ -23,7 +23,7 @@ export function Start({ service, started }) {
       const body = await bodyOf(service, version);
       const { data } = await ask(`${target}?dry-run`, { method: "PUT", body });
       setPlan({ version, body, forecast: data });
-    });
+    }, `plan ${version}`);
   };
   const start = () => run("", async () => {
     await ask(target, { method: "PUT", body: plan.body });

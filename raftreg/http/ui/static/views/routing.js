@@ -40,7 +40,7 @@ export function Routing({ name, splitter, changes, calls, version, reload, isEdi
     await ask("mesh/config", { method: "PUT", body: JSON.stringify({ Operations }) });
     edit(false);
     reload();
-  });
+  }, JSON.stringify(Operations));
   return html`<section class="card routing" aria-label="Routing">
     ${splitter
       ? html`<${Split} legs=${splitter.Splits} name=${name} calls=${calls} />`
