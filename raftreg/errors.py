@@ -15,7 +15,10 @@ locks after a 503. The header `X-Raftreg-Error` names the kind of error for clie
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import ClassVar, Final
+
+#: Message for an unknown token, as in Consul.
+ACL_NOT_FOUND: Final = "ACL not found"
 
 
 class RaftregError(Exception):

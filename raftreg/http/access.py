@@ -33,7 +33,7 @@ from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic
 from raftreg.core.key_ranges import KeyRange, gaps, within
 from raftreg.core.kvstore import KVStore
-from raftreg.errors import Forbidden
+from raftreg.errors import ACL_NOT_FOUND, Forbidden
 from raftreg.http.denials import AGENT_SOURCE, Denials, Missing
 
 _R = TypeVar("_R")
@@ -47,7 +47,7 @@ class AclNotFound(Forbidden):
 
     code: ClassVar[str] = "acl_not_found"
 
-    def __init__(self, message: str = "ACL not found") -> None:
+    def __init__(self, message: str = ACL_NOT_FOUND) -> None:
         super().__init__(message)
 
 

@@ -7,9 +7,7 @@ that pass these checks, and calls `accepts_host` once for each block of header f
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Any, Final
 
 import structlog
@@ -18,7 +16,7 @@ from aiohttp import web
 from raftreg.config.processes import ProcessSettings
 from raftreg.http.connection_kind import ConnectionKind, connection_kind
 from raftreg.http.cors import is_preflight, preflight_answer, share
-from raftreg.http.guard import SAFE_METHODS, Guard, host_name
+from raftreg.http.guard import SAFE_METHODS, Guard, host_name, host_names
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.paths import clean_path, location
 from raftreg.http.problems import text_response
@@ -170,28 +168,6 @@ def edge_of(settings: ProcessSettings, meter: RequestMeter, now: Callable[[], fl
         allowed_origins=http.allowed_origins,
     )
     return Edge(guard, refuse_everywhere=http.host_check == "all", meter=meter, now=now)
-
-
-def host_names(hosts_file: Path = Path("/etc/hosts")) -> set[str]:
-    """Return the names of this host, without a DNS query.
-
-    Debian has the full name of a host beside 127.0.1.1 in /etc/hosts, so programs on the host use
-    that name on connections to a loopback address.
-
-    Args:
-        hosts_file: See hosts(5). A file that can't be read is ignored.
-    """
-    own = socket.gethostname().lower()
-    found = {own}
-    try:
-        lines = hosts_file.read_text(encoding="utf-8", errors="replace").lower().splitlines()
-    except OSError:
-        return found
-    for line in lines:
-        names = line.partition("#")[0].split()[1:]
-        if own in names:
-            found.update(names)
-    return found
 
 
 def _outside_routes(request: web.BaseRequest) -> tuple[str, web.Response] | None:

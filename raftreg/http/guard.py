@@ -14,7 +14,9 @@ Other programs send neither a foreign `Host` nor these fields, so they are not a
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -144,3 +146,25 @@ def _is_same(origin: str, host: str) -> bool:
 def _shown(text: str) -> str:
     """Return a short and printable form of a client's text, for an error."""
     return "".join(c if c.isprintable() and c != '"' else "?" for c in text[:_SHOWN_CHARS_MAX])
+
+
+def host_names(hosts_file: Path = Path("/etc/hosts")) -> set[str]:
+    """Return the names of this host, without a DNS query.
+
+    Debian has the full name of a host beside 127.0.1.1 in /etc/hosts, so programs on the host use
+    that name on connections to a loopback address.
+
+    Args:
+        hosts_file: See hosts(5). A file that can't be read is ignored.
+    """
+    own = socket.gethostname().lower()
+    found = {own}
+    try:
+        lines = hosts_file.read_text(encoding="utf-8", errors="replace").lower().splitlines()
+    except OSError:
+        return found
+    for line in lines:
+        names = line.partition("#")[0].split()[1:]
+        if own in names:
+            found.update(names)
+    return found

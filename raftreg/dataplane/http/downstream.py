@@ -30,7 +30,7 @@ from raftreg.dataplane.http.tunnel import Tunnel
 from raftreg.dataplane.http.upload import BUFFER_BYTES_MAX, Upload
 from raftreg.dataplane.long_connections import LongConnection, LongConnections
 from raftreg.dataplane.sockets import reset
-from raftreg.http.fastpath.responses import DateLine
+from raftreg.http.date_line import DateLine
 from raftreg.mesh.call_machine import CallMachine
 
 #: Pipelined bytes that are buffered during a request; above this, reading pauses.

@@ -27,7 +27,7 @@ from raftreg.dataplane.http.request_relay import RequestRelay
 from raftreg.dataplane.http.response_head import read_response_head
 from raftreg.dataplane.http.upload import Upload
 from raftreg.dataplane.observe import Observer
-from raftreg.http.fastpath.responses import DateLine
+from raftreg.http.date_line import DateLine
 from raftreg.mesh.proxy_config import local_instances
 from raftreg.mesh.upstream import Upstream
 

@@ -23,8 +23,7 @@ from prometheus_client import CONTENT_TYPE_LATEST
 
 from raftreg.dataplane.listener import Listener
 from raftreg.http.connection_kind import ConnectionKind, connection_kind
-from raftreg.http.edge import host_names
-from raftreg.http.guard import SAFE_METHODS, Guard
+from raftreg.http.guard import SAFE_METHODS, Guard, host_names
 from raftreg.listening import AppRunner
 
 #: Time limit for open requests when the port closes.

@@ -30,8 +30,7 @@ from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.sidecar.service_registration import MARK, ServiceRegistration, is_by_sidecar
 from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST, SidecarSettings
 from raftreg.dataplane.sockets import bound, bound_from, is_ip, is_reserved, system_error
-from raftreg.errors import ConfigurationError, NotFound, RaftregError, Unreachable
-from raftreg.http.access import AclNotFound
+from raftreg.errors import ACL_NOT_FOUND, ConfigurationError, NotFound, RaftregError, Unreachable
 from raftreg.schema.proxies import ASIDE, CONNECT_PROXY, OWN_SIDECAR, sidecar_id
 
 #: Route for the address of the agent's host.
@@ -494,7 +493,7 @@ class Registration:
         is_new, self._logged = error.message != self._logged, error.message
         if not is_new or isinstance(error, Unreachable):
             return
-        if error.message != AclNotFound().message:
+        if error.message != ACL_NOT_FOUND:
             _log.warning("sidecar_not_registered", id=self._id, reason=error.message)
         elif self._is_envoy:
             log_refused_token(

@@ -15,9 +15,10 @@ from raftreg.core.changes import Topic
 from raftreg.errors import RaftregError
 from raftreg.http.access import UNCHECKED, AclNotFound, Authorization, PermissionDenied
 from raftreg.http.authorizer import TOKEN_FROM_HEADER, index_min
+from raftreg.http.date_line import DateLine
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.gate import ReadGate
-from raftreg.http.fastpath.responses import DateLine, PreparedResponse, prepared_error
+from raftreg.http.fastpath.responses import PreparedResponse, prepared_error
 from raftreg.http.fastpath.router import Caller
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import Consistency, ReadOptions

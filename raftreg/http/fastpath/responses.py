@@ -7,7 +7,6 @@ depends on the caller's token.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import cache
 from typing import Final
 
@@ -21,38 +20,6 @@ from raftreg.http.reply import TEXT, head_bytes
 
 #: Smaller bodies are copied behind the head: that costs less than a second buffer to write.
 LARGE_BYTES_MIN: Final = 32 * 1024
-#: Time for which a `Date` is used before the clock is read again.
-_DATE_S: Final = 0.1
-
-
-class DateLine:
-    """The `Date` header line for the current second.
-
-    `at` returns the same object until the second changes, so that callers can compare by identity.
-
-    Args:
-        make: Returns the current time in the format of RFC 9110.
-    """
-
-    __slots__ = ("_line", "_make", "_until_s")
-
-    def __init__(self, make: Callable[[], str] = rfc822_formatted_time) -> None:
-        self._make = make
-        self._line = b""
-        self._until_s = float("-inf")
-
-    def at(self, now_s: float) -> bytes:
-        """Return the line with its CRLF.
-
-        Args:
-            now_s: Monotonic seconds.
-        """
-        if now_s >= self._until_s:
-            self._until_s = now_s + _DATE_S
-            line = b"Date: %b\r\n" % self._make().encode("ascii")
-            if line != self._line:
-                self._line = line
-        return self._line
 
 
 class PreparedResponse:

@@ -18,12 +18,13 @@ from structlog.testing import capture_logs
 from raftreg.config import HttpLimits, ServerSettings
 from raftreg.errors import ConfigurationError
 from raftreg.http.connection_kind import ConnectionKind
-from raftreg.http.edge import edge_of, host_names
+from raftreg.http.edge import edge_of
 from raftreg.http.fastpath import listener as listeners
 from raftreg.http.fastpath.limits import ConnectionLimits
 from raftreg.http.fastpath.listener import HttpListener, http_listener
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRouter
+from raftreg.http.guard import host_names
 from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.reply import Reply
 from raftreg.http.request_log import go_duration, level_changed
