@@ -38,10 +38,11 @@ from raftreg.http.ui.routes import page_routes
 from raftreg.tls.reloading import CertificateCollector
 from raftreg_agent.access import AgentAuthorizer, DnsIdentity
 from raftreg_agent.api.routes import agent_routes
-from raftreg_agent.current_server import CurrentServer
 from raftreg_agent.discovery import ViewSource, agent_discovery_routes
 from raftreg_agent.dns_backends import IngressGatewayClient, PreparedQueryClient, ViewFreshness
 from raftreg_agent.fastpath import agent_router
+from raftreg_agent.forwarding.current_server import CurrentServer
+from raftreg_agent.forwarding.proxy import WATCH_BACKOFF, WATCHES_MAX, ServerProxy
 from raftreg_agent.host_problems import host_problems, why_not_ready
 from raftreg_agent.host_rights import HostRights
 from raftreg_agent.joining import check_server, http_address
@@ -52,7 +53,6 @@ from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
 from raftreg_agent.metrics import AgentCollector
 from raftreg_agent.metrics_listener import MetricsListener
-from raftreg_agent.proxy import WATCH_BACKOFF, WATCHES_MAX, ServerProxy
 from raftreg_agent.reloading import DNS, SettingsReloader, reloaded_dns
 from raftreg_agent.replace_consul import ConsulAgent
 from raftreg_agent.saved_view import SavedView

@@ -34,8 +34,8 @@ from raftreg_agent.access import AgentAuthorizer
 from raftreg_agent.api.checks import CHECK_VERBS, check_update
 from raftreg_agent.api.permissions import may_change_check, require_registration
 from raftreg_agent.discovery import ViewSource, allows
+from raftreg_agent.forwarding.shared_reads import ServerReader, SharedReads
 from raftreg_agent.local import LocalAgent
-from raftreg_agent.shared_reads import ServerReader, SharedReads
 from raftreg_agent.view import CatalogView
 
 _PREFIX: Final = "/v1/agent/check/"

@@ -9,9 +9,9 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from raftreg_agent.external import ExternalChecks
+from raftreg_agent.forwarding.proxy import ServerProxy
 from raftreg_agent.links import Links
 from raftreg_agent.local import LocalAgent
-from raftreg_agent.proxy import ServerProxy
 from raftreg_agent.view import CatalogView
 
 

@@ -14,7 +14,7 @@ from aiohttp import web
 from raftreg.config import HttpLimits
 from raftreg.http.middleware import answer_errors
 from raftreg.listening import AppRunner
-from raftreg_agent.proxy import ServerProxy
+from raftreg_agent.forwarding.proxy import ServerProxy
 from tests.client.rigs import Handler, Server, client_of, drops, running, says
 
 

@@ -16,8 +16,8 @@ from raftreg.client.api import RegistryClient
 from raftreg.config import HttpLimits
 from raftreg.core.changes import Topic
 from raftreg.http.problems import TooManyWatches
+from raftreg_agent.forwarding.proxy import WATCHES_MAX, ServerProxy
 from raftreg_agent.notify import sd_notify
-from raftreg_agent.proxy import WATCHES_MAX, ServerProxy
 from tests.agent.mesh import Mood, running, servers, settings_for
 
 pytestmark = pytest.mark.usefixtures("virtual_time")

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from raftreg_agent.proxy import bound_session
+from raftreg_agent.forwarding.proxy import bound_session
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b'{"Node": ""}', b'{"node": null}'])

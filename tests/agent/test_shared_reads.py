@@ -30,7 +30,7 @@ from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.reads.discovery import CatalogSource
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.watch import WatchHub
-from raftreg_agent.shared_reads import SharedReadRoute, SharedReads
+from raftreg_agent.forwarding.shared_reads import SharedReadRoute, SharedReads
 
 PATH = "/v1/health/service/web"
 TOPIC = ("service", "web")

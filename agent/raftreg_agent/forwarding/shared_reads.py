@@ -36,7 +36,7 @@ from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.reads.discovery import CatalogSource
 from raftreg.http.reads.watch import NEEDS_CURRENT
 from raftreg.http.reply import GZIP_HEAD, gzip_bytes, is_worth_packing
-from raftreg_agent.proxy import forwarded_head
+from raftreg_agent.forwarding.proxy import forwarded_head
 
 READS_MAX: Final = 4096
 POLL_S: Final = 2.0
@@ -54,7 +54,7 @@ ViewVersion = Callable[[], object]
 
 
 class ServerReader(Protocol):
-    """Sends reads to servers; `raftreg_agent.proxy.ServerProxy` implements it."""
+    """Sends reads to servers; `raftreg_agent.forwarding.proxy.ServerProxy` implements it."""
 
     async def read(self, path: str, params: Params, secret: str, wait_s: float = 0.0) -> Response:
         """Send a read to a server, and to the next one if it fails.

@@ -60,7 +60,12 @@ from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import FORWARDED_HEADER, address_of
 from raftreg.schema import json
 from raftreg.schema.author import AUTHOR_HEADER, MESSAGE_HEADER
-from raftreg_agent.current_server import CurrentServer, ForwardedRead, Moved, NoCurrentServer
+from raftreg_agent.forwarding.current_server import (
+    CurrentServer,
+    ForwardedRead,
+    Moved,
+    NoCurrentServer,
+)
 
 KV_PREFIX = "/v1/kv/"
 SNAPSHOT_PATH = "/v1/snapshot"
@@ -223,7 +228,7 @@ class ServerProxy:
     async def read(
         self, path: str, params: Mapping[str, ParamValue], secret: str, wait_s: float = 0.0
     ) -> Response:
-        """Send a read that many clients share; see `raftreg_agent.shared_reads.ServerReader`.
+        """Send a read that many clients share; see `raftreg_agent.forwarding.shared_reads.ServerReader`.
 
         A response with an error status is returned, not raised. With `wait_s` the read is a
         blocking query, and counts in `watches` meanwhile.

@@ -1,0 +1,1 @@
+"""Requests of clients that an agent passes on to a server."""
