@@ -16,9 +16,6 @@ from random import Random
 
 import msgspec
 import structlog
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer
@@ -33,6 +30,7 @@ from raftreg.errors import RaftregError
 from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.clock_offset import BACKDATED_S
 from raftreg.schema.certificate_json import LeafJson, RootsJson
+from raftreg_agent.leaf_keys import new_key, validity_s
 
 ROOTS_PATH = "/v1/connect/ca/roots"
 SIGN_PATH = "/v1/internal/connect/sign"
@@ -249,11 +247,10 @@ class MeshCertificates:
         not: waiting clients compare it.
 
         Raises:
-            RaftregError: No server signed it.
+            RaftregError: No server signed it, or cryptography can't be loaded.
         """
         identity = ServiceIdentity(roots.json["TrustDomain"], self._datacenter, service)
-        key = ec.generate_private_key(ec.SECP256R1())
-        csr = request_of(identity, key)
+        key, csr = await asyncio.to_thread(new_key, identity)
         response = await self._client.request(
             "PUT",
             SIGN_PATH,
@@ -262,16 +259,14 @@ class MeshCertificates:
             deadline_s=DEADLINE_S,
         )
         signed: LeafJson = response.json(LeafJson)
-        chain = x509.load_pem_x509_certificates(signed["CertPEM"].encode())
-        starts_s = chain[0].not_valid_before_utc.timestamp()
-        ends_s = chain[0].not_valid_after_utc.timestamp()
+        starts_s, ends_s = validity_s(signed["CertPEM"])
         index, retry_s = signed["ModifyIndex"], RETRY_S
         if previous is not None:
             index = max(index, previous.json["ModifyIndex"] + 1)
             retry_s = min(max(2 * previous.retry_s, RETRY_S), REST_S_MAX)
         ahead_s = self._clock.wall() - starts_s - BACKDATED_S
         signed["ClockAheadS"] = round(ahead_s, 1)
-        signed["PrivateKeyPEM"] = _pem(key)
+        signed["PrivateKeyPEM"] = key
         signed["ModifyIndex"] = index
         leaf = Leaf(
             json=signed,
@@ -316,23 +311,3 @@ class MeshCertificates:
             for callback in self._roots_changed:
                 callback()
         return found
-
-
-def request_of(identity: ServiceIdentity, key: ec.EllipticCurvePrivateKey) -> str:
-    """Create a certificate request (PKCS 10, PEM) for an identity."""
-    name = x509.UniformResourceIdentifier(identity.uri)
-    request = (
-        x509.CertificateSigningRequestBuilder()
-        .subject_name(x509.Name([]))
-        .add_extension(x509.SubjectAlternativeName([name]), critical=True)
-        .sign(key, hashes.SHA256())
-    )
-    return request.public_bytes(serialization.Encoding.PEM).decode()
-
-
-def _pem(key: ec.EllipticCurvePrivateKey) -> str:
-    return key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.TraditionalOpenSSL,
-        serialization.NoEncryption(),
-    ).decode()

@@ -19,8 +19,8 @@ from raftreg.clock import Clock
 from raftreg.config.chaos import ChaosHostSettings
 from raftreg.core.config.entries.chaos import FaultKind
 from raftreg.errors import NotProposed, Rejected
-from raftreg.mesh.chaos.gates import OF_THE_AGENT, may_be_hit
 from raftreg.mesh.chaos.orders import HOST_ROWS_MAX, HostReport, Order, OrderTable
+from raftreg.mesh.chaos.targets import OF_THE_AGENT, may_be_hit
 from raftreg.model import Status
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg_agent.registration.registrations import Registrations
@@ -151,7 +151,7 @@ class HostChaos:
         if self._waiting >= HOST_ROWS_MAX:
             raise NotProposed("too many requests for orders wait")
         self._waiting += 1
-        if (instance, able) in self._able or len(self._able) < HOST_ROWS_MAX:
+        if able and ((instance, able) in self._able or len(self._able) < HOST_ROWS_MAX):
             self._able[instance, able] = self._clock.monotonic() + wait_s + ABLE_S
         wanted = set(known)
         try:

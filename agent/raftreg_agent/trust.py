@@ -14,9 +14,10 @@ from raftreg.config import AgentSettings
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, current_ca, store_ca
 from raftreg.config.text_files import read_plain_pem
 from raftreg.errors import ConfigurationError, RaftregError
+from raftreg.late_imports import NotLoaded, late_import
 from raftreg.schema.authority import HISTORY_PATH
+from raftreg.tls.fingerprints import der_certificates, fingerprints
 from raftreg.tls.reloading import certificate_files
-from raftreg.tls.succession import fingerprints, followed
 from raftreg_agent.problems import Problems
 
 PERIOD_S: Final = 10.0
@@ -77,14 +78,23 @@ class Trust:
             log.debug("ca_not_compared", reason=error.message)
             return False
         self._problems.clear(_PROBLEM)
-        if (new := followed(trusted, offered)) == trusted:
+        if not offered or der_certificates(offered)[-1:] == der_certificates(trusted):
             return False
         try:
+            if (new := await asyncio.to_thread(_followed, trusted, offered)) == trusted:
+                return False
             await asyncio.to_thread(store_ca, *self._place, new)
             certificate_files(self._settings).reload()
-        except ConfigurationError as error:
+        except (ConfigurationError, NotLoaded) as error:
             fact = f"The servers have a new CA, but this agent still trusts the old one: {error}."
             self._problems.set(_PROBLEM, fact, "Mend that; the agent tries again.")
             return False
         log.info("ca_followed", trusts=" ".join(fingerprints(new)))
         return True
+
+
+def _followed(trusted: bytes, offered: bytes) -> bytes:
+    with late_import("cryptography"):
+        from raftreg.tls.succession import followed  # noqa: PLC0415  # heavy; only for a new CA
+
+        return followed(trusted, offered)

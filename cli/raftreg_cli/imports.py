@@ -10,7 +10,14 @@ from typing import Final
 
 #: Imports create more than 100,000 objects and hardly any garbage.
 _GC_THRESHOLDS: Final = (500_000, 10, 10)
-_CA_FILE: Final = "SSL_CERT_FILE"
+#: Environment variables during the import of aiohttp.
+_FOR_AIOHTTP: Final = {
+    # It would read the system's CA file for its default TLS context. Servers and agents make their
+    # own contexts. The default one trusts fewer CAs, never more.
+    "SSL_CERT_FILE": os.devnull,
+    # The compiled form of its few short lists would load the C++ library, which takes 1 MiB.
+    "FROZENLIST_NO_EXTENSIONS": "1",
+}
 
 
 def begin() -> None:
@@ -28,32 +35,31 @@ def load_server_libraries() -> None:
 
     Call it before the process has threads.
     """
-    _load_structlog()
+    load_structlog()
     _load_aiohttp()
 
 
-def _load_structlog() -> None:
-    """Hide rich, which structlog would load with pygments for coloured tracebacks."""
-    if "rich" in sys.modules:
-        return
-    sys.modules["rich"] = None  # type: ignore[assignment]  # makes its import fail
+def load_structlog() -> None:
+    """Import structlog without the optional libraries for features that raftreg does not use.
+
+    These are rich with pygments for coloured tracebacks, and greenlet for `structlog.threadlocal`.
+    """
+    hidden = {"greenlet", "rich"} - sys.modules.keys()
+    for name in hidden:
+        sys.modules[name] = None  # type: ignore[assignment]  # makes its import fail
     try:
         importlib.import_module("structlog")
     finally:
-        del sys.modules["rich"]
+        for name in hidden:
+            del sys.modules[name]
 
 
 def _load_aiohttp() -> None:
-    """Hide the system's CA file, which aiohttp would read for its default TLS context.
-
-    Servers and agents make their own contexts. The default one trusts fewer CAs, never more.
-    """
-    before = os.environ.get(_CA_FILE)
-    os.environ[_CA_FILE] = os.devnull
+    before = {name: os.environ[name] for name in _FOR_AIOHTTP if name in os.environ}
+    os.environ.update(_FOR_AIOHTTP)
     try:
         importlib.import_module("aiohttp")
     finally:
-        if before is None:
-            del os.environ[_CA_FILE]
-        else:
-            os.environ[_CA_FILE] = before
+        for name in _FOR_AIOHTTP:
+            del os.environ[name]
+        os.environ.update(before)

@@ -72,6 +72,8 @@ COMMANDS = {
     "version": "raftreg_cli.commands.version:version_command",
     "watch": "raftreg_cli.watch.command:watch",
 }
+#: Commands that run beside each instance of a service, and whose modules import structlog.
+_PER_INSTANCE = frozenset({"envoy", "proxy", "run"})
 
 _DISK_FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _UNUSABLE = 2
@@ -148,6 +150,12 @@ class Failure(click.ClickException):
 
 class Commands(LazyGroup):
     """Root group; converts errors of commands to `Failure`."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """See `LazyGroup.get_command`."""
+        if cmd_name in _PER_INSTANCE:
+            imports.load_structlog()
+        return super().get_command(ctx, cmd_name)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Store the words of the command line, for suggestions.

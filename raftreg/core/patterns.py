@@ -4,6 +4,9 @@ Compiling takes about half a microsecond for each instruction of the program, an
 can have a long program: `\\pL{40}` has 48,000 instructions. So all patterns of a request share a
 budget. Stored patterns were checked when they were written, and are compiled without one.
 
+An agent loads RE2, which takes 3 MiB, for its first expression; each function here may then raise
+`NotLoaded`. Servers and proxies load it at their start.
+
 See https://github.com/google/re2/wiki/Syntax and docs/adr/0010-filters-by-re2.md.
 """
 
@@ -18,9 +21,8 @@ from functools import lru_cache
 from math import prod
 from typing import Any, Final
 
-import re2
-
 from raftreg.errors import InvalidRequest
+from raftreg.late_imports import late_import
 
 PATTERN_MEMORY_BYTES_MAX: Final = 1 << 20
 #: Compiled patterns that are cached. Each has at most `PATTERN_MEMORY_BYTES_MAX`.
@@ -119,6 +121,8 @@ def steps_per_char(text: str) -> int:
 
 
 def _compiled(text: str, memory_bytes_max: int) -> Any:
+    with late_import("RE2"):
+        import re2  # noqa: PLC0415
     options = re2.Options()
     options.max_mem = memory_bytes_max
     options.log_errors = False

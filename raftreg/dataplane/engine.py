@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 
+import re2  # noqa: F401  # new intentions must apply even when file descriptors have run out
+
 from raftreg.clock import Clock
 from raftreg.core.changes import fold
 from raftreg.dataplane.long_connections import LongConnections

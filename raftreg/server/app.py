@@ -10,6 +10,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
+import re2  # noqa: F401  # a server must not depend on a late import; see core.patterns
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 

@@ -156,12 +156,6 @@ def issuer_sha256(cas: bytes, chain: bytes) -> bytes:
     raise ConfigurationError("ca_file in [tls] lacks the CA of cert_file: add it")
 
 
-def with_sha256(cas: bytes, fingerprint: bytes) -> bytes:
-    """Return the certificate with a fingerprint in PEM format; empty if there is none."""
-    found = (each for each in parsed(cas) if each.fingerprint(hashes.SHA256()) == fingerprint)
-    return next((each.public_bytes(Encoding.PEM) for each in found), b"")
-
-
 def parsed(pem: bytes) -> list[x509.Certificate]:
     """Parse certificates; none if one of them is invalid."""
     try:

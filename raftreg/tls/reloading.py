@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Final
 
 import structlog
-from cryptography import x509
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
@@ -23,6 +22,7 @@ from raftreg.config.processes import AgentSettings, ProcessSettings, ServerSetti
 from raftreg.config.text_files import read_plain_pem
 from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError
+from raftreg.late_imports import NotLoaded, late_import
 
 #: Shortest time between two looks at the files.
 CHECK_EVERY_S: Final = 5.0
@@ -182,12 +182,14 @@ def _stat(path: Path) -> tuple[int, int, int] | None:
 def _expiry(path: Path) -> datetime.datetime | None:
     """Return the end of the first certificate in a file, which is that of the process.
 
-    None for a certificate that OpenSSL accepts, but this stricter reader does not, and for a file
-    that was just removed.
+    None for a certificate that OpenSSL accepts, but this stricter reader does not, for a file
+    that was just removed, and if the reader can't be loaded.
     """
     try:
+        with late_import("cryptography"):
+            from cryptography import x509  # noqa: PLC0415  # heavy; most agents have no certificate
         return x509.load_pem_x509_certificate(read_plain_pem(path)).not_valid_after_utc
-    except (ConfigurationError, ValueError):
+    except (ConfigurationError, NotLoaded, ValueError):
         return None
 
 

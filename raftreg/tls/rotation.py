@@ -21,7 +21,8 @@ from raftreg.config.authority import HTTPS_CA, HTTPS_CA_KEY, RAFT_CA, RAFT_CA_KE
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError
 from raftreg.tls.authority import Pair, issuer_sha256, signing_certificate
-from raftreg.tls.succession import cross_signed, replaces
+from raftreg.tls.fingerprints import replaces
+from raftreg.tls.succession import cross_signed
 
 STEPS: Final = 3
 #: Former CAs by which clients still verify the servers. Java refuses chains of more than ten.

@@ -7,17 +7,13 @@ CA by the successor. No CA signs its predecessor, so no server can lead a client
 
 from __future__ import annotations
 
-from typing import Final
-
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from raftreg.tls.authority import Pair, has_issued, loaded, parsed, with_sha256
+from raftreg.tls.authority import Pair, has_issued, loaded, parsed
 from raftreg.tls.builder import certificate_builder
-
-#: Start of a comment in a file of CAs. By it a host knows an old invitation of its own cluster.
-_REPLACES: Final = b"# Replaces "
+from raftreg.tls.fingerprints import REPLACES, replaces
 
 
 def cross_signed(old: Pair, new: Pair) -> bytes:
@@ -48,20 +44,5 @@ def followed(trusted: bytes, history: bytes) -> bytes:
             notes += replaces(old.fingerprint(hashes.SHA256()))
     if not notes:
         return trusted
-    earlier = (line + b"\n" for line in trusted.splitlines() if line.startswith(_REPLACES))
+    earlier = (line + b"\n" for line in trusted.splitlines() if line.startswith(REPLACES))
     return b"".join((*earlier, notes, *(ca.public_bytes(Encoding.PEM) for ca in cas)))
-
-
-def replaces(sha256: bytes) -> bytes:
-    """Return the line by which a file of CAs names a former CA."""
-    return _REPLACES + sha256.hex().encode() + b"\n"
-
-
-def is_known(trusted: bytes, sha256: bytes) -> bool:
-    """Return whether a file of CAs has the CA with this fingerprint, or has replaced it."""
-    return replaces(sha256) in trusted or bool(with_sha256(trusted, sha256))
-
-
-def fingerprints(cas: bytes) -> list[str]:
-    """Return the start of the SHA-256 of each CA."""
-    return [ca.fingerprint(hashes.SHA256()).hex()[:8] for ca in parsed(cas)]

@@ -25,14 +25,27 @@ HEAVY = (
 
 
 _SERVER = """
-import os
+import os, sys
 from raftreg_cli import imports
 before = dict(os.environ)
 imports.load_server_libraries()
 import aiohttp.connector, raftreg_cli.processes.run_dev
 assert os.environ == before
 assert aiohttp.connector._SSL_CONTEXT_VERIFIED.cert_store_stats()["x509"] == 0
+assert {"cryptography.x509", "re2", "raftreg_agent.xds.session"} <= sys.modules.keys()
 """
+_AGENT = """
+from raftreg_cli import imports
+imports.load_server_libraries()
+import raftreg_agent.main, raftreg_cli.processes.serve, raftreg_cli.setup.join
+"""
+_RUN = "from raftreg_cli.main import cli; cli.get_command(None, 'run')"
+_SIDECAR = """
+from raftreg_cli.main import cli
+cli.get_command(None, "proxy")
+import raftreg.dataplane.sidecar.app, raftreg_agent.stopping, raftreg_cli.supervise.chaos_orders
+"""
+_RARE = ("cryptography", "greenlet", "psutil", "pygments", "rich.console")
 
 
 def loaded(verbose_output: str, heavy: Iterable[str] = HEAVY) -> set[str]:
@@ -75,8 +88,11 @@ def test_the_client_loads_nothing_heavy(program: str) -> None:
     [
         (_SERVER, ("pygments", "rich.console")),
         ("import raftreg.dataplane.client", ("psutil", "pygments", "rich", "structlog")),
+        (_AGENT, (*_RARE, "frozenlist._frozenlist", "re2", "raftreg_agent.xds")),
+        (_RUN, (*_RARE, "aiohttp", "re2")),
+        (_SIDECAR, (*_RARE, "aiohttp")),
     ],
-    ids=["server", "MeshClient"],
+    ids=["server", "MeshClient", "agent", "run", "sidecar"],
 )
 def test_libraries_that_are_not_used_are_not_loaded(program: str, unused: tuple[str, ...]) -> None:
     assert loaded(_python(program), unused) == set()

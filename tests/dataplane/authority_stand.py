@@ -9,8 +9,6 @@ from datetime import UTC, datetime
 from typing import Any
 
 from aiohttp import web
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftreg.clock import SystemClock
 from raftreg.core.connect_ca import Authority, Root
@@ -18,7 +16,7 @@ from raftreg.core.spiffe import ServiceIdentity
 from raftreg.schema import json
 from raftreg.server.api.connect import roots_json
 from raftreg.server.certificates import new_root, sign_leaf
-from raftreg_agent.certificates import request_of
+from raftreg_agent.leaf_keys import new_key
 from tests.dataplane.agent_stand import AgentStand
 
 CLUSTER = "01234567-aaaa-bbbb-cccc-0123456789ab"
@@ -57,11 +55,11 @@ class AuthorityStand(AgentStand):
     def leaf(self, service: str, *, datacenter: str = "dc1") -> dict[str, Any]:
         """Return a certificate with its key, in the agent's format."""
         now_s = SystemClock().wall() - self.behind_s
-        key = ec.generate_private_key(ec.SECP256R1())
         identity = ServiceIdentity(f"{CLUSTER}.consul", datacenter, service)
+        key, csr = new_key(identity)
         leaf = sign_leaf(
             self.roots[0],
-            request_of(identity, key),
+            csr,
             trust_domain=identity.trust_domain,
             datacenter=datacenter,
             now_s=now_s,
@@ -70,7 +68,7 @@ class AuthorityStand(AgentStand):
         return {
             "SerialNumber": leaf.serial,
             "CertPEM": leaf.certificate,
-            "PrivateKeyPEM": "nonsense" if self.broken else pem_of(key),
+            "PrivateKeyPEM": "nonsense" if self.broken else key,
             "Service": service,
             "ServiceURI": identity.uri,
             "ValidAfter": moment(now_s - 60),
@@ -121,12 +119,3 @@ async def authority_stand() -> AsyncIterator[AuthorityStand]:
 def moment(unix_s: float) -> str:
     """Return a time in RFC 3339 format."""
     return datetime.fromtimestamp(unix_s, UTC).isoformat()
-
-
-def pem_of(key: ec.EllipticCurvePrivateKey) -> str:
-    """Return a key in PEM format."""
-    return key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption(),
-    ).decode()

@@ -13,12 +13,13 @@ from aiohttp import web
 
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError, Forbidden, InvalidRequest
-from raftreg.http.access import BY_HANDLER
 from raftreg.http.authorizer import Token, admit_by
-from raftreg.http.operation import undocumented
 from raftreg.mesh.local_upstreams import LocalUpstream, parse_upstream
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
 from raftreg.schema.fields import name_of
+from raftreg_agent.api.common import Handler
+from raftreg_agent.local import LocalAgent
+from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.xds.resources.build import Kind
 from raftreg_agent.xds.resources.messages import is_loopback, typed
@@ -59,14 +60,10 @@ class _Discovery(msgspec.Struct, frozen=True):
 _read: Final[JsonDecoder[_Discovery]] = JsonDecoder(_Discovery)
 
 
-def envoy_routes(sessions: EnvoySessions) -> list[web.RouteDef]:
-    """Build a route for each kind of resources.
+def discovery_handler(configs: ProxyConfigService, local: LocalAgent) -> Handler:
+    """Return the handler for all kinds of resources. It keeps the state of each Envoy."""
+    sessions = EnvoySessions(configs, local)
 
-    Args:
-        sessions: State of each Envoy.
-    """
-
-    @undocumented(BY_HANDLER)
     async def discover(request: web.Request) -> web.Response:
         """Return newer resources of one kind, or 304 after the wait."""
         kind = _KINDS[request.path.rpartition(":")[2]]
@@ -82,7 +79,7 @@ def envoy_routes(sessions: EnvoySessions) -> list[web.RouteDef]:
             return web.Response(status=304)
         return web.Response(body=_encode(_body(kind, found)), content_type="application/json")
 
-    return [web.post(f"/v3/discovery:{name}", discover) for name in _KINDS]
+    return discover
 
 
 def _decode(kind: Kind, body: bytes) -> tuple[EnvoyNode, DiscoveryRequest]:

@@ -5,6 +5,7 @@ The data comes from psutil, with the field names of gopsutil, whose data Consul 
 its part is null, and the error is in `Errors`.
 """
 
+# ruff: noqa: PLC0415 (psutil takes 1 MiB, and few agents get this request)
 from __future__ import annotations
 
 import platform
@@ -13,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypedDict
 
-import psutil
+from raftreg.late_imports import late_import
 
 _CPU_FILE = Path("/proc/cpuinfo")
 _CPU_FILE_BYTES_MAX = 1 << 20
@@ -36,7 +37,12 @@ def host_json(directory: str, wall_s: float) -> HostJson:
     Args:
         directory: Directory whose disk is described.
         wall_s: Seconds since the Unix epoch.
+
+    Raises:
+        NotLoaded: psutil can't be loaded.
     """
+    with late_import("psutil"):
+        import psutil
     errors: list[str] = []
 
     def gathered(what: str, gather: Callable[[], Any]) -> Any:
@@ -57,6 +63,8 @@ def host_json(directory: str, wall_s: float) -> HostJson:
 
 
 def _memory() -> dict[str, Any]:
+    import psutil
+
     memory = psutil.virtual_memory()
     named = {name: getattr(memory, name, 0) for name in ("active", "inactive", "buffers", "cached")}
     return {
@@ -70,6 +78,8 @@ def _memory() -> dict[str, Any]:
 
 
 def _cpus() -> list[dict[str, Any]]:
+    import psutil
+
     # None in some containers, although its type does not allow it.
     mhz = getattr(psutil.cpu_freq(), "max", 0.0)
     model = _cpu_model()
@@ -97,6 +107,8 @@ def _cpu_model() -> str:
 
 
 def _host(wall_s: float) -> dict[str, Any]:
+    import psutil
+
     booted_s = psutil.boot_time()
     return {
         "hostname": socket.gethostname(),
@@ -112,6 +124,8 @@ def _host(wall_s: float) -> dict[str, Any]:
 
 
 def _disk(directory: str) -> dict[str, Any]:
+    import psutil
+
     usage = psutil.disk_usage(directory)
     return {
         "path": directory,

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from functools import cache
 
 from aiohttp import web
 
 from raftreg.core.catalog import Catalog
-from raftreg.http.access import PUBLIC
+from raftreg.http.access import BY_HANDLER, PUBLIC
 from raftreg.http.operation import undocumented
 from raftreg.http.problems import method_not_allowed
+from raftreg.late_imports import late_import
 from raftreg_agent.api.administration import Administration
 from raftreg_agent.api.chaos import ChaosRoutes
 from raftreg_agent.api.checks import CheckRoutes
 from raftreg_agent.api.common import Handler
 from raftreg_agent.api.connect import ConnectRoutes
-from raftreg_agent.api.envoy import envoy_routes
 from raftreg_agent.api.health import HealthRoutes
 from raftreg_agent.api.identity import IdentityRoutes
 from raftreg_agent.api.identity_json import Stats
@@ -25,7 +26,6 @@ from raftreg_agent.api.services import ServiceRoutes
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
-from raftreg_agent.xds.session import EnvoySessions
 
 
 def agent_routes(
@@ -64,8 +64,25 @@ def agent_routes(
         route for method, path, handler in table for route in _endpoint(method, path, handler)
     ]
     if proxy_configs is not None:
-        routes += envoy_routes(EnvoySessions(proxy_configs, local))
+        routes += _envoy_routes(proxy_configs, local)
     return routes
+
+
+def _envoy_routes(configs: ProxyConfigService, local: LocalAgent) -> list[web.RouteDef]:
+    """Build a route for each kind of xDS resources. The first request loads their code."""
+
+    @cache
+    def handler() -> Handler:
+        with late_import("the code for Envoy"):
+            from raftreg_agent.api.envoy import discovery_handler  # noqa: PLC0415
+        return discovery_handler(configs, local)
+
+    @undocumented(BY_HANDLER)
+    async def discover(request: web.Request) -> web.StreamResponse:
+        return await handler()(request)
+
+    kinds = "clusters", "endpoints", "listeners", "routes", "secrets"
+    return [web.post(f"/v3/discovery:{kind}", discover) for kind in kinds]
 
 
 def _endpoint(method: str, path: str, handler: Handler) -> Iterable[web.RouteDef]:

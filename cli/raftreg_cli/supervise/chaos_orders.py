@@ -8,22 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
-import psutil
 import structlog
 
 from raftreg.clock import Clock
 from raftreg.core.config.entries.chaos import FaultKind
 from raftreg.errors import Forbidden, NotFound, RaftregError
+from raftreg.late_imports import NotLoaded, late_import
 from raftreg.mesh.chaos.orders import REFUSED_S, RETRY_S, WAIT_S, Order, OrderTable
-from raftreg_cli.supervise import pause_guard
 from raftreg_cli.supervise.child import Child
 from raftreg_cli.supervise.restarts import is_restarted
+
+if TYPE_CHECKING:
+    from raftreg_cli.supervise.pause import Pause
 
 #: Experiments that have killed a program; older ones are over.
 KILLED_MAX: Final = 100
@@ -31,57 +32,6 @@ KILLED_MAX: Final = 100
 SEARCH_S: Final = 10.0
 
 _log = structlog.get_logger("raftreg_cli.chaos_orders")
-
-
-class Pause:
-    """A paused program, with the guard that lets it go on.
-
-    Args:
-        guard: The process of `pause_guard`.
-        tasks: Runs the task that watches it.
-    """
-
-    def __init__(self, guard: asyncio.subprocess.Process, tasks: asyncio.TaskGroup) -> None:
-        self._guard = guard
-        self._stopped: list[bytes] = []
-        self._watch = tasks.create_task(self._watch_guard(), name="guard of a pause")
-
-    @classmethod
-    async def begin(cls, pid: int, until_s: float, tasks: asyncio.TaskGroup) -> Pause:
-        """Pause a program until a monotonic time, at most ten seconds from now."""
-        # A session of its own: signals from a terminal are not for the guard.
-        guard = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-I", pause_guard.__file__, str(pid), str(until_s)),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            start_new_session=True,
-        )
-        return cls(guard, tasks)
-
-    @property
-    def lasts(self) -> bool:
-        """True until the program goes on."""
-        return not self._watch.done()
-
-    def prolong(self, until_s: float) -> None:
-        """Set a new end, from a new order."""
-        if self._guard.stdin is not None and not self._guard.stdin.is_closing():
-            self._guard.stdin.write(f"{until_s}\n".encode())
-
-    async def end(self) -> None:
-        """Let the program go on, and return when it does."""
-        if self._guard.stdin is not None:
-            self._guard.stdin.close()
-        await asyncio.shield(self._watch)
-
-    async def _watch_guard(self) -> None:
-        """Read which processes the guard stops. If it is killed, let them go on."""
-        assert self._guard.stdout is not None
-        async for line in self._guard.stdout:
-            self._stopped.append(line)
-        if await self._guard.wait() != 0:
-            _log.warning("guard_ended", consequence="the program goes on")
-            pause_guard.resume(pause_guard.processes(self._stopped))
 
 
 class OrderFollower:
@@ -114,6 +64,7 @@ class OrderFollower:
         self._command = command
         self._restarts = restarts
         self._able = ""
+        self._host_agrees = False
         self._orders = OrderTable(())
         self._killed: list[str] = []
         self._pause: Pause | None = None
@@ -137,7 +88,7 @@ class OrderFollower:
                 while True:
                     try:
                         wait_s = await self._step(tasks)
-                    except (OSError, msgspec.MsgspecError) as error:  # not a reason to end
+                    except (OSError, NotLoaded, msgspec.MsgspecError) as error:  # not fatal
                         _log.warning("orders_not_followed", reason=str(error))
                         wait_s = RETRY_S
                     await asyncio.sleep(wait_s)
@@ -151,12 +102,16 @@ class OrderFollower:
         if not self._instance():
             return RETRY_S
         try:
+            if not self._host_agrees:  # ask first: the search below lists all processes of the host
+                await self._ask_agent({"instance": self._instance()})
+                self._host_agrees = True
             if await self._holds_raftreg():  # then this process can't carry out any order
                 self._orders.replace((), asked_s)
                 wait_s = RETRY_S
             else:
                 self._orders.replace(await self._ask(), asked_s)
         except (Forbidden, NotFound):  # the host has not agreed, or its agent is too old
+            self._host_agrees = False
             self._orders.replace((), asked_s)
             wait_s = REFUSED_S
         except RaftregError:  # the present orders hold until their end
@@ -210,6 +165,8 @@ class OrderFollower:
             self._pause = None
         if ends or program is None or await self._is_spared(program):
             return
+        with late_import("the guard of a pause"):
+            from raftreg_cli.supervise.pause import Pause  # noqa: PLC0415  # imports psutil
         _log.warning("program_paused", instance=self._instance())
         self._pause = await Pause.begin(program.pid, until_s, tasks)
 
@@ -243,8 +200,10 @@ class OrderFollower:
 def holds_raftreg(pid: int) -> bool:
     """Return whether a program is a part of raftreg, or has started one, such as a sidecar.
 
-    These are never hit. True also if its processes can't be listed.
+    These are never hit. True also if its processes can't be listed. Raises `NotLoaded`.
     """
+    with late_import("psutil"):
+        import psutil  # noqa: PLC0415  # only on hosts that allow experiments
     try:
         root = psutil.Process(pid)
         lines = [each.cmdline() for each in (root, *root.children(recursive=True))]

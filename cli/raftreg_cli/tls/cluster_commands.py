@@ -14,8 +14,9 @@ from raftreg.config.text_files import read_plain_pem
 from raftreg.durable import replacing
 from raftreg.errors import ConfigurationError
 from raftreg.schema.authority import HISTORY_PATH, Authority
+from raftreg.tls.fingerprints import fingerprints
 from raftreg.tls.rotation import rotation_of
-from raftreg.tls.succession import fingerprints, followed
+from raftreg.tls.succession import followed
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.tls import rotation

@@ -12,28 +12,21 @@ POST /drain     shut down, as SIGTERM does
 
 from __future__ import annotations
 
-import asyncio
-import socket
-import ssl
 from typing import Any, Final, Protocol
+from urllib.parse import unquote, urlsplit
 
+import h11
 import msgspec
-from aiohttp import web
 from prometheus_client import CONTENT_TYPE_LATEST
 
-from raftreg.dataplane.listener import Listener
-from raftreg.http.connection_kind import ConnectionKind, connection_kind
+from raftreg.dataplane.sidecar.admin_server import Response
+from raftreg.http.connection_kind import ConnectionKind
 from raftreg.http.guard import SAFE_METHODS, Guard, host_names
-from raftreg.listening import AppRunner
 
-#: Time limit for open requests when the port closes.
-SHUTDOWN_S: Final = 1.0
-CONNECTIONS_MAX: Final = 64
-#: A connection is closed after this time, whether it is idle or not.
-CONNECTION_S: Final = 60.0
 _JSON: Final = "application/json"
 #: The list above, served at `/`.
 _PAGES: Final = __doc__.partition("\n\n")[2]
+_METHODS: Final = {path: method for method, path, *_ in map(str.split, _PAGES.splitlines())}
 
 
 class AdminSource(Protocol):
@@ -64,120 +57,75 @@ class AdminSource(Protocol):
         ...
 
 
-class AdminPort:
-    """The admin port.
+class AdminRoutes:
+    """The routes of the admin port.
 
     Args:
         source: The sidecar.
-        tasks: Runs the connections; must outlive the port.
     """
 
-    def __init__(self, source: AdminSource, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, source: AdminSource) -> None:
         self._source = source
-        self._listener = Listener(self._handle, tasks)
-        self._connections: list[asyncio.BaseTransport] = []
         self._guard = Guard(host_names())
-        app = web.Application(middlewares=[self._refuse_pages])
-        app.add_routes(
-            [
-                web.get("/", self._pages),
-                web.get("/metrics", self._metrics),
-                web.get("/ready", self._ready),
-                web.get("/started", self._started),
-                web.get("/healthy", self._healthy),
-                web.get("/config", self._config),
-                web.get("/mesh", self._mesh),
-                web.post("/drain", self._drain),
-            ]
-        )
-        self._runner = AppRunner(
-            app, handle_signals=False, access_log=None, shutdown_timeout=SHUTDOWN_S
-        )
 
-    async def open(self, listening: socket.socket) -> None:
-        """Start to serve requests on a listening socket."""
-        await self._runner.setup()
-        self._listener.open(listening)
+    async def respond(self, request: h11.Request, kind: ConnectionKind) -> Response:
+        """Return the response to a request."""
+        if refusal := self._refusal(request, kind):
+            return Response(403, refusal)
+        try:
+            path = unquote(urlsplit(request.target.decode()).path)
+        except ValueError:
+            return Response(400, b"400: Bad Request")
+        if path not in _METHODS:
+            return Response(404, b"404: Not Found")
+        allowed = ("GET", "HEAD") if _METHODS[path] == "GET" else (_METHODS[path],)
+        if request.method.decode() not in allowed:
+            allow = "Allow", ",".join(allowed)
+            return Response(405, b"405: Method Not Allowed", headers=(allow,))
+        return await self._route(path)
 
-    async def close(self) -> None:
-        """Stop serving, after open requests."""
-        self._listener.close()
-        await self._runner.cleanup()
-
-    async def _handle(self, accepted: socket.socket, context: ssl.SSLContext | None) -> None:
-        """Serve an accepted socket for `CONNECTION_S`; close it at once above `CONNECTIONS_MAX`."""
-        del context
-        self._connections = [each for each in self._connections if not each.is_closing()]
-        if len(self._connections) >= CONNECTIONS_MAX:
-            accepted.close()
-            return
-        loop = asyncio.get_running_loop()
-        assert self._runner.server is not None
-        transport, _ = await loop.connect_accepted_socket(self._runner.server, accepted)
-        self._connections.append(transport)
-        loop.call_later(CONNECTION_S, transport.close)
-
-    @web.middleware
-    async def _refuse_pages(self, request: web.Request, handler: Any) -> web.StreamResponse:
-        """Refuse requests that a web page in a browser has sent (see `raftreg.http.guard`).
+    def _refusal(self, request: h11.Request, kind: ConnectionKind) -> bytes:
+        """Return why a request counts as sent by a web page (see `raftreg.http.guard`), or b"".
 
         The `Host` header is checked on loopback connections only: other hosts may use any DNS name
         of this one to read metrics.
-
-        Raises:
-            web.HTTPForbidden: The request comes from a web page, or its `Host` is unknown.
         """
-        host = request.headers.get("Host", "")
-        is_loopback = connection_kind(request.transport) is ConnectionKind.LOOPBACK
-        if is_loopback and not self._guard.knows_host(host):
-            raise web.HTTPForbidden(text="unknown Host: use the IP address of this port\n")
-        origin, site = request.headers.get("Origin", ""), request.headers.get("Sec-Fetch-Site", "")
-        changes = request.method not in SAFE_METHODS
+        headers = {name.decode(): value.decode("latin-1") for name, value in request.headers}
+        host, origin, site = (
+            headers.get(name, "") for name in ("host", "origin", "sec-fetch-site")
+        )
+        if kind is ConnectionKind.LOOPBACK and not self._guard.knows_host(host):
+            return b"unknown Host: use the IP address of this port\n"
+        changes = request.method.decode() not in SAFE_METHODS
         if changes and (origin or not self._guard.allows_change(host, origin, site)):
-            raise web.HTTPForbidden(text="requests from browsers are not allowed\n")
-        answer: web.StreamResponse = await handler(request)
-        return answer
+            return b"requests from browsers are not allowed\n"
+        return b""
 
-    async def _pages(self, request: web.Request) -> web.Response:
-        del request
-        return web.Response(text=_PAGES)
-
-    async def _metrics(self, request: web.Request) -> web.Response:
-        del request
-        body = await self._source.metrics()
-        return web.Response(body=body, headers={"Content-Type": CONTENT_TYPE_LATEST})
-
-    async def _ready(self, request: web.Request) -> web.Response:
-        del request
-        return _verdict(self._source.not_ready(), "ready")
-
-    async def _started(self, request: web.Request) -> web.Response:
-        del request
-        return _verdict(self._source.not_started(), "started")
-
-    async def _healthy(self, request: web.Request) -> web.Response:
-        del request
-        return web.Response(text="healthy\n")
-
-    async def _config(self, request: web.Request) -> web.Response:
-        del request
-        found = self._source.config()
-        return _json(found, status=200 if found is not None else 503)
-
-    async def _mesh(self, request: web.Request) -> web.Response:
-        del request
-        return _json(self._source.mesh())
-
-    async def _drain(self, request: web.Request) -> web.Response:
-        del request
-        self._source.drain()
-        return web.Response(status=202, text="draining\n")
+    async def _route(self, path: str) -> Response:
+        match path:
+            case "/metrics":
+                return Response(200, await self._source.metrics(), CONTENT_TYPE_LATEST)
+            case "/ready":
+                return _verdict(self._source.not_ready(), "ready")
+            case "/started":
+                return _verdict(self._source.not_started(), "started")
+            case "/healthy":
+                return Response(200, b"healthy\n")
+            case "/config":
+                return _json(self._source.config())
+            case "/mesh":
+                return _json(self._source.mesh())
+            case "/drain":
+                self._source.drain()
+                return Response(202, b"draining\n")
+            case _:
+                return Response(200, _PAGES.encode())
 
 
-def _verdict(problem: str, good: str) -> web.Response:
-    return web.Response(status=503 if problem else 200, text=f"{problem or good}\n")
+def _verdict(problem: str, good: str) -> Response:
+    return Response(503 if problem else 200, f"{problem or good}\n".encode())
 
 
-def _json(value: object, *, status: int = 200) -> web.Response:
+def _json(value: object) -> Response:
     body = msgspec.json.format(msgspec.json.encode(value), indent=2) + b"\n"
-    return web.Response(body=body, status=status, content_type=_JSON)
+    return Response(503 if value is None else 200, body, _JSON)

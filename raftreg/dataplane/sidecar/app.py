@@ -21,7 +21,8 @@ from raftreg.dataplane.http.proxy import HttpProxy
 from raftreg.dataplane.listener import Listener
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.reporter import Reporter
-from raftreg.dataplane.sidecar.admin import AdminPort
+from raftreg.dataplane.sidecar.admin import AdminRoutes
+from raftreg.dataplane.sidecar.admin_server import AdminServer
 from raftreg.dataplane.sidecar.isolated_tasks import IsolatedTaskGroup, always
 from raftreg.dataplane.sidecar.port_advice import OwnService
 from raftreg.dataplane.sidecar.ports import Ports, Use, uses_of
@@ -157,8 +158,8 @@ class Sidecar:
             holding = tasks.create_task(_hold_group(created))
             connections = await created
             self._open(connections)
-            admin = AdminPort(self, connections)
-            await admin.open(self._admin_socket)
+            admin = AdminServer(AdminRoutes(self).respond, connections)
+            admin.open(self._admin_socket)
             working = [tasks.create_task(each) for each in self._endless_work()]
             working.append(tasks.create_task(self._note_start()))
             with contextlib.suppress(TimeoutError):

@@ -34,16 +34,15 @@ from raftreg.errors import InvalidRequest
 from raftreg.mesh.chaos.hours import parse_hours, time_zone
 from raftreg.mesh.chaos.measure import ServiceCalls, why_missed
 from raftreg.mesh.chaos.orders import CALLS_OUT, HostReport
+from raftreg.mesh.chaos.targets import OF_THE_AGENT, may_be_hit
 from raftreg.mesh.rollout.entries import stored_rollout
 from raftreg.mesh.settings_reader import read_settings
-from raftreg.model import SERF_HEALTH, SERVER_SERVICE, ServiceInstance, Status
+from raftreg.model import SERF_HEALTH, ServiceInstance, Status
 
 _S = TypeVar("_S", bound=Settings)
 #: Experiments of the whole cluster at a time.
 OPEN_MAX: Final = 3
 CALLS_PER_SECOND_MIN: Final = 1.0
-#: Kinds of faults that every agent can carry out.
-OF_THE_AGENT: Final = frozenset({FaultKind.MAINTENANCE})
 #: Kinds of faults that the instance's sidecar carries out.
 OF_THE_SIDECAR: Final = frozenset({FaultKind.DELAY, FaultKind.ERRORS}) | CALLS_OUT
 #: Keys of open alarms. They have a TTL, so an alarm manager that is gone blocks nothing for long.
@@ -146,13 +145,6 @@ def call_keys(registry: Registry, service: str) -> dict[tuple[str, str], set[str
         (row.node, row.id): {f"{each.node}/{each.id}" for each in (row, *beside)}
         for row, beside in paired(registry.catalog, service)
     }
-
-
-def may_be_hit(row: ServiceInstance) -> bool:
-    """Return whether a registration is that of a user's program, or stands for one."""
-    if row.kind:
-        return bool(mesh_service(row)) and not row.proxy.get("DestinationServiceID")
-    return fold(row.name) != SERVER_SERVICE
 
 
 def service_of(row: ServiceInstance) -> str:

@@ -39,8 +39,8 @@ from raftreg.server.acl.invitations import decoded_body
 from raftreg.server.api.base import Context
 from raftreg.server.server_list import listed_servers
 from raftreg.tls.authority import certificates_only, loaded
+from raftreg.tls.fingerprints import fingerprints
 from raftreg.tls.rotation import pairs, rotation_of
-from raftreg.tls.succession import fingerprints
 
 _log = structlog.get_logger(__name__)
 _files_decoder = JsonDecoder[dict[str, bytes]](dict[str, bytes])

@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import shutil
 import ssl
+import sys
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
@@ -22,9 +23,10 @@ from raftreg.schema.authority import AUTHORITY_PATH, HISTORY_PATH
 from raftreg.server import app
 from raftreg.server.api.authority import AuthorityRoutes
 from raftreg.tls.authority import signing_certificate
+from raftreg.tls.fingerprints import fingerprints
 from raftreg.tls.own_certificates import OwnCertificates, new_authority
 from raftreg.tls.rotation import FORMER_MAX, STEPS, advanced, pairs, rotation_of
-from raftreg.tls.succession import fingerprints, followed
+from raftreg.tls.succession import followed
 from raftreg_agent.problems import Problems
 from raftreg_agent.server_tls import server_tls
 from raftreg_agent.trust import Trust
@@ -168,6 +170,24 @@ async def test_an_agent_that_cant_keep_the_new_ca_reports_it(servers, call):
         assert [each.code for each in problems.all()] == ["ca_not_followed"]
         host.layout.data.unlink()
         assert (await trust.follow(), problems.all()) == (True, [])
+
+
+async def test_an_agent_needs_cryptography_only_for_a_new_ca(servers, call, monkeypatch):
+    _, host = await joined(servers[0])
+    problems = Problems()
+
+    async def problems_without_it():
+        with monkeypatch.context() as patch:
+            patch.setitem(sys.modules, "raftreg.tls.succession", None)
+            assert not await trust.follow()
+        return [each.code for each in problems.all()]
+
+    async with agent_of(host, servers[0], problems) as (trust, _):
+        assert await problems_without_it() == []
+        await rotation.rotate(call)
+        assert await problems_without_it() == ["ca_not_followed"]
+        assert await trust.follow()
+        assert await problems_without_it() == []
 
 
 async def test_old_and_new_invitations_work_on_old_and_new_hosts(servers, call):

@@ -18,8 +18,9 @@ from aiohttp import web
 
 from raftreg.clock import SystemClock
 from raftreg.core.config.entries.chaos import Fault, FaultKind
+from raftreg.errors import NotFound
 from raftreg.listening import AppRunner
-from raftreg.mesh.chaos.orders import Order
+from raftreg.mesh.chaos.orders import REFUSED_S, Order
 from raftreg_cli.supervise.chaos_orders import OrderFollower, holds_raftreg
 from raftreg_cli.supervise.child import Child
 from tests.cli.conftest import Dev, command_line
@@ -215,7 +216,7 @@ async def test_a_program_of_a_sidecar_is_paused(dev: Dev, ends: str) -> None:
     async with agent(f"http://{dev.http}") as found, run(found.http, command=command) as ran:
         found.order(FaultKind.PAUSE)
         await eventually(lambda: ran.are("stopped"))
-        assert "pause" in {each["able"] for each in found.asked}
+        assert "pause" in {each.get("able") for each in found.asked}
         if ends == "order":
             found.orders = []
             await eventually(lambda: ran.are("running"))
@@ -251,7 +252,7 @@ async def test_the_inner_of_two_processes_kills(dev: Dev) -> None:
         run(found.http, command=(*outer, *inner)) as ran,
     ):
         first = ran.pids[0]
-        await eventually(lambda: "kill,pause" in {each["able"] for each in found.asked})
+        await eventually(lambda: "kill,pause" in {each.get("able") for each in found.asked})
         found.order(FaultKind.KILL)
         await eventually(lambda: not psutil.pid_exists(first))
         found.orders = []
@@ -296,7 +297,19 @@ async def test_parts_of_raftreg_are_never_hit() -> None:
         )
         async with asyncio.TaskGroup() as tasks:
             await follower._step(tasks)
-        assert bool(asked) is not expected
+        assert any("able" in each for each in asked) is not expected
         asked.clear()
         process.kill()
         await process.wait()
+
+
+async def test_the_program_is_not_searched_while_experiments_are_off(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def ask(params: Mapping[str, str]) -> bytes:
+        raise NotFound("this host has not agreed")
+
+    follower = OrderFollower(ask, SystemClock(), lambda: "w", ("web",), lambda: None, restarts=True)
+    monkeypatch.setattr(follower, "_holds_raftreg", pytest.fail)
+    async with asyncio.TaskGroup() as tasks:
+        assert await follower._step(tasks) == REFUSED_S

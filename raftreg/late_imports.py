@@ -1,0 +1,25 @@
+"""Imports in a running process, of code that most hosts never use.
+
+Such an import can fail where one at the start would not: file descriptors or memory have run out,
+or the installation was removed. Then only the request fails, and the next one tries again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from raftreg.errors import NotProposed
+
+
+class NotLoaded(NotProposed):
+    """A module could not be imported. The request had no effect, so a retry is safe."""
+
+
+@contextmanager
+def late_import(name: str) -> Iterator[None]:
+    """Raise `NotLoaded` if the imports in the block fail. `name` is for its message."""
+    try:
+        yield
+    except (ImportError, OSError, MemoryError) as error:
+        raise NotLoaded(f"can't load {name}: {str(error) or 'out of memory'}") from error
