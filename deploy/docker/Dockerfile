@@ -22,6 +22,9 @@ RUN /opt/raftreg/bin/pip install --no-deps --no-build-isolation . \
     && /opt/raftreg/bin/pip uninstall --yes hatchling editables setuptools wheel pip
 
 FROM ${PYTHON}
+# The base image has no bytecode, so each process would compile its part of the standard library.
+RUN python -m compileall -q -x '/(tests?|site-packages|idlelib|lib2to3)/' \
+    "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 RUN groupadd --system --gid 8300 raftreg \
     && useradd --system --uid 8300 --gid raftreg --home-dir /var/lib/raftreg --shell /usr/sbin/nologin raftreg \
     && install -d -o raftreg -g raftreg -m 0700 /var/lib/raftreg
@@ -40,7 +43,7 @@ USER 8300:8300
 VOLUME /var/lib/raftreg
 EXPOSE 8300/tcp 8500/tcp 8501/tcp 8600/tcp 8600/udp
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 \
-    CMD ["python", "/opt/raftreg/healthcheck.py"]
+    CMD ["python", "-S", "/opt/raftreg/healthcheck.py"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["raftreg"]
 CMD ["dev"]

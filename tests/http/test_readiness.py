@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import runpy
+import os
 import signal
+import sys
 from pathlib import Path
 
 import aiohttp
@@ -22,7 +23,7 @@ from tests.server.process_rig import server_process
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
-HEALTHCHECK = Path(__file__).parents[2] / "deploy" / "docker" / "healthcheck.py"
+DOCKER = Path(__file__).parents[2] / "deploy" / "docker"
 ENFORCED = {"acl": AccessSettings(enabled=True), "lease_ttl_s": 60.0}
 
 
@@ -33,12 +34,19 @@ async def probe(address: str) -> tuple[int, str]:
         return response.status, await response.text()
 
 
-async def unhealthy(command: str, address: str) -> str:
+async def unhealthy(command: str, address: str, **variables: str) -> str:
     """Run the health check of a container with this command."""
     lines = [b"sh\0", f"/sbin/docker-init -- raftreg {command} ".replace(" ", "\0").encode()]
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("RAFTREG_HTTP_ADDR", address)
-        return await runpy.run_path(str(HEALTHCHECK))["why_unhealthy"](lines)
+    program = f"from healthcheck import why_unhealthy; print(why_unhealthy({lines}), end='')"
+    check = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-S", "-B", "-c", program),
+        cwd=DOCKER,
+        env=os.environ | {"RAFTREG_HTTP_ADDR": address} | variables,
+        stdout=asyncio.subprocess.PIPE,
+    )
+    output, _ = await check.communicate()
+    assert check.returncode == 0
+    return output.decode()
 
 
 async def test_a_server_without_a_leader_is_healthy_but_not_ready(
@@ -97,3 +105,12 @@ async def test_only_containers_that_should_have_an_api_are_unhealthy_without_it(
     for command in ("proxy --service server", "envoy --service agent", "containers"):
         assert await unhealthy(command, nobody) == ""
     assert nobody in await unhealthy("--debug dev", nobody)
+
+
+async def test_the_health_check_finds_the_api_as_the_client_does(tmp_path: Path) -> None:
+    async with registry() as found:
+        (tmp_path / "client.toml").write_text(f'http_addr = "{found.address}"')
+        assert await unhealthy("agent", "", RAFTREG_DIR=str(tmp_path)) == ""
+        assert await unhealthy("agent", "", CONSUL_HTTP_ADDR=f"http://{found.address}") == ""
+        assert await unhealthy("agent", f"https://{found.address}") != ""
+        assert await unhealthy("agent", found.address, RAFTREG_HTTP_SSL="true") != ""
