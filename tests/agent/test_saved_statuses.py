@@ -29,6 +29,7 @@ from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.registrations import Registrations
 from raftreg_agent.registration.state import KnownStatus, LocalState, Source
 from raftreg_agent.registration.store import RESULTS_NAME, Store, StoredRegistrations
+from tests.support.waiting import eventually
 
 TTL = {"Name": "c", "TTL": "15s"}
 
@@ -230,3 +231,18 @@ async def test_a_start_without_a_writable_disk_uses_what_is_there(
         monkeypatch.undo()
         assert await host.persistence.flush() is None
         assert list(host.persistence.problems()) == []
+
+
+async def test_the_time_of_a_probe_is_written_later_but_needs_no_further_probe(
+    tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(persistence, "PROBE_TIMES_DELAY_S", 0.01)
+    async with started(tmp_path, clock) as host:
+        host.register({"Name": "c", "TCP": "127.0.0.1:1", "Interval": "1h"})
+        write = host.persistence._changed
+        for is_first in (True, False, False):
+            write.clear()
+            clock.advance(3600)
+            host.state.observe("c", CheckResult(Status.PASSING), clock.monotonic())
+            assert write.is_set() is is_first
+            await eventually(write.is_set)

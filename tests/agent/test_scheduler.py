@@ -4,6 +4,7 @@ import asyncio
 from random import Random
 
 import msgspec
+import pytest
 
 from raftreg.clock import ManualClock
 from raftreg.model import Status
@@ -89,6 +90,25 @@ async def test_the_first_probe_comes_soon_and_then_every_interval() -> None:
         await rig.advance(0.1)
         assert gate.started == ["a", "a"]
         assert [check_id for check_id, _ in rig.seen] == ["a", "a"]
+
+
+@pytest.mark.parametrize("interval_s", [0.001, 1.0, 10.0, 10.2, 3600.0])
+async def test_probes_move_together_and_then_keep_their_interval(interval_s: float) -> None:
+    async with asyncio.TaskGroup() as tasks:
+        gate = Gate()
+        gate.let_through()
+        rig = Rig(tasks, gate, limit=100)
+        for number in range(100):
+            rig.scheduler.put(tcp(f"c{number}", interval_s))
+        starts: dict[str, list[float]] = {f"c{number}": [] for number in range(100)}
+        while min(map(len, starts.values())) < 3:
+            await rig.advance(rig.scheduler._schedule.next_due_s() - rig.clock.monotonic())
+            while gate.started:
+                starts[gate.started.pop()].append(rig.clock.monotonic())
+    assert len({each[1] for each in starts.values()}) <= 21
+    for first, second, third, *_ in starts.values():
+        assert second - first == pytest.approx(interval_s, abs=min(interval_s / 40, 0.25))
+        assert third - second == pytest.approx(interval_s)
 
 
 async def test_starts_are_spread() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Mapping
 from random import Random
@@ -26,6 +27,9 @@ PROGRAMS = frozenset({CheckKind.SCRIPT, CheckKind.DOCKER, CheckKind.OS_SERVICE})
 #: The first probe starts within this time, at random. So the probes of a host are spread, and a new
 #: service does not wait for a whole interval.
 FIRST_WITHIN_S = 1.0
+#: Later probes start on a grid, since probes that share a wake-up need half of the CPU time.
+GRID_STEP_S_MAX = 0.5
+GRID_STEPS_PER_INTERVAL_MIN = 20
 
 log = structlog.get_logger(__name__)
 
@@ -172,10 +176,19 @@ class CheckScheduler:
             self._observed(check.check_id, result)
         if check.check_id in self._definitions:
             now_s = self._clock.monotonic()
-            self._set(check.check_id, max(now_s, started_s + check.interval_s))
+            self._set(check.check_id, max(now_s, _next_start_s(started_s, check.interval_s)))
         self._wake.set()
 
     def _set(self, key: str, due_s: float) -> None:
         self._schedule.set(key, due_s)
         if self._next_s is None or due_s < self._next_s:
             self._wake.set()
+
+
+def _next_start_s(started_s: float, interval_s: float) -> float:
+    """Return the point of the grid that is nearest to one interval after a start.
+
+    The step divides the interval, so a check that is on the grid keeps its exact interval.
+    """
+    step_s = interval_s / max(GRID_STEPS_PER_INTERVAL_MIN, math.ceil(interval_s / GRID_STEP_S_MAX))
+    return round((started_s + interval_s) / step_s) * step_s if step_s else started_s

@@ -22,6 +22,8 @@ from raftreg_agent.registration.store import RowToken, Store, StoredRegistration
 RETRY_S = 30.0
 #: Pause after a write of statuses and results, so that a busy agent writes them in groups.
 PAUSE_S = 0.1
+#: Times of probes are collected for this long. A kill takes that much from `PROBE_GRACE_S` at most.
+PROBE_TIMES_DELAY_S = 10.0
 SECRET_CHARS_MAX = 128
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # random(4)
 
@@ -54,6 +56,7 @@ class RegistrationPersistence:
         #: For each stored check, the instance whose record has it; "" for a record of its own.
         self._places: dict[str, str] = {}
         self._changed = asyncio.Event()
+        self._collects_times = False
         self._boot = boot_id()
         state.on_edge(self._edge)
 
@@ -87,9 +90,18 @@ class RegistrationPersistence:
         self._state.on_result(partial(self._put_result, clock))
 
     def _put_result(self, clock: Clock, check_id: str, at_s: float) -> None:
+        """Store the time of a result: at once for a heartbeat and for the first probe."""
         wall_s = clock.wall() - (clock.monotonic() - at_s)
-        self._timed.add(check_id)
         self._store.put(Table.RESULTS, check_id, LastResult(check_id, wall_s, at_s, self._boot))
+        if check_id not in self._timed or not self._state.checks[check_id].definition.interval_s:
+            self._timed.add(check_id)
+            self._changed.set()
+        elif not self._collects_times:
+            self._collects_times = True
+            asyncio.get_running_loop().call_later(PROBE_TIMES_DELAY_S, self._write_times)
+
+    def _write_times(self) -> None:
+        self._collects_times = False
         self._changed.set()
 
     def recall_tokens(self, tokens: Mapping[str, str]) -> None:
