@@ -5,9 +5,9 @@ writes it in small parts, so that the event loop does not stall while a million 
 log is truncated only after the snapshot is durable, and keeps some entries for followers that are a
 little behind.
 
-A snapshot is due when the log has grown, or when the state has shrunk to half. After the latter,
-and while disk space is short, everything else that takes space goes, too: the older snapshot, and
-the segment that holds the few entries that are left.
+A snapshot is due when the log has grown, earlier if it is quiet then, or when the state has shrunk
+to half. After the latter, and while disk space is short, everything else that takes space goes,
+too: the older snapshot, and the segment that holds the few entries that are left.
 """
 
 from __future__ import annotations
@@ -38,6 +38,11 @@ _ROWS_BYTES = 64 * 1024
 STATE_SHARE = 1 / 4
 #: Least growth of the log between two snapshots, however full the disk is.
 _LOG_BYTES_MIN = 256 * 1024
+#: A restart replays a byte of the log much more slowly than it reads one of a snapshot. So a quiet
+#: log gets a snapshot when it has grown by this size, and by this part of the state's size.
+_REPLAY_BYTES, _REPLAY_SHARE = 4 * 1024 * 1024, 1 / 8
+#: A log is quiet if it grows by less than this size in this time.
+_QUIET_BYTES, _QUIET_S = 64 * 1024, 1.0
 #: Largest log that is copied to free its segments.
 _REWRITE_BYTES_MAX = 8 * 1024 * 1024
 #: Size of an entry on disk without its command, rounded up.
@@ -174,6 +179,8 @@ class Compaction:
         self._writing = False
         self._not_before = 0.0
         self._bytes_at_last = 0
+        #: When the log had last grown by `_QUIET_BYTES`, and its growth at that time.
+        self._busy_at, self._busy_bytes = 0.0, 0
         #: Largest size of the state since the last attempt to write a snapshot began.
         self._peak_bytes = 0
         self._failed = False
@@ -240,6 +247,8 @@ class Compaction:
         self._check_reaches(meta.index, errors)
         self.skipped = errors
         self._adopt(meta)
+        covered = journal.entries(journal.first_index, meta.index)
+        self._bytes_at_last = sum(len(command) for command, _, _ in covered)
         return LoadedSnapshot(meta, self._store.read(meta))
 
     def _diverges(self, meta: SnapshotMeta) -> bool:
@@ -347,8 +356,17 @@ class Compaction:
         if grown < 2 or self._clock() < self._not_before:
             return False
         grown_bytes = self._journal.size_bytes - self._bytes_at_last
-        has_many = grown >= limits.entries_max and not self.transfers.is_sending()
-        return has_many or grown_bytes >= limits.log_bytes_max or self._lacks_space
+        slows_restart = grown >= limits.entries_max or self._is_quiet_after(grown_bytes)
+        if slows_restart and not self.transfers.is_sending():
+            return True
+        return grown_bytes >= limits.log_bytes_max or self._lacks_space
+
+    def _is_quiet_after(self, grown_bytes: int) -> bool:
+        """Note the growth of the log; return True if it is worth a snapshot, and has paused."""
+        if abs(grown_bytes - self._busy_bytes) >= _QUIET_BYTES:
+            self._busy_at, self._busy_bytes = self._clock(), grown_bytes
+        is_quiet = self._clock() - self._busy_at >= _QUIET_S
+        return is_quiet and grown_bytes >= max(_REPLAY_BYTES, self._state_bytes() * _REPLAY_SHARE)
 
     def _write(
         self, meta: SnapshotMeta, chunks: Iterator[bytes], last: SnapshotMeta | None, *, frees: bool

@@ -56,7 +56,7 @@ class Jobs:
 class Room:
     """Log, snapshots and compaction of one server; the state is the applied index as text."""
 
-    def __init__(self, disk: SimDisk | None = None) -> None:
+    def __init__(self, disk: SimDisk | None = None, limits=LIMITS, state_bytes=0) -> None:
         self.scheduler = Scheduler()
         self.disk = disk or SimDisk(random.Random(1), self.scheduler.call_later)
         self.jobs = Jobs()
@@ -67,7 +67,8 @@ class Room:
             journal=self.journal,
             store=self.store,
             worker=self.jobs,
-            limits=LIMITS,
+            limits=limits,
+            state_bytes=lambda: state_bytes,
             clock=self.scheduler.clock,
             buffered_bytes=lambda _: self.buffered_bytes,
             capture=lambda: (7, [], iter([b"state ", b"of the machine"])),
@@ -501,3 +502,33 @@ def test_a_pruned_snapshot_is_replaced_by_the_newest_one():
     room.jobs.waiting.append(read)
     room.jobs.finish()
     assert Room().receive(*pieces(room)).index == 30
+
+
+def _grow(room, times, size_bytes):
+    """Append an entry every 0.1 s; return whether a snapshot has begun."""
+    for _ in range(times):
+        room.journal.add(bytes(size_bytes), room.journal.last_index + 1, 1)
+        room.scheduler.run_until(room.scheduler.now + 0.1)
+        room.compaction.start_if_due(room.journal.last_index, lambda _: Configuration())
+    return bool(room.jobs.waiting)
+
+
+@pytest.mark.parametrize(
+    ("entries", "state_bytes", "is_due"), [(50, 0, True), (30, 0, False), (50, 64 << 20, False)]
+)
+def test_a_grown_log_gets_a_snapshot_when_it_is_quiet(entries, state_bytes, is_due):
+    room = Room(limits=CompactionLimits(), state_bytes=state_bytes)
+    assert not _grow(room, entries, 100_000)
+    assert _grow(room, 15, 100) is is_due
+
+
+def test_entries_before_the_snapshot_cause_no_other_one_after_a_restart():
+    room = Room(limits=CompactionLimits())
+    assert _grow(room, 50, 100_000) or _grow(room, 15, 100)
+    room.jobs.finish()
+    room.sync()
+    room.disk.kill()
+    room = Room(room.disk, CompactionLimits())
+    assert room.compaction.load_newest()
+    assert room.journal.size_bytes > 4_500_000
+    assert not _grow(room, 30, 100)
