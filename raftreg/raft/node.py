@@ -602,9 +602,8 @@ class RaftNode:
                 self._sent_position = position
                 self._engine.send_appends()
         self._check_retries(now)
-        self._reads.drive(now)
+        self._drive_reads(now)
         self._reads.release()
-        self.metrics.read_rounds_total = self._reads.rounds_total
         self._report_role()
         self._note_age(now)
         self._compaction.start_if_due(self._engine.applied_index, self.configuration_tracker.at)
@@ -614,6 +613,20 @@ class RaftNode:
             self.syncs.began(self._clock())
         self._outbox.release()
         return self._next_due(now)
+
+    def tick_reads(self) -> float:
+        """Do only the part of `tick` that is due after `read`, or after `is_about_reads`."""
+        now = self._clock()
+        self._drive_reads(now)
+        return self._next_due(now)
+
+    def is_about_reads(self, message: Message) -> bool:
+        """Return whether a received message only confirms reads, or asks for that."""
+        return message["type"] in self._reads.handlers
+
+    def _drive_reads(self, now: float) -> None:
+        self._reads.drive(now)
+        self.metrics.read_rounds_total = self._reads.rounds_total
 
     def _note_commit(self, now: float) -> None:
         """Store the commit index with the next sync, or by itself if nothing else is written."""

@@ -43,6 +43,7 @@ class NodeRunner:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = math.inf
         self._tick_scheduled = False
+        self._needs_full_tick = False
 
     def start(self, node: RaftNode) -> None:
         """Run a node from now on; `wake` starts the first tick."""
@@ -79,6 +80,11 @@ class NodeRunner:
 
     def wake(self) -> None:
         """Tick the node in the next iteration of the event loop."""
+        self._needs_full_tick = True
+        self.wake_reads()
+
+    def wake_reads(self) -> None:
+        """Do the same, but `RaftNode.tick_reads` is enough."""
         if not self._tick_scheduled and self.running:
             self._tick_scheduled = True
             self._loop.call_soon(self._tick)
@@ -92,8 +98,12 @@ class NodeRunner:
         if not self.running:
             return
         try:
-            due = self.node.tick()
-            self._after_tick()
+            if self._needs_full_tick:
+                self._needs_full_tick = False
+                due = self.node.tick()
+                self._after_tick()
+            else:
+                due = self.node.tick_reads()
         except Exception as error:  # noqa: BLE001 - after any error the state may be inconsistent
             self.fail(error)
             return

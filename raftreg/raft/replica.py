@@ -341,6 +341,9 @@ class Replica:
             received = self._detours.receive(sender, message)
             if received and not self._peer_requests.receive(*received):
                 self.node.receive(*received)
+                if self.node.is_about_reads(received[1]):
+                    self.runner.wake_reads()
+                    return
         except ProtocolViolation as violation:
             self.node.metrics.protocol_violations_total += 1
             log.warning("message_dropped", peer=sender, reason=violation.message)
@@ -495,7 +498,7 @@ class Replica:
                 future.set_result(index)
 
         self.node.read(done)
-        self.runner.wake()
+        self.runner.wake_reads()
         timer = loop.call_later(timeout_s, done, None)
         try:
             index = await future

@@ -300,13 +300,20 @@ class SimServer:
         def take() -> None:
             if self.node is not None and self.runs(incarnation):
                 self.node.receive(source, message)
-                self.poke()
+                self.poke(reads_only=self.node.is_about_reads(message))
 
         self.when_running(lambda: self.guarded(take))
 
-    def poke(self) -> None:
-        """Tick the node soon."""
-        self._tick(self.world.scheduler.now)
+    def poke(self, *, reads_only: bool = False) -> None:
+        """Tick the node soon, or as `NodeRunner.wake_reads` does."""
+        if reads_only:
+            self.later(0.0, lambda: self.guarded(self._tick_reads))
+        else:
+            self._tick(self.world.scheduler.now)
+
+    def _tick_reads(self) -> None:
+        if self.node is not None:
+            self._tick(max(self._world_time(self.node.tick_reads()), self.world.scheduler.now))
 
     def _tick(self, at: float) -> None:
         if self._tick_at <= at:

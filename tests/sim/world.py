@@ -136,7 +136,7 @@ class World:
                 self.invariants.read_answered(name, must_see, answer[0])
 
         node.read(done)
-        server.poke()
+        server.poke(reads_only=True)
         return answer
 
     # --- the world's hand
