@@ -14,7 +14,6 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from raftreg.background import keep_running, logged_errors, run_logged
-from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings, join_host_port
 from raftreg.config.processes import local_host
@@ -42,6 +41,7 @@ from raftreg_agent.discovery import ViewSource, agent_discovery_routes
 from raftreg_agent.dns_backends import IngressGatewayClient, PreparedQueryClient, ViewFreshness
 from raftreg_agent.fastpath import agent_router
 from raftreg_agent.forwarding.current_server import CurrentServer
+from raftreg_agent.forwarding.first_attempts import ForwardingClient
 from raftreg_agent.forwarding.proxy import WATCH_BACKOFF, WATCHES_MAX, ServerProxy
 from raftreg_agent.host_problems import host_problems, why_not_ready
 from raftreg_agent.host_rights import HostRights
@@ -97,7 +97,7 @@ class AgentApp:
         # Each kind of request has its own connections within the links: forwarded requests and
         # blocking queries must not delay syncs and renewals of the lease.
         client = partial(
-            RegistryClient,
+            ForwardingClient,
             settings.join,
             token="",
             clock=clock,

@@ -1,4 +1,4 @@
-"""Fast routes of an agent: registrations, updates of TTL checks, and frequent catalog reads.
+"""Fast routes of an agent: registrations, updates of TTL checks, keys, and frequent catalog reads.
 
 They work on the bytes of a request, without aiohttp. A request that they can't handle returns None
 or False and takes the ordinary route.
@@ -34,7 +34,9 @@ from raftreg_agent.access import AgentAuthorizer
 from raftreg_agent.api.checks import CHECK_VERBS, check_update
 from raftreg_agent.api.permissions import may_change_check, require_registration
 from raftreg_agent.discovery import ViewSource, allows
-from raftreg_agent.forwarding.shared_reads import ServerReader, SharedReads
+from raftreg_agent.forwarding.key_routes import KeyRoutes
+from raftreg_agent.forwarding.proxy import ServerProxy
+from raftreg_agent.forwarding.shared_reads import SharedReads
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.view import CatalogView
 
@@ -56,7 +58,7 @@ def agent_router(
     local: LocalAgent,
     view: CatalogView,
     source: ViewSource,
-    servers: ServerReader,
+    servers: ServerProxy,
     meter: RequestMeter,
     spawn: Spawn,
     access: AgentAuthorizer,
@@ -67,7 +69,7 @@ def agent_router(
         local: Services and checks of this host.
         view: Copy of the catalog.
         source: The same view as a `CatalogSource`.
-        servers: Send reads that the view may not answer.
+        servers: Forwards requests that the view may not answer.
         meter: Counts responses.
         spawn: Runs a coroutine in the agent's task group.
         access: Finds the rights of callers. While it lacks the tables, all requests are left to the
@@ -86,7 +88,8 @@ def agent_router(
         lambda options: allows(options, 0.0),
         shared.route,
     )
-    return FastRouter((*local_endpoints(local, context, spawn), *reads), access.lacks_tables)
+    keys = KeyRoutes(servers, context, spawn, source.datacenter).endpoints()
+    return FastRouter((*keys, *local_endpoints(local, context, spawn), *reads), access.lacks_tables)
 
 
 def local_endpoints(local: LocalAgent, context: ReadContext, spawn: Spawn) -> list[FastEndpoint]:

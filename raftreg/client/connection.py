@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import zlib
-from collections.abc import AsyncIterable, Mapping
+from collections.abc import AsyncIterable, Callable, Mapping
 from contextlib import suppress
 from typing import Final, Protocol, cast
 
@@ -59,12 +59,14 @@ class Connection(asyncio.Protocol):
     Attributes:
         status, headers, content: See `Answer`.
         received: The first bytes of the present response; b"" while none has arrived.
+        on_raw: Gets the bytes that arrive, in place of h11, and b"" if the connection is lost.
     """
 
     def __init__(self) -> None:
         self.status = 0
         self.headers: Mapping[str, str] = {}
         self.received = b""
+        self.on_raw: Callable[[bytes], None] | None = None
         self._http = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._transport: asyncio.Transport | None = None
         self._changed = asyncio.Event()
@@ -83,6 +85,18 @@ class Connection(asyncio.Protocol):
         """False once either side has closed the connection."""
         return self._transport is not None and not self._transport.is_closing()
 
+    def send_raw(self, request: bytes, on_raw: Callable[[bytes], None]) -> None:
+        """Send a whole request other than HEAD on an idle connection, and set `on_raw`."""
+        assert self._transport is not None
+        self.on_raw = on_raw
+        self._transport.write(request)
+
+    def parse_raw(self, received: bytes) -> None:
+        """Let `ask` read the response to `send_raw`, of which these bytes have arrived."""
+        self._http.send(h11.Request(method="GET", target="/", headers=[("Host", "-")]))
+        self._http.send(h11.EndOfMessage())
+        self.data_received(received)
+
     async def ask(self, head: h11.Request, body: bytes | AsyncIterable[bytes]) -> None:
         """Send a request, and return when the head of the response has arrived.
 
@@ -91,10 +105,10 @@ class Connection(asyncio.Protocol):
             OSError: The connection broke.
         """
         try:
-            if isinstance(body, bytes):
-                self._write(head, h11.Data(body), h11.EndOfMessage())
-            else:
+            if not isinstance(body, bytes):
                 await self._write_stream(head, body)
+            elif self._http.our_state is not h11.DONE:  # see `parse_raw`
+                self._write(head, h11.Data(body), h11.EndOfMessage())
         except h11.LocalProtocolError as error:
             raise ConnectionAbortedError(str(error)) from error
         while not isinstance(response := await self._next_event(), h11.Response):
@@ -141,6 +155,9 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:  # noqa: D102
         if self._transport is None or not data:
             return
+        if self.on_raw is not None:
+            self.on_raw(data)
+            return
         if self.status and self._http.our_state is h11.IDLE:
             self.close()  # no request is running; the next one would take this for its response
             return
@@ -152,6 +169,8 @@ class Connection(asyncio.Protocol):
         self._changed.set()
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: D102
+        if self.on_raw is not None:
+            self.on_raw(b"")
         self._transport, self._error = None, self._error or exc
         self._changed.set()
 

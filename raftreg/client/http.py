@@ -13,7 +13,6 @@ import math
 import os
 import socket
 import string
-import sys
 from collections.abc import AsyncIterable, AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
@@ -28,6 +27,7 @@ from raftreg.client.connection import Answer, Connection, MalformedHead
 from raftreg.client.connector import Connector, Dial, Tunnel, keepalive_socket
 from raftreg.client.failures import BadAnswer, repeatable
 from raftreg.client.forks import forks
+from raftreg.client.pool import ConnectionPool
 from raftreg.client.progress import Progress
 from raftreg.client.retry import first_url, socket_path
 from raftreg.client.tls import ClientTls, TlsOptions, tls_failure
@@ -181,67 +181,6 @@ def default_tls() -> SSLContext:
     return TlsOptions().context()
 
 
-class _Pool:
-    """The open connections of one process.
-
-    Args:
-        connector: Opens them.
-        connections_max: Limit of those in use; 0: none.
-
-    Attributes:
-        slots: Limits the requests, by whether they are idempotent.
-    """
-
-    def __init__(self, connector: Connector, connections_max: int) -> None:
-        limit = connections_max or sys.maxsize
-        self.slots = {kind: asyncio.Semaphore(limit) for kind in (False, True)}
-        self._connector = connector
-        self._busy: set[Connection] = set()
-        self._idle: dict[str, dict[Connection, asyncio.TimerHandle]] = {}
-
-    def idle(self, base: str) -> Connection | None:
-        """Take the connection to a server that was used last; None if there is none."""
-        while idle := self._idle.get(base):
-            connection = next(reversed(idle))
-            self._forget(base, connection)
-            if connection.is_open:
-                self._busy.add(connection)
-                return connection
-        return None
-
-    async def new(self, base: str) -> Connection:
-        """Open a connection; see `Connector.connect`."""
-        connection = await self._connector.connect(base)
-        self._busy.add(connection)
-        return connection
-
-    def release(self, base: str, connection: Connection) -> None:
-        """Keep a connection for the next request if its response was read, or else close it."""
-        self._busy.discard(connection)
-        if connection.recycle():
-            timer = asyncio.get_running_loop().call_later(IDLE_S, self._expire, base, connection)
-            self._idle.setdefault(base, {})[connection] = timer
-        else:
-            connection.close()
-
-    def close(self) -> None:
-        """Close all connections; requests that use one fail."""
-        for base, idle in list(self._idle.items()):
-            for connection in list(idle):
-                self._expire(base, connection)
-        for connection in list(self._busy):
-            connection.close()
-
-    def _expire(self, base: str, connection: Connection) -> None:
-        self._forget(base, connection)
-        connection.close()
-
-    def _forget(self, base: str, connection: Connection) -> None:
-        self._idle[base].pop(connection).cancel()
-        if not self._idle[base]:
-            del self._idle[base]
-
-
 class HttpTransport:
     """Connections of a client to its servers.
 
@@ -270,9 +209,18 @@ class HttpTransport:
         self._connector = partial(Connector, connect_timeout_s, tls, dial, tunnel)
         self._connections_max = connections_max
         #: By `forks`. Those of parent processes stay: garbage collection would close them.
-        self._pools: dict[int, _Pool] = {}
+        self._pools: dict[int, ConnectionPool] = {}
         self._closed = False
         self._running = 0  # requests
+
+    @property
+    def pool(self) -> ConnectionPool:
+        """The connections of this process."""
+        pool = self._pools.get(forks())
+        if pool is None:
+            pool = ConnectionPool(self._connector(), self._connections_max, IDLE_S)
+            self._pools[forks()] = pool
+        return pool
 
     def reopen(self) -> None:
         """Keep connections between requests again, as before `close`."""
@@ -315,9 +263,7 @@ class HttpTransport:
     @asynccontextmanager
     async def _open(self, base: str, request: Request) -> AsyncIterator[Answer]:
         """Send a request on a connection of the pool; see `open`."""
-        pool = self._pools.get(forks())
-        if pool is None:
-            pool = self._pools[forks()] = _Pool(self._connector(), self._connections_max)
+        pool = self.pool
         self._running += 1
         try:
             async with pool.slots[request.idempotent]:
@@ -331,13 +277,15 @@ class HttpTransport:
             if self._closed and not self._running:
                 await self.close()
 
-    async def _ask(self, pool: _Pool, base: str, request: Request) -> Connection:
+    async def _ask(self, pool: ConnectionPool, base: str, request: Request) -> Connection:
         """Send a request, and return its connection when the head of the response has arrived.
 
         A read is sent once more if an idle connection breaks: the server may just have closed it.
         """
         head = request.head(base)
-        idle = pool.idle(base) if request.idempotent else None
+        idle = None
+        if request.idempotent:
+            idle = request.progress.take_begun(base) or pool.idle(base)
         while True:
             try:
                 connection = idle or await pool.new(base)

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import AsyncIterable, AsyncIterator
 from typing import Final
 
+from raftreg.client.connection import Connection
+
 #: A longer body is sent in parts of this size.
 PART_BYTES: Final = 32 * 1024
 
@@ -13,15 +15,21 @@ PART_BYTES: Final = 32 * 1024
 class Progress:
     """The progress of one request.
 
+    Args:
+        begun: A connection on which the request was sent already, by the URL of its server. The
+            first attempt reads the response from there.
+
     Attributes:
+        begun: See the argument.
         server: URL of the server of the last attempt.
         is_transferring: That attempt has sent or received a part of a long body.
         limits: Running time limits, each with the seconds that it allows after any progress.
     """
 
-    __slots__ = ("is_transferring", "limits", "server")
+    __slots__ = ("begun", "is_transferring", "limits", "server")
 
-    def __init__(self) -> None:
+    def __init__(self, begun: dict[str, Connection] | None = None) -> None:
+        self.begun = begun or {}
         self.server = ""
         self.is_transferring = False
         self.limits: dict[asyncio.Timeout, float] = {}
@@ -29,6 +37,10 @@ class Progress:
     def begin(self, server: str) -> None:
         """Record the start of an attempt."""
         self.server, self.is_transferring = server, False
+
+    def take_begun(self, server: str) -> Connection | None:
+        """Remove and return the connection of `begun`; None if there is none to this server."""
+        return self.begun.pop(server, None)
 
     def advance(self) -> None:
         """Record that a part of a body was transferred, and postpone the limits."""

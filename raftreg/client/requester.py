@@ -19,11 +19,10 @@ from collections.abc import (
     Awaitable,
     Callable,
     Container,
-    Iterator,
     Mapping,
     Sequence,
 )
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from random import Random
 from typing import Any, TypeVar
 
@@ -31,7 +30,6 @@ import msgspec
 
 from raftreg.client.client_file import ClientFile
 from raftreg.client.failures import classify, transient
-from raftreg.client.forks import forks
 from raftreg.client.hedge import Hedge, Late
 from raftreg.client.hidden import refuse_if_hidden
 from raftreg.client.http import (
@@ -47,6 +45,7 @@ from raftreg.client.options import Params, encode_params
 from raftreg.client.progress import Progress
 from raftreg.client.records import duration_text
 from raftreg.client.remedies import token_remedy
+from raftreg.client.request_ids import RequestIds
 from raftreg.client.retry import AddressPool, Backoff
 from raftreg.client.stream import Stream
 from raftreg.client.watch import Change, Cursor
@@ -86,45 +85,6 @@ _WRITE_ATTEMPT_S = 5.0
 _LAST_ATTEMPT_S = 1.0
 #: Servers prolong a blocking query by a random part of up to a sixteenth (Consul's rule).
 _WAIT_FACTOR = 17 / 16
-
-
-class RequestIds:
-    """Numbers the writes of one client, so that a write that is sent twice takes effect once.
-
-    RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low Latency", SOSP 2015):
-    each id also holds the lowest number whose outcome is still awaited. Servers forget the outcomes
-    below it.
-
-    A forked process gets a new client id. With that of its parent, both would give one id to
-    different writes, and servers would take the second write for a repetition of the first.
-
-    Args:
-        client_id: Random id of this client, at most 64 characters.
-    """
-
-    def __init__(self, client_id: str) -> None:
-        self._begin(client_id)
-
-    def _begin(self, client_id: str) -> None:
-        """Number the writes of this process from 1."""
-        self._client_id = client_id
-        self._last = 0
-        # A dict keeps insertion order, and numbers only grow: its first key is the lowest.
-        self._awaited: dict[int, None] = {}
-        self._forks = forks()
-
-    @contextmanager
-    def next(self) -> Iterator[str]:
-        """Give the id of a new write. Its outcome counts as awaited until the block ends."""
-        if self._forks != forks():
-            self._begin(new_id())
-        self._last += 1
-        number, awaited = self._last, self._awaited
-        awaited[number] = None
-        try:
-            yield f"{self._client_id}/{number}/{next(iter(awaited))}"
-        finally:
-            del awaited[number]
 
 
 class _Attempts:
@@ -367,11 +327,14 @@ class Requester:
         attempts.wait_s, attempts.is_extended = longest_wait_s, progress is not None
         if reads or not repeat or REQUEST_ID_HEADER in request.headers:
             return await self._send(request, attempts, accept)
-        with self._ids.next() as request_id:
+        request_id = self._ids.take()
+        try:
             named = msgspec.structs.replace(
                 request, headers={**request.headers, REQUEST_ID_HEADER: request_id}
             )
             return await self._send(named, attempts, accept)
+        finally:
+            self._ids.release(request_id)
 
     async def _send(
         self, request: Request, attempts: _Attempts, accept: Container[int]
@@ -435,9 +398,10 @@ class Requester:
         try:
             async with attempts.deadline(request.progress):
                 for round_number in itertools.count():
-                    if not len(self._pool):
+                    servers = [*request.progress.begun, *self._pool.order(self.clock.monotonic())]
+                    if not servers:
                         attempts.fail(Unreachable("no server is known yet"))
-                    for server in self._pool.order(self.clock.monotonic()):
+                    for server in dict.fromkeys(servers):
                         attempts.begin(server)
                         try:
                             result = await send(server)

@@ -34,8 +34,12 @@ def agent_of(request: web.BaseRequest) -> str:
 
 def address_of(request: web.BaseRequest) -> str:
     """Return the IP address of the client. `X-Forwarded-For` takes precedence, as in Consul."""
-    forwarded = request.headers.get(FORWARDED_HEADER, "").partition(",")[0].strip()
-    return forwarded or request.remote or ""
+    return first_address(request.headers.get(FORWARDED_HEADER, "")) or request.remote or ""
+
+
+def first_address(forwarded: str) -> str:
+    """Return the client's address in a value of `X-Forwarded-For`."""
+    return forwarded.partition(",")[0].strip()
 
 
 def stamp_of(request: web.Request, now_s: float) -> Stamp:

@@ -1,7 +1,6 @@
 """Writes on the fast path of a server: a key, and an instance in the catalog.
 
-A write runs to its end even if its client disconnects. Requests with a request id are left to
-aiohttp, where `Writes.run` finds repeated ones.
+A write runs to its end even if its client disconnects.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ from raftreg.errors import RaftregError
 from raftreg.http.access import UNCHECKED, Authorization
 from raftreg.http.admission import Admission
 from raftreg.http.fastpath.gate import Spawn
+from raftreg.http.fastpath.head import request_id_in
 from raftreg.http.fastpath.reads import ReadContext, error_response, send_written
 from raftreg.http.fastpath.responses import INTERNAL_ERROR, PreparedResponse
 from raftreg.http.fastpath.router import Caller
@@ -108,33 +108,41 @@ class WriteKey(_Write):
         access = authorizer.find(caller.token)
         if access is None or not access.has(_KEYS, self._key, _WRITE):
             return False
-        if caller.fields.has_request_id:
+        id_text = request_id_in(caller.block) if caller.fields.has_request_id else ""
+        if id_text is None:
             return False
         checked_at = 0 if access is UNCHECKED else authorizer.version
         self._admission.until_s -= WRITE_S
-        self._spawn(self._respond(KEY_ROUTE, caller, self._write(caller, caller.body, checked_at)))
+        write = self._write(caller, access, id_text, checked_at)
+        self._spawn(self._respond(KEY_ROUTE, caller, write))
         return True
 
-    async def _write(self, caller: Caller, value: bytes, checked_at: int) -> Outcome:
+    async def _write(
+        self, caller: Caller, access: Authorization, id_text: str, checked_at: int
+    ) -> Outcome:
         """Propose the write. If the tables may have changed, check the permission again first.
 
         Args:
             caller: The request.
-            value: The new value.
+            access: Its authorization.
+            id_text: Its request id; "" for none.
             checked_at: `FastAuthorizer.version` when the permission was checked; 0 while access
                 control is off.
         """
-        authorizer = self._context.authorizer
+        authorizer, writes = self._context.authorizer, self._context.writes
         if checked_at and (checked_at != self._shared.authorizer.version or authorizer.lags()):
             await authorizer.catch_up()
             self._present_access(caller).require(_KEYS, self._key, _WRITE)
-        return await self._context.writes.propose(KVOp(verb=KVVerb.SET, key=self._key, value=value))
+        command = KVOp(verb=KVVerb.SET, key=self._key, value=caller.body)
+        request_id = await writes.request_id(id_text, access) if id_text else None
+        return await writes.propose(command, request_id)
 
 
 class RegisterInstance(_Write):
     """PUT /v1/catalog/register with an instance.
 
-    aiohttp gets requests that are invalid, deserve a warning, or lack the service's permission.
+    aiohttp gets requests that are invalid, deserve a warning, have a request id, or lack the
+    service's permission.
     """
 
     __slots__ = ()

@@ -14,7 +14,7 @@ from raftreg.core.compatibility import level_of
 from raftreg.core.effort import ENTRY_MAX, effort
 from raftreg.core.results import Outcome, Refused
 from raftreg.errors import InvalidRequest, RaftregError, Rejected, UnknownOutcome
-from raftreg.http.access import authorization_of
+from raftreg.http.access import Authorization, authorization_of
 from raftreg.http.admission import BURST_S, WAITING_KEPT
 from raftreg.http.overload import Overloaded
 from raftreg.http.params import parse_uint
@@ -105,8 +105,6 @@ class Writes:
     ) -> Outcome:
         """Propose the command of a request, under the request's id if it has one.
 
-        The id belongs to the caller's token, once all servers agree on that.
-
         Args:
             request: The request.
             command: The command.
@@ -121,8 +119,15 @@ class Writes:
             UnknownOutcome: The command was proposed and may still take effect.
         """
         text = request.headers.get(REQUEST_ID_HEADER)
-        if text is None:
-            return await self.propose(command, urgent=urgent)
+        access = authorization_of(request)
+        request_id = None if text is None else await self.request_id(text, access, attempt)
+        return await self.propose(command, request_id, urgent=urgent)
+
+    async def request_id(self, text: str, access: Authorization, attempt: int = 0) -> RequestId:
+        """Return the id for `propose`, from the header of a request; see `run`.
+
+        The id belongs to the caller's token, once all servers agree on that.
+        """
         request_id = parse_request_id(text)
         proposer = request_id.proposer
         if attempt:
@@ -131,8 +136,8 @@ class Writes:
             # This server may lag, and another one may have bound the id of the first attempt.
             await self._replica.read_index(min(self._timeout_s, _LEVEL_WAIT_S))
         if self._machine.state.level >= levels.LIMITS:
-            proposer = owned(id_owner(request), proposer)
-        return await self.propose(command, replace(request_id, proposer=proposer), urgent=urgent)
+            proposer = owned(id_owner(access), proposer)
+        return replace(request_id, proposer=proposer)
 
     async def propose(
         self, command: Command, request_id: RequestId | None = None, *, urgent: bool = False
@@ -208,9 +213,9 @@ def write_head(outcome: Outcome) -> bytes:
     return b"X-Consul-Index: %d\r\n" % outcome.index
 
 
-def id_owner(request: web.Request) -> str:
+def id_owner(access: Authorization) -> str:
     """Return the owner of a request's id: the accessor of its token; "-" if there is none."""
-    principal = authorization_of(request).principal
+    principal = access.principal
     return "-" if principal is None else principal.accessor or "-"
 
 

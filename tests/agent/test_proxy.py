@@ -80,7 +80,7 @@ async def test_header_fields_are_handed_on_whatever_their_letter_case(session: A
             "x-consul-token": "t",
         }
         for headers in (given, {}):
-            url = f"http://{app.http_address}/v1/kv/k"
+            url = f"http://{app.http_address}/v1/kv/k?cached"
             async with session.put(url, data=b"v", headers=headers) as answer:
                 assert answer.status == 200
     assert seen[0] == ["max-age=0", "p/1/1", "t"]
@@ -181,7 +181,7 @@ async def test_long_reads_for_many_are_bounded_too() -> None:
     proxy = ServerProxy(client, client, Mock(address="", reads={}), HttpLimits(), "h1")
     proxy.watches = WATCHES_MAX
     with pytest.raises(TooManyWatches):
-        await proxy.read("/v1/health/service/web", {"index": "9"}, "", 60.0)
+        await proxy.watch("/v1/health/service/web", {"index": "9"}, "", 60.0)
     assert proxy.watches == WATCHES_MAX
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, cast
+from urllib.parse import parse_qs
 
 import pytest
 
@@ -30,6 +31,7 @@ from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.reads.discovery import CatalogSource
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.watch import WatchHub
+from raftreg_agent.forwarding.responses import ServerResponse
 from raftreg_agent.forwarding.shared_reads import SharedReadRoute, SharedReads
 
 PATH = "/v1/health/service/web"
@@ -97,13 +99,18 @@ class Servers:
         self.secrets: list[str] = []
         self._answers: list[asyncio.Future[Response]] = []
 
-    async def read(self, path: str, params: Any, secret: str, wait_s: float = 0.0) -> Response:
+    async def read(self, target: str, secret: str) -> ServerResponse:
+        """Wait for `answer` or `fail`."""
+        path, _, query = target.partition("?")
+        return await self.watch(path, parse_qs(query, keep_blank_values=True), secret, 0.0)
+
+    async def watch(self, path: str, params: Any, secret: str, wait_s: float) -> ServerResponse:
         """Wait for `answer` or `fail`."""
         assert path == PATH
         self.sent.append((dict(params), wait_s))
         self.secrets.append(secret)
         self._answers.append(asyncio.get_running_loop().create_future())
-        return await self._answers[-1]
+        return ServerResponse.of(await self._answers[-1])
 
     async def answer(self, index: int, body: bytes = b"[]") -> None:
         """Wait for a read, and respond to the oldest one."""

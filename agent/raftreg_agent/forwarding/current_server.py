@@ -43,16 +43,16 @@ class ForwardedRead(Wait):
 
     Args:
         current: Ends the block.
+        progress: That of the request.
         needs_current: The read fails if no server is current.
         blocks: It is a blocking query or a stream.
-
-    Attributes:
-        progress: For the request.
     """
 
-    def __init__(self, current: CurrentServer, *, needs_current: bool, blocks: bool) -> None:
+    def __init__(
+        self, current: CurrentServer, progress: Progress, *, needs_current: bool, blocks: bool
+    ) -> None:
         super().__init__(current.reads)
-        self.progress = Progress()
+        self.progress = progress
         self.needs_current = needs_current
         self.blocks = blocks
         self._current_before = current.address

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager, nullcontext
-from http import HTTPStatus
+from contextlib import asynccontextmanager
 from typing import NamedTuple
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import structlog
 from aiohttp import web
@@ -20,7 +19,7 @@ from aiohttp import web
 from raftreg.client import ANY_STATUS, REQUEST_ID_HEADER, RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.http import TOKEN_HEADER, Response
-from raftreg.client.options import ParamValue
+from raftreg.client.options import Params
 from raftreg.client.progress import Progress
 from raftreg.client.records import duration_text
 from raftreg.client.retry import Backoff
@@ -38,7 +37,7 @@ from raftreg.errors import (
     Unreachable,
 )
 from raftreg.http.access import PUBLIC
-from raftreg.http.authorizer import TOKEN_FROM_HEADER, token_of
+from raftreg.http.authorizer import TOKEN_FROM_HEADER, Token, or_default, token_of
 from raftreg.http.connection_kind import connection_kind
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
@@ -46,16 +45,7 @@ from raftreg.http.params import Consistency, read_options
 from raftreg.http.problems import TooManyWatches
 from raftreg.http.reads.delta_streams import BEAT_S, relay, wants_events
 from raftreg.http.reads.source_age import CURRENT_S, Wait
-from raftreg.http.reply import (
-    AGENT_HEADER,
-    GZIP_HEAD,
-    Reply,
-    gzip_bytes,
-    header,
-    header_value,
-    is_worth_packing,
-    wants_gzip,
-)
+from raftreg.http.reply import AGENT_HEADER, Reply, wants_gzip
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import FORWARDED_HEADER, address_of
 from raftreg.schema import json
@@ -66,6 +56,13 @@ from raftreg_agent.forwarding.current_server import (
     Moved,
     NoCurrentServer,
 )
+from raftreg_agent.forwarding.first_attempts import (
+    FirstAttempt,
+    ForwardingClient,
+    Headers,
+    ShortRequest,
+)
+from raftreg_agent.forwarding.responses import ServerResponse, end_to_end
 
 KV_PREFIX = "/v1/kv/"
 SNAPSHOT_PATH = "/v1/snapshot"
@@ -83,7 +80,6 @@ _SAME_WAIT_S = 1.0
 _CHUNK_BYTES = 64 * 1024
 #: For a `?cached` read whose client set no limit of age (RFC 9111, section 5.2.1.2).
 _ANY_AGE = "max-stale"
-_STATUSES = frozenset(status.value for status in HTTPStatus)
 _FORWARDED = (
     "Accept",
     "Authorization",
@@ -95,23 +91,6 @@ _FORWARDED = (
     MESSAGE_HEADER,
     REQUEST_ID_HEADER,
 )
-#: Headers of one connection (RFC 9110, section 7.6.1), and those that the agent writes itself.
-_HOP_BY_HOP = frozenset(
-    {
-        "connection",
-        "content-encoding",
-        "content-length",
-        "content-type",
-        "date",
-        "keep-alive",
-        "server",
-        "te",
-        "trailer",
-        "transfer-encoding",
-        "upgrade",
-        "vary",
-    }
-)
 
 log = structlog.get_logger(__name__)
 
@@ -120,7 +99,7 @@ class _Read(NamedTuple):
     """A read for a server; `wait_s` is 0 unless it is a blocking query."""
 
     path: str
-    params: Mapping[str, ParamValue]
+    params: Params
     headers: Mapping[str, str]
     wait_s: float
     needs_current: bool
@@ -152,12 +131,13 @@ class ServerProxy:
             host; "" for none. It is never the agent's own one, which the clients must not have.
 
     Attributes:
+        limits: See the argument.
         watches: Number of blocking queries and streams at present.
     """
 
     def __init__(
         self,
-        client: RegistryClient,
+        client: ForwardingClient,
         watch_client: RegistryClient,
         current: CurrentServer,
         limits: HttpLimits,
@@ -166,10 +146,12 @@ class ServerProxy:
     ) -> None:
         self._default_token = default_token
         self._node = node
+        # No compression between agent and server; the agent compresses for the client.
+        self._own_headers: Headers = (("Accept-Encoding", "identity"), (AGENT_HEADER, quote(node)))
         self._client = client
         self._watch_client = watch_client
         self._current = current
-        self._limits = limits
+        self.limits = limits
         # Each one uses two file descriptors: the client's connection and one to a server. Half of
         # all descriptors stay free.
         self._watches_max = min(WATCHES_MAX, descriptor_limit() // 4)
@@ -225,50 +207,75 @@ class ServerProxy:
         finally:
             self.watches -= 1
 
-    async def read(
-        self, path: str, params: Mapping[str, ParamValue], secret: str, wait_s: float = 0.0
-    ) -> Response:
-        """Send a read that many clients share; see `raftreg_agent.forwarding.shared_reads.ServerReader`.
+    def headers_for(self, token: Token, address: str, *, is_local: bool) -> Headers:
+        """Return the headers that tell a server who sends a request.
 
-        A response with an error status is returned, not raised. With `wait_s` the read is a
-        blocking query, and counts in `watches` meanwhile.
+        Args:
+            token: The client's token. Without one, the default token is sent.
+            address: The client's address; "" if there is none.
+            is_local: See `ConnectionKind.is_local`.
+        """
+        if not token.secret:
+            token = or_default(token, self._default_token(is_local))
+        headers = (*self._own_headers, (FORWARDED_HEADER, address))
+        if token.source == "bearer":
+            return (*headers, ("Authorization", f"Bearer {token.secret}"))
+        if token.source == "default":
+            headers += ((TOKEN_FROM_HEADER, token.source),)
+        is_sent = token.secret and token.source != "query"
+        return (*headers, (TOKEN_HEADER, token.secret)) if is_sent else headers
+
+    def begin(self, request: ShortRequest, on_end: Callable[[FirstAttempt], None]) -> FirstAttempt:
+        """Begin a request of the fast path. If it ends without a response, call `finish`."""
+        if request.method == "GET":
+            self._current.steer(self._client, again=False)
+        return self._client.begin(request, on_end)
+
+    async def finish(self, attempt: FirstAttempt, *, is_stale: bool = False) -> ServerResponse:
+        """Continue a request of `begin` like any other one.
 
         Raises:
             RaftregError: No server could answer; the text is meant for clients.
-            TooManyWatches: `wait_s` is set, and too many blocking queries wait already.
         """
-        token = {TOKEN_HEADER: secret} if secret else {}
-        if not secret and (default := self._default_token(True)):
-            token = {TOKEN_HEADER: default, TOKEN_FROM_HEADER: "default"}
-        headers = {"Accept-Encoding": "identity"} | token
-        async with self._watch() if wait_s else nullcontext():
-            try:
-                return await self._read(_Read(path, params, headers, wait_s, needs_current=True))
-            except RaftregError as error:
-                raise self._client_error(error, reads=True) from error
+        request, (headers, progress) = attempt.request, attempt.continuation()
+        if request.method == "GET":
+            sent = self._read(_Read(request.target, {}, headers, 0.0, not is_stale), progress)
+        else:
+            sent = self._write(request.method, request.target, {}, headers, request.body, progress)
+        return ServerResponse.of(await sent)
+
+    async def read(self, target: str, secret: str) -> ServerResponse:
+        """Send a read that many clients share; see `shared_reads.ServerReader`."""
+        ended = asyncio.Event()
+        request = ShortRequest("GET", target, self._shared_headers(secret))
+        with self.begin(request, lambda _: ended.set()) as attempt:
+            await ended.wait()
+            return attempt.response or await self.finish(attempt)
+
+    async def watch(self, path: str, params: Params, secret: str, wait_s: float) -> ServerResponse:
+        """Send a blocking query, which counts in `watches`; see `shared_reads.ServerReader`."""
+        read = _Read(path, params, dict(self._shared_headers(secret)), wait_s, needs_current=True)
+        async with self._watch():
+            return ServerResponse.of(await self._read(read, Progress()))
+
+    def _shared_headers(self, secret: str) -> Headers:
+        return self.headers_for(Token(secret, "header"), "", is_local=True)
 
     async def _ask(
         self, request: web.Request, wait_s: float, *, is_stale: bool
     ) -> web.StreamResponse:
-        reads = request.method in {"GET", "HEAD"}
-        try:
-            if reads:
-                # Servers answer some other reads without a leader, such as those of their status.
-                is_data = wait_s > 0 or request.path.startswith(KV_PREFIX)
-                path, params, headers = (
-                    _raw_path(request),
-                    _params(request),
-                    self._forwarded(request),
-                )
-                read = _Read(path, params, headers, wait_s, is_data and not is_stale)
-                answer = await self._read(read)
-            else:
-                answer = await self._write(request)
-        except RaftregError as error:
-            raise self._client_error(error, reads=reads) from error
-        return _reply(request, answer.status, answer.headers, answer.body)
+        path, params, headers = _raw_path(request), _params(request), self._forwarded(request)
+        if request.method in {"GET", "HEAD"}:
+            # Servers answer some other reads without a leader, such as those of their status.
+            is_data = wait_s > 0 or request.path.startswith(KV_PREFIX)
+            read = _Read(path, params, headers, wait_s, is_data and not is_stale)
+            sent = self._read(read, Progress())
+        else:
+            body = await self._body(request)
+            sent = self._write(request.method, path, params, headers, body, Progress())
+        return _reply(request, await sent)
 
-    async def _read(self, read: _Read) -> Response:
+    async def _read(self, read: _Read, progress: Progress) -> Response:
         """Send a read. Repeat it after a move, and once if another server has newer data."""
         client = self._watch_client if read.wait_s else self._client
         now = asyncio.get_running_loop().time
@@ -276,57 +283,69 @@ class ServerProxy:
         self._current.steer(client, again=read.wait_s > 0)
         while True:
             try:
-                answer = await self._send(client, read)
+                answer = await self._send(client, read, progress)
                 is_good = may_be_old or answer.age_s <= CURRENT_S
                 if is_good or self._current.address in {"", answer.address}:
                     return answer
                 may_be_old = True
                 self._current.steer(client)
             except RaftregError as error:
-                if not read.is_repeated(error) or now() >= until_s + self._limits.read_timeout_s:
-                    raise
+                if not read.is_repeated(error) or now() >= until_s + self.limits.read_timeout_s:
+                    raise self._client_error(error, reads=True) from error
                 if isinstance(error, Moved):
                     self._current.steer(client)
-            read = read.with_wait(until_s - now())
+            read, progress = read.with_wait(until_s - now()), Progress()
 
-    async def _send(self, client: RegistryClient, read: _Read) -> Response:
+    async def _send(self, client: RegistryClient, read: _Read, progress: Progress) -> Response:
         async with ForwardedRead(
-            self._current, needs_current=read.needs_current, blocks=read.wait_s > 0
-        ) as forwarded:
+            self._current, progress, needs_current=read.needs_current, blocks=read.wait_s > 0
+        ):
             return await client.request(
                 "GET",  # `Content-Length` of a response to HEAD is computed from the body
                 read.path,
                 params=read.params,
                 headers=read.headers,
                 # The server adds up to a sixteenth of the wait as jitter.
-                deadline_s=self._limits.read_timeout_s + read.wait_s * 17 / 16,
+                deadline_s=self.limits.read_timeout_s + read.wait_s * 17 / 16,
                 repeat_s=_SAME_WAIT_S if read.wait_s else None,
                 wait_s=read.wait_s,
                 accept=ANY_STATUS,
                 body_bytes_max=ANSWER_BYTES_MAX,
-                progress=forwarded.progress,
+                progress=progress,
             )
 
-    async def _write(self, request: web.Request) -> Response:
-        steers, limit_s = request.path.startswith(OPERATOR_PREFIX), self._limits.write_timeout_s
-        return await self._client.request(
-            request.method,
-            _raw_path(request),
-            params=_params(request),
-            data=await self._body(request),
-            headers=self._forwarded(request),
-            # These are not log entries, so a request id does not make them safe to repeat.
-            idempotent=False if steers else None,
-            deadline_s=OPERATOR_DEADLINE_S if steers else limit_s,
-            repeat_s=limit_s,
-            accept=ANY_STATUS,
-            body_bytes_max=ANSWER_BYTES_MAX,
-            progress=Progress(),
-        )
+    async def _write(
+        self,
+        method: str,
+        path: str,
+        params: Params,
+        headers: Mapping[str, str],
+        body: bytes,
+        progress: Progress,
+    ) -> Response:
+        steers, limit_s = unquote(path).startswith(OPERATOR_PREFIX), self.limits.write_timeout_s
+        try:
+            return await self._client.request(
+                method,
+                path,
+                params=params,
+                data=body,
+                headers=headers,
+                # These are not log entries, so a request id does not make them safe to repeat.
+                idempotent=False if steers else None,
+                deadline_s=OPERATOR_DEADLINE_S if steers else limit_s,
+                repeat_s=limit_s,
+                accept=ANY_STATUS,
+                body_bytes_max=ANSWER_BYTES_MAX,
+                progress=progress,
+            )
+        except RaftregError as error:
+            raise self._client_error(error, reads=False) from error
 
     async def _follow(self, request: web.Request, *, is_stale: bool) -> web.StreamResponse:
         """Forward an event stream. The client reconnects when it ends, as it does to move."""
         self._current.steer(self._watch_client)
+        progress = Progress()
         try:
             async with (
                 self._watch_client.stream(
@@ -334,12 +353,12 @@ class ServerProxy:
                     params=_params(request),
                     headers=self._forwarded(request),
                     silence_s=3 * BEAT_S,
-                    deadline_s=self._limits.read_timeout_s,
+                    deadline_s=self.limits.read_timeout_s,
                 ) as stream,
-                ForwardedRead(self._current, needs_current=not is_stale, blocks=True) as forwarded,
+                ForwardedRead(self._current, progress, needs_current=not is_stale, blocks=True),
             ):
-                forwarded.progress.begin(stream.address)
-                return await relay(request, _end_to_end(stream.headers), aiter(stream))
+                progress.begin(stream.address)
+                return await relay(request, end_to_end(stream.headers), aiter(stream))
         except RaftregError as error:
             raise self._client_error(error, reads=True) from error
 
@@ -372,19 +391,11 @@ class ServerProxy:
         """Return the headers for the server, with this agent's name and the client's address."""
         headers = request.headers
         kept = {name: headers[name] for name in _FORWARDED if name in headers}
-        token = token_of(request, self._default_token(connection_kind(request.transport).is_local))
-        if token.source == "default":
-            kept |= {TOKEN_HEADER: token.secret, TOKEN_FROM_HEADER: token.source}
-        # No compression between agent and server; the agent compresses for the client.
-        return (
-            {"Cache-Control": _ANY_AGE}
-            | kept
-            | {
-                "Accept-Encoding": "identity",
-                AGENT_HEADER: quote(self._node),
-                FORWARDED_HEADER: address_of(request),
-            }
-        )
+        if "cached" in request.query:
+            kept.setdefault("Cache-Control", _ANY_AGE)
+        is_local = connection_kind(request.transport).is_local
+        kept.update(self.headers_for(token_of(request), address_of(request), is_local=is_local))
+        return kept
 
     # -- snapshots: too large for memory, so they are streamed ---------------------------------
 
@@ -402,7 +413,7 @@ class ServerProxy:
             accept=ANY_STATUS,
             progress=Progress(),
         )
-        return _reply(request, answer.status, answer.headers, answer.body)
+        return _reply(request, answer)
 
     async def _save(self, request: web.Request) -> web.StreamResponse:
         """Stream a snapshot from a server to the client."""
@@ -413,9 +424,9 @@ class ServerProxy:
             silence_s=SNAPSHOT_SILENCE_S,
             deadline_s=SNAPSHOT_SILENCE_S,  # a server packs all of it before the first byte
             attempt_s=SNAPSHOT_SILENCE_S,
-            repeat_s=self._limits.read_timeout_s,
+            repeat_s=self.limits.read_timeout_s,
         ) as stream:
-            response = web.StreamResponse(status=stream.status, headers=_end_to_end(stream.headers))
+            response = web.StreamResponse(status=stream.status, headers=end_to_end(stream.headers))
             response.content_type = stream.headers.get("Content-Type", "application/octet-stream")
             await response.prepare(request)
             request[BEGUN] = response
@@ -434,8 +445,8 @@ class ServerProxy:
         size = 0
         async for chunk in request.content.iter_chunked(_CHUNK_BYTES):
             size += len(chunk)
-            if size > self._limits.snapshot_bytes_max:
-                size_max = self._limits.snapshot_bytes_max
+            if size > self.limits.snapshot_bytes_max:
+                size_max = self.limits.snapshot_bytes_max
                 raise TooLarge(f"a snapshot may have at most {size_max} bytes")
             yield chunk
         if request.content.exception() is not None:
@@ -470,31 +481,9 @@ def _raw_path(request: web.Request) -> str:
     return request.raw_path.partition("?")[0]
 
 
-def _params(request: web.Request) -> Mapping[str, ParamValue]:
+def _params(request: web.Request) -> Params:
     return {name: request.query.getall(name) for name in request.query}
 
 
-def _end_to_end(headers: Mapping[str, str]) -> dict[str, str]:
-    """Return the headers of a response that are meant for the client."""
-    return {name: value for name, value in headers.items() if name.lower() not in _HOP_BY_HOP}
-
-
-def _reply(
-    request: web.Request, status: int, headers: Mapping[str, str], body: bytes
-) -> web.StreamResponse:
-    """Build the client's response from a server's; compress it if the client wants that."""
-    kind = headers.get("Content-Type", "application/octet-stream")
-    if status not in _STATUSES:
-        return web.Response(status=status, body=body, content_type=kind.partition(";")[0])
-    kind_bytes, head = forwarded_head(headers)
-    if is_worth_packing(body) and wants_gzip(request):
-        body, head = gzip_bytes(body), head + GZIP_HEAD
-    # Keep the server's date (RFC 9110, section 6.6.1): clients compare its clock with this host's.
-    return Reply(body, status, kind_bytes, head, date=header_value(headers.get("Date", "")))
-
-
-def forwarded_head(headers: Mapping[str, str]) -> tuple[bytes, bytes]:
-    """Return `Content-Type` and the other header lines of a server's response for the client."""
-    kind = headers.get("Content-Type", "application/octet-stream")
-    head = b"".join(header(name, value) for name, value in _end_to_end(headers).items())
-    return kind.encode("latin-1", "replace"), head
+def _reply(request: web.Request, response: Response) -> Reply:
+    return ServerResponse.of(response).reply(gzip=wants_gzip(request))

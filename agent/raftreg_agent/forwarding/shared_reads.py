@@ -16,15 +16,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Mapping
-from functools import partial
-from typing import Any, Final, Protocol
+from collections.abc import Callable
+from typing import Final, Protocol
 
 import structlog
-from multidict import CIMultiDict
 
-from raftreg.client.http import INDEX_HEADER, Response
-from raftreg.client.options import ParamValue
+from raftreg.client.options import Params, encode_params
 from raftreg.errors import RaftregError
 from raftreg.http.access import Authorization
 from raftreg.http.fastpath.gate import ReadGate, Spawn
@@ -35,8 +32,7 @@ from raftreg.http.params import ReadOptions, query_from
 from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.reads.discovery import CatalogSource
 from raftreg.http.reads.watch import NEEDS_CURRENT
-from raftreg.http.reply import GZIP_HEAD, gzip_bytes, is_worth_packing
-from raftreg_agent.forwarding.proxy import forwarded_head
+from raftreg_agent.forwarding.responses import ServerResponse
 
 READS_MAX: Final = 4096
 POLL_S: Final = 2.0
@@ -46,9 +42,6 @@ _WAITING: Final = frozenset({"index", "wait"})
 
 _log = structlog.get_logger(__name__)
 
-Params = Mapping[str, ParamValue]
-#: Path of a read, and its parameters without `index` and `wait`.
-ReadKey = tuple[str, str]
 #: Returns a value that changes whenever the view's content for a read may have changed.
 ViewVersion = Callable[[], object]
 
@@ -56,17 +49,23 @@ ViewVersion = Callable[[], object]
 class ServerReader(Protocol):
     """Sends reads to servers; `raftreg_agent.forwarding.proxy.ServerProxy` implements it."""
 
-    async def read(self, path: str, params: Params, secret: str, wait_s: float = 0.0) -> Response:
-        """Send a read to a server, and to the next one if it fails.
+    async def read(self, target: str, secret: str) -> ServerResponse:
+        """Send a read to a server, and to the next one if it fails; return any status.
 
         Args:
-            path: Path of the request.
-            params: Its parameters.
+            target: Path and query of the request.
             secret: See `SentToken.forwarded`.
-            wait_s: Longest wait of a blocking query; 0 for other reads.
 
         Raises:
             RaftregError: No server could answer; the text is meant for clients.
+        """
+        ...
+
+    async def watch(self, path: str, params: Params, secret: str, wait_s: float) -> ServerResponse:
+        """Do the same for a blocking query that waits for at most `wait_s`.
+
+        Raises:
+            TooManyWatches: Too many blocking queries wait already.
         """
         ...
 
@@ -76,8 +75,7 @@ class SharedRead:
 
     Args:
         servers: Sends the read.
-        path: Path of the request.
-        params: Its parameters without `index` and `wait`.
+        target: Path and query of the request, without `index` and `wait`.
         secret: The token of these clients; "" for none.
         view_version: Version of the view's content for this read.
         spawn: Runs a coroutine in the agent's task group.
@@ -93,20 +91,18 @@ class SharedRead:
     def __init__(
         self,
         servers: ServerReader,
-        path: str,
-        params: Params,
+        target: str,
         secret: str,
         view_version: ViewVersion,
         spawn: Spawn,
     ) -> None:
         self.gate = ReadGate(self._send, spawn)
-        self.response: Response | None = None
+        self.response: ServerResponse | None = None
         self.index = 0
         self.view_version = view_version
         self.version_before: object = None
         self._servers = servers
-        self._path = path
-        self._params = params
+        self._target = target
         self._secret = secret
         self._answers: dict[bool, PreparedResponse] = {}
 
@@ -115,13 +111,13 @@ class SharedRead:
         assert self.response is not None
         answer = self._answers.get(gzip)
         if answer is None:
-            answer = self._answers[gzip] = whole_answer(self.response, gzip=gzip)
+            answer = self._answers[gzip] = self.response.prepared(gzip=gzip)
         return answer
 
     async def _send(self) -> None:
         self.version_before = self.view_version()
-        self.response = await self._servers.read(self._path, self._params, self._secret)
-        self.index = self.response.index
+        response = await self._servers.read(self._target, self._secret)
+        self.response, self.index = response.without_index()
         # The gate calls all clients back before the event loop runs this callback. A later client
         # must not get this response, so there is no use in keeping it.
         asyncio.get_running_loop().call_soon(self._forget)
@@ -156,7 +152,7 @@ class SharedReads:
         self.servers = servers
         self.spawn = spawn
         self.ready = ready
-        self._reads: OrderedDict[tuple[ReadKey, str], SharedRead] = OrderedDict()
+        self._reads: OrderedDict[tuple[str, str], SharedRead] = OrderedDict()
         self._polls = 0
         self._timer: asyncio.TimerHandle | None = None
 
@@ -192,8 +188,8 @@ class SharedReads:
         """
         found = self._reads.get((route.key, secret))
         if found is None:
-            path, version = route.target[0], self._view_version(route.query)
-            found = SharedRead(self.servers, path, route.content, secret, version, self.spawn)
+            version = self._view_version(route.query)
+            found = SharedRead(self.servers, route.key, secret, version, self.spawn)
             self._reads[route.key, secret] = found
             if len(self._reads) > READS_MAX:
                 self._reads.popitem(last=False)
@@ -234,8 +230,8 @@ class SharedReadRoute:
         self.topics = (*query.topics, NEEDS_CURRENT)
         self.target = target
         path, params = target
-        self.content = {name: params[name] for name in params if name not in _WAITING}
-        self.key: ReadKey = (path, repr(self.content))
+        content = encode_params({name: params[name] for name in params if name not in _WAITING})
+        self.key = f"{path}?{content}" if content else path
 
     def serve(self, caller: Caller) -> bool:
         """See `FastRoute.serve`."""
@@ -318,11 +314,11 @@ class _PendingRead:
         path, params = route.target
         task = asyncio.current_task()
         assert task is not None
-        if not caller.wait(partial(_cancel, task)):
+        if not caller.wait(task.cancel):
             return
         try:
             secret = caller.token.forwarded
-            response = await route.shared.servers.read(path, params, secret, wait_s)
+            response = await route.shared.servers.watch(path, params, secret, wait_s)
         except RaftregError as error:
             send_error(context, route.label, caller, error, timed=False)
         except asyncio.CancelledError:
@@ -332,9 +328,8 @@ class _PendingRead:
             _log.exception("request_failed", method="GET", path=path)
             caller.abort()
         else:
-            answer = whole_answer(response, gzip=caller.gzip)
-            index = response.index or None
-            send_response(context, route.label, caller, answer, index, timed=False)
+            answer = response.prepared(gzip=caller.gzip)
+            send_response(context, route.label, caller, answer, None, timed=False)
 
     # -- the response was not newer: wait for a change of the view
 
@@ -396,21 +391,3 @@ class _PendingRead:
         if self._timer is not None:
             self._timer.cancel()
         return caller
-
-
-def _cancel(task: asyncio.Task[Any]) -> None:
-    task.cancel()
-
-
-def whole_answer(response: Response, *, gzip: bool) -> PreparedResponse:
-    """Convert a server's response into the agent's, compressed if wanted and long enough.
-
-    It lacks the index, see `PreparedResponse.at`.
-    """
-    headers = CIMultiDict(response.headers)
-    headers.popall(INDEX_HEADER, None)
-    kind, head = forwarded_head(headers)
-    body = response.body
-    if gzip and is_worth_packing(body):
-        body, head = gzip_bytes(body), head + GZIP_HEAD
-    return PreparedResponse(body, response.status, kind, head)

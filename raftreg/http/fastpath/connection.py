@@ -124,6 +124,7 @@ class Connection(asyncio.Protocol):
         "_write_paused",
         "_yielding",
         "began_s",
+        "block",
         "body",
         "busy",
         "client",
@@ -163,9 +164,9 @@ class Connection(asyncio.Protocol):
         self.gzip = False
         self.fields = _NO_FIELDS
         self.token = _NO_FIELDS.token
-        self.body = b""
+        self.block = self.body = b""
         self.began_s = 0.0
-        self.on_gone: Callable[[], None] | None = None
+        self.on_gone: Callable[[], object] | None = None
         self.progressed = True
         self.idle_since_s = 0.0
 
@@ -195,11 +196,11 @@ class Connection(asyncio.Protocol):
             return
         end = data.find(b"\r\n")
         route = self._known_lines.get(data[:end])
-        fields = self._known_headers.get(data[end:])
+        fields = self._known_headers.get(block := data[end:])
         if route is None or fields is None or fields.length_bytes or not fields.fast:
             self._receive(data)
             return
-        self.body = b""
+        self.block, self.body = block, b""
         now_s = self.began_s = self._owner.now()
         is_admitted = now_s < self._budget.until_s or self._is_open()
         if self._body_left_bytes or not is_admitted or not self._serve(route, fields):
@@ -259,7 +260,7 @@ class Connection(asyncio.Protocol):
         ) and not self._processing:
             self._process()
 
-    def wait(self, on_gone: Callable[[], None]) -> bool:
+    def wait(self, on_gone: Callable[[], object]) -> bool:
         """Register a callback for a client that disconnects; see `Caller.wait`."""
         if self._transport is None:
             return False
@@ -482,7 +483,7 @@ class Connection(asyncio.Protocol):
             whole = size + fields.length_bytes
             if len(data) < whole:
                 return False
-            self.body, self._buffer = data[size:whole], data[whole:]
+            self.block, self.body, self._buffer = block, data[size:whole], data[whole:]
             if self._serve(route, fields):
                 return True
             self._buffer = data

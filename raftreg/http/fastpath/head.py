@@ -21,6 +21,7 @@ import msgspec
 from raftreg.http.authorizer import token_in
 from raftreg.http.fastpath.access import SentToken
 from raftreg.http.reply import takes_gzip
+from raftreg.http.request_origin import first_address
 
 #: Longer heads are left to aiohttp, which has its own limits.
 HEAD_BYTES_MAX: Final = 8000
@@ -32,7 +33,7 @@ _BEYOND_ASCII = re.compile(rb"[\x80-\xff]")
 _PART_OF_LINE = re.compile(rb"[A-Z]{1,7}(?: (?:/[!-~]*(?: [A-Z0-9./]*\r?)?)?)?")
 _PART_OF_FIELD = re.compile(rb"(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?::[\t -~]*)?)?\r?")
 #: The value of a request id, as clients of raftreg send it. It differs in each request.
-REQUEST_ID = re.compile(rb"\r\nX-Raftreg-Request-Id: ([!-~]*)")
+REQUEST_ID = re.compile(rb"\r\nX-Raftreg-Request-Id: ([!-~]+)\r\n")
 _FIELD = re.compile(rb"([!#$%&'*+\-.^_`|~0-9A-Za-z]+):[\t ]*([\t -~]*)")
 
 #: Fields that change the meaning of a request, or where it ends.
@@ -55,7 +56,6 @@ _WITHOUT_EFFECT: Final = frozenset(
         b"tracestate",
         b"user-agent",
         b"via",
-        b"x-forwarded-for",
         b"x-forwarded-host",
         b"x-forwarded-proto",
         b"x-real-ip",
@@ -83,6 +83,7 @@ class HeaderFields(msgspec.Struct, frozen=True, gc=False):
         has_request_id: A write must take effect only once, even if it is repeated.
         is_of_agent: An agent sends the request, or forwards it.
         is_msgpack: The body may be msgpack.
+        forwarded_for: The client's address by `X-Forwarded-For`; "" without it.
     """
 
     length_bytes: int
@@ -92,6 +93,7 @@ class HeaderFields(msgspec.Struct, frozen=True, gc=False):
     has_request_id: bool = False
     is_of_agent: bool = False
     is_msgpack: bool = False
+    forwarded_for: str = ""
 
 
 def read_line(line: bytes) -> RequestLine | None:
@@ -101,6 +103,12 @@ def read_line(line: bytes) -> RequestLine | None:
         return None
     path, _, query = found[2].partition(b"?")
     return RequestLine(found[1], path, query)
+
+
+def request_id_in(block: bytes) -> str | None:
+    """Return the request id in a block of fields; None if it is not written as `REQUEST_ID`."""
+    found = REQUEST_ID.search(block)
+    return None if found is None else found[1].decode("ascii")
 
 
 def escape_target(data: bytes) -> bytes:
@@ -188,5 +196,6 @@ def _interpreted(fields: dict[bytes, bytes], *, fast: bool) -> HeaderFields | No
         has_request_id=fields.pop(b"x-raftreg-request-id", None) is not None,
         is_of_agent=fields.pop(b"x-raftreg-agent", None) is not None,
         is_msgpack=b"msgpack" in fields.pop(b"content-type", b"").lower(),
+        forwarded_for=first_address(fields.pop(b"x-forwarded-for", b"").decode("ascii")),
         fast=fast and _WITHOUT_EFFECT.issuperset(fields),
     )

@@ -35,7 +35,9 @@ class Caller(Protocol):
     """The client of the request in progress, as routes see it. A connection has one at a time.
 
     Attributes:
-        fields: Header fields of the request.
+        client: IP address of the client; "" on a Unix socket.
+        block: Header fields of the request, as sent.
+        fields: The same, parsed.
         gzip: The client accepts gzip.
         token: The client's token.
         body: Body of the request.
@@ -43,12 +45,14 @@ class Caller(Protocol):
         on_gone: Called when the client disconnects before its response; set by `wait`.
     """
 
+    client: str
+    block: bytes
     fields: HeaderFields
     gzip: bool
     token: SentToken
     body: bytes
     began_s: float
-    on_gone: Callable[[], None] | None
+    on_gone: Callable[[], object] | None
 
     def reply(self, answer: bytes, tail: bytes = b"") -> None:
         """Send the response. Call it exactly once for each request.
@@ -61,7 +65,7 @@ class Caller(Protocol):
         """
         ...
 
-    def wait(self, on_gone: Callable[[], None]) -> bool:
+    def wait(self, on_gone: Callable[[], object]) -> bool:
         """Register a callback for a client that disconnects while its response takes long.
 
         Returns:

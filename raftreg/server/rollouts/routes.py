@@ -332,7 +332,7 @@ class Rollouts(Endpoints):
         self._check_datacenter(request)
         stamp = stamp_of(request, self._context.clock.wall())
         given = request.headers.get(REQUEST_ID_HEADER, "")
-        request_id = given and f"{id_owner(request)}/{given}"
+        request_id = given and f"{id_owner(authorization_of(request))}/{given}"
         for attempt in range(ATTEMPTS):
             await self._context.reads.ready(ReadOptions())
             state = self._context.reads.state
