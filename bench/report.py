@@ -67,7 +67,7 @@ class Times(msgspec.Struct, frozen=True, tag="times"):
     factor: float
 
     def __str__(self) -> str:
-        return f"{self.factor:g} x Consul"
+        return f"{self.factor:.3g} x Consul"
 
 
 class Details(msgspec.Struct, frozen=True):

@@ -21,7 +21,8 @@ from bench.fleet.enrolment import Enrolment
 from bench.fleet.network import CLOCK
 from bench.fleet.observer import Observer
 from bench.fleet.orders import Order, Report, Setup
-from bench.fleet.secured import SecuredRaftreg, certificate_of, https_url
+from bench.fleet.secured import SecuredRaftreg
+from bench.secured import certificate_of, https_url
 from bench.systems import Raftreg
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import TOKEN_HEADER
@@ -35,6 +36,7 @@ _FILES: Final = 7
 _FILES_WITHOUT_LINKS: Final = 16
 _AGENTS_PER_WORKER_MIN: Final = 500
 _LOOK_S: Final = 0.1
+_SAY_S: Final = 5.0
 _LINE_BYTES_MAX: Final = 1 << 24
 
 
@@ -68,13 +70,22 @@ class Fleet:
         servers: Its cluster.
         secret: The management token.
         client: A client with that token.
+        say: Prints a line about the progress.
 
     Attributes:
         observer: A whole view.
     """
 
-    def __init__(self, shape: Shape, servers: Cluster, secret: str, client: RegistryClient) -> None:
+    def __init__(
+        self,
+        shape: Shape,
+        servers: Cluster,
+        secret: str,
+        client: RegistryClient,
+        say: Callable[[str], None],
+    ) -> None:
         self.shape, self.servers, self.secret, self.client = shape, servers, secret, client
+        self._say = say
         self.observer = Observer(client)
         self._workers: list[asyncio.subprocess.Process] = []
 
@@ -154,12 +165,16 @@ class Fleet:
         Raises:
             BenchFailure: It takes longer than `WHOLE_S_MAX`.
         """
+        said_s = since_s
         while (asked_s := CLOCK.monotonic()) - since_s < WHOLE_S_MAX:
             unserved = (await self.order(Order("count", since_s=since_s))).counts["unserved"]
             age_s = self.observer.age_s
             is_current = age_s is not None and CLOCK.monotonic() - age_s > since_s
             if not unserved and is_current and not self.observer.dead:
                 return CLOCK.monotonic() - since_s
+            if asked_s - said_s >= _SAY_S:  # these seconds may be minutes of real time
+                said_s = asked_s
+                self._say(f"{unserved:,} agents are not served after {asked_s - since_s:.0f} s")
             # Counting costs the workers time in proportion to their agents.
             await asyncio.sleep(
                 max(self.shape.agents / 10_000, _LOOK_S, CLOCK.monotonic() - asked_s)
@@ -208,7 +223,7 @@ async def running_fleet(
         addresses = [host.http for host in servers.layout.servers]
         client = await stack.enter_async_context(RegistryClient(addresses, timeout_s=WHOLE_S_MAX))
         client.use_headers({TOKEN_HEADER: system.secret, AGENT_HEADER: "observer"})
-        fleet = Fleet(shape, servers, system.secret, client)
+        fleet = Fleet(shape, servers, system.secret, client, say)
         stack.push_async_callback(fleet.stop_workers)
         enrolment = Enrolment(client, system.secret)
         keeping = _beside(stack, enrolment.keep_alive())

@@ -2,32 +2,18 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
-from typing import Final
 
 from bench.fleet.slow_clock import ONE_CORE
+from bench.secured import HTTPS_PORT, tls_files, write_certificates
 from bench.systems import Raftreg
 from raftreg.clock import new_id
 from raftreg_cli.demo.plan import Host, Plan
-
-HTTPS_PORT: Final = 8501
-
-
-def https_url(host: Host) -> str:
-    """Return the URL at which agents call a server."""
-    return f"https://{host.address}:{HTTPS_PORT}"
 
 
 def token_file(layout: Plan) -> Path:
     """Return the file with the management token."""
     return layout.directory / "token"
-
-
-def certificate_of(layout: Plan, role: str) -> tuple[Path, Path]:
-    """Return the files of the certificate and the key of a "server" or "client"."""
-    stem = f"dc1-{role}-consul-0"
-    return layout.directory / f"{stem}.pem", layout.directory / f"{stem}-key.pem"
 
 
 class SecuredRaftreg(Raftreg):
@@ -47,22 +33,14 @@ class SecuredRaftreg(Raftreg):
     def write_files(self, layout: Plan) -> None:
         """Write certificates, the token and the settings of the servers."""
         super().write_files(layout)
-        addresses = [f"--additional-ipaddress={host.address}" for host in layout.servers]
-        for words in (
-            ["ca", "create"],
-            ["cert", "create", "--server", *addresses],
-            ["cert", "create", "--client"],
-        ):
-            command = [*self.python, "-m", "raftreg_cli.main", "tls", *words]
-            subprocess.run(command, cwd=layout.directory, check=True, capture_output=True)
+        write_certificates(layout)
         token = token_file(layout)
         token.touch(0o600)
         token.write_text(self.secret)
-        cert, key = certificate_of(layout, "server")
+        files = "".join(f'{key} = "{path}"\n' for key, path in tls_files(layout, "server").items())
         (layout.directory / "server.toml").write_text(
             f"https_port = {HTTPS_PORT}\n"
-            f'[tls]\nca_file = "{layout.directory}/consul-agent-ca.pem"\nverify_client = true\n'
-            f'cert_file = "{cert}"\nkey_file = "{key}"\n'
+            f"[tls]\nverify_client = true\n{files}"
             f'[acl]\nenabled = true\nenforce = true\nagent_token_file = "{token}"\n'
             f'dns_token_file = "{token}"\ninitial_management_token_file = "{token}"\n'
         )

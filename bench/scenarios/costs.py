@@ -11,7 +11,7 @@ from bench.cluster import Cluster
 from bench.failure import BenchFailure
 from bench.generator.jobs import DnsJob, Job
 from bench.measurement import Figures, Line, Measurement, RunSettings, Sharing, side_by_side, timed
-from bench.report import Row
+from bench.report import Row, Times
 from bench.scenarios.discovery import fill
 from bench.scenarios.rates import KEYS, at_agent, at_leader, fill_keys, register_ttl
 from bench.systems import RaftregWithAccess
@@ -124,12 +124,12 @@ async def tokens(settings: RunSettings) -> list[Row]:
         if not isinstance(servers.system, RaftregWithAccess):
             return
         leader = servers.servers[await servers.leader()]
-        await _put(servers, leader, "/v1/acl/policy", {"Name": "programs", "Rules": RULES})
+        await must_put(servers, leader, "/v1/acl/policy", {"Name": "programs", "Rules": RULES})
         for number, secret in enumerate((*equal, *different)):
             body: dict[str, object] = {"SecretID": secret, "Policies": [{"Name": "programs"}]}
             if secret in different:
                 body["ServiceIdentities"] = [{"ServiceName": f"own-{number}"}]
-            await _put(servers, leader, "/v1/acl/token", body)
+            await must_put(servers, leader, "/v1/acl/token", body)
 
     measurements = [
         _cost(settings, f"{what}, {whose}", where, _http(settings, kind, path), secrets)
@@ -151,7 +151,7 @@ def _secrets(kind: str) -> tuple[str, ...]:
     return tuple(str(uuid5(NAMESPACE_OID, f"{kind} {number}")) for number in range(TOKENS))
 
 
-async def _put(servers: Cluster, host: Host, path: str, body: dict[str, object]) -> None:
+async def must_put(servers: Cluster, host: Host, path: str, body: dict[str, object]) -> None:
     """Send a PUT that must succeed.
 
     Raises:
@@ -190,8 +190,13 @@ async def _memory(settings: RunSettings, instances: int) -> list[Row]:
         return [Figures([servers.rss_bytes(name) / 2**20]) for name in (leader, follower, agent)]
 
     lines = tuple(
-        Line(name=f"memory with {instances:,} instances, {what}", unit="MiB", more_is_better=False)
-        for what in ("leader", "follower", "agent")
+        Line(
+            name=f"memory with {instances:,} instances, {what}",
+            unit="MiB",
+            more_is_better=False,
+            goal=goal,
+        )
+        for what, goal in (("leader", None), ("follower", None), ("agent", Times(1 / 1.8)))
     )
     once = Measurement(lines=lines, turn=turn, repeats=1)
     return await side_by_side(settings, [once], agents=1, prepare=prepare)

@@ -7,6 +7,7 @@ import time
 from collections.abc import Sequence
 
 from bench.cluster import Cluster
+from bench.failure import BenchFailure
 from bench.measurement import (
     Figures,
     Line,
@@ -70,7 +71,7 @@ def _latency(what: str, times: int, *, leads: bool, write: bool, query: str) -> 
         leader = await servers.leader()
         follower = next(name for name in servers.servers if name != leader)
         host = servers.servers[leader if leads else follower]
-        taken_s = await _ask(host, request, times, servers.turn or asyncio.Lock())
+        taken_s = await one_at_a_time(host, request, times, servers.turn or asyncio.Lock())
         p50, p99 = milliseconds(taken_s, 0.5), milliseconds(taken_s, 0.99)
         return [Figures([p50], f"p99 {p99:.2f} ms")]
 
@@ -78,7 +79,9 @@ def _latency(what: str, times: int, *, leads: bool, write: bool, query: str) -> 
     return Measurement(lines=(line,), turn=turn, repeats=1, sharing=Sharing.BURSTS)
 
 
-async def _ask(host: Host, request: bytes, times: int, own_turn: asyncio.Lock) -> list[float]:
+async def one_at_a_time(
+    host: Host, request: bytes, times: int, own_turn: asyncio.Lock
+) -> list[float]:
     """Send a request `times` times, each in its own turn; return their seconds, sorted."""
     reader, writer = await asyncio.open_connection(host.address, host.http_port)
     taken_s = []
@@ -88,6 +91,8 @@ async def _ask(host: Host, request: bytes, times: int, own_turn: asyncio.Lock) -
                 began = time.perf_counter()
                 writer.write(request)
                 head_bytes = await reader.readuntil(b"\r\n\r\n")
+                if not head_bytes.startswith((b"HTTP/1.1 200", b"HTTP/1.1 404")):
+                    raise BenchFailure(f"{host.name} answered {head_bytes[:40]!r}")
                 length = int(
                     head_bytes.lower().partition(b"content-length: ")[2].partition(b"\r")[0]
                 )

@@ -4,16 +4,19 @@ store.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Sequence
 
 from bench.cluster import Cluster, cluster
 from bench.generator.jobs import Job
 from bench.measurement import Figures, Line, Measurement, RunSettings, alone_in_turn, side_by_side
-from bench.report import Goal, Row, published
+from bench.report import Goal, Row, Times, published
 from bench.systems import System
 
 KEYS = 100_000
+#: Time without writes before the restart whose CPU time is measured.
+QUIET_S = 5.0
 
 
 async def run(settings: RunSettings) -> list[Row]:
@@ -21,7 +24,31 @@ async def run(settings: RunSettings) -> list[Row]:
     keys = KEYS // 10 if settings.quick else KEYS
     empty = await alone_in_turn(settings, _empty_line(), settings.repeats, _start_empty)
     full = Measurement(lines=_full_lines(keys), turn=_Full(keys).turn, restarts=True)
-    return [*empty, *await side_by_side(settings, [full])]
+    return [*empty, *await side_by_side(settings, [full]), await _restart_cost(settings, keys)]
+
+
+async def _restart_cost(settings: RunSettings, keys: int) -> Row:
+    """Measure the CPU time of a restart with keys, as a multiple of that of an empty cluster."""
+    async with cluster(settings.directory) as empty, cluster(settings.directory) as full:
+        address = full.servers[await full.leader()].http
+        for size in (199, 200):
+            await full.load(
+                Job(kind="fill", address=address, connections=8, keys=keys, value_bytes=size)
+            )
+        await asyncio.sleep(QUIET_S)
+        ratios = [
+            await _restart_cpu_s(full) / await _restart_cpu_s(empty)
+            for _ in range(settings.repeats)
+        ]
+    name = f"CPU time of a restart with {keys:,} keys, each written twice, to an empty one"
+    return Row(name=name, unit="times", samples=ratios, goal=Goal(1.8))
+
+
+async def _restart_cpu_s(servers: Cluster) -> float:
+    await servers.kill(list(servers.servers))
+    await _start(servers)
+    await servers.ready()
+    return servers.all_cpu_s()
 
 
 def _empty_line() -> Line:
@@ -45,7 +72,7 @@ def _full_lines(keys: int) -> tuple[Line, ...]:
             more_is_better=False,
             consul=published(10.0),
             etcd=published(1.2),
-            goal=Goal(2.5),
+            goal=Times(1 / 0.9),
         ),
         Line(
             name=f"memory with {keys:,} keys of 200 B, just written",

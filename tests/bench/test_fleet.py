@@ -18,8 +18,9 @@ from bench.fleet.events import EVENTS, measure_all
 from bench.fleet.fleet import Fleet, Shape, running_fleet
 from bench.fleet.hosts import HostRows, token_of
 from bench.fleet.orders import Order
-from bench.fleet.secured import certificate_of, https_url, token_file
+from bench.fleet.secured import token_file
 from bench.fleet.worker import shared_of
+from bench.secured import certificate_of, https_url
 from raftreg.client.api import RegistryClient
 from raftreg.config import AgentSettings
 from raftreg.config.acl import AccessSettings

@@ -1,0 +1,131 @@
+"""Measures the requests that an agent forwards to a server, without and with TLS and tokens."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+
+import msgspec
+
+from bench.cluster import Cluster
+from bench.generator import requests
+from bench.generator.jobs import Job
+from bench.measurement import (
+    Figures,
+    Line,
+    Measurement,
+    RunSettings,
+    Sharing,
+    milliseconds,
+    rate,
+    side_by_side,
+    timed,
+)
+from bench.report import Row, Times
+from bench.scenarios.costs import RULES, must_put
+from bench.scenarios.discovery import fill
+from bench.scenarios.idle import one_at_a_time
+from bench.scenarios.rates import fill_keys
+from bench.secured import ConsulWithTls, RaftregWithTls
+from raftreg.clock import new_id
+
+CONNECTIONS = 32
+#: Agents choose their server at random, and it may be the leader. So each turn has another agent.
+AGENTS = 3
+_HEALTH = "/v1/health/service/web?passing"
+#: Name of the row, kind of the job, its connections. Equal lookups at the same time would share
+#: one request to the server.
+LOADS = (
+    ("key reads", "get", CONNECTIONS),
+    ("key writes", "put", CONNECTIONS),
+    ("health of 10 instances", "path", 1),
+    ("health of 10 instances", "path", CONNECTIONS),
+)
+
+
+async def plain(settings: RunSettings) -> list[Row]:
+    """Measure without TLS and access control."""
+    agents = 1 if settings.earlier or settings.quick else AGENTS
+    return await side_by_side(settings, _measurements(settings, ""), agents=agents, prepare=_fill)
+
+
+async def secured(settings: RunSettings) -> list[Row]:
+    """Measure with TLS, and with a token that has an application's rights."""
+    secret = new_id()
+    consul = settings.consul and ConsulWithTls(settings.consul)
+    settings = msgspec.structs.replace(settings, consul=consul, earlier=None)
+    return await side_by_side(
+        settings,
+        _measurements(settings, secret),
+        agents=1 if settings.quick else AGENTS,
+        prepare=partial(_fill, secret=secret),
+        system=RaftregWithTls(),
+    )
+
+
+async def _fill(servers: Cluster, secret: str = "") -> None:
+    if secret:
+        leader = servers.servers[await servers.leader()]
+        await must_put(servers, leader, "/v1/acl/policy", {"Name": "programs", "Rules": RULES})
+        token: dict[str, object] = {"SecretID": secret, "Policies": [{"Name": "programs"}]}
+        await must_put(servers, leader, "/v1/acl/token", token)
+    await fill_keys(servers)
+    await fill(servers, "web", 10)
+
+
+def _measurements(settings: RunSettings, secret: str) -> list[Measurement]:
+    how = "through an agent, TLS and tokens" if secret else "through an agent"
+    times = 20 if settings.quick else 100
+    single = {
+        "read": requests.get("x", "/v1/kv/fill/00000000"),
+        "write": requests.put("x", "/v1/kv/bench/single", b"v" * 200),
+    }
+    return [
+        *(_latency(f"{what}, idle, {how}", sent, secret, times) for what, sent in single.items()),
+        *(
+            _load(settings, f"{what} {how}, {count} connections", kind, count, secret)
+            for what, kind, count in LOADS
+        ),
+    ]
+
+
+def _latency(name: str, request: bytes, secret: str, times: int) -> Measurement:
+    """Measure single requests, which alternate with the same ones at the leader."""
+    if secret:
+        request = request.replace(b"\r\n", f"\r\nX-Consul-Token: {secret}\r\n".encode(), 1)
+
+    async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
+        agents, own_turn = servers.layout.agents, servers.turn or asyncio.Lock()
+        hosts = (agents[number % len(agents)], servers.servers[await servers.leader()])
+        taken = await asyncio.gather(*(one_at_a_time(at, request, times, own_turn) for at in hosts))
+        through, direct = (milliseconds(each, 0.5) for each in taken)
+        return [Figures([through]), Figures([through - direct], f"{direct:.2f} ms at the leader")]
+
+    lines = (
+        Line(name=name, unit="ms", more_is_better=False),
+        Line(name=f"added latency: {name}", unit="ms", more_is_better=False),
+    )
+    return Measurement(lines=lines, turn=turn, sharing=Sharing.BURSTS)
+
+
+def _load(
+    settings: RunSettings, name: str, kind: str, connections: int, secret: str
+) -> Measurement:
+    """Measure the rate of a load, and the agent's CPU time for it."""
+
+    async def turn(servers: Cluster, number: int) -> Sequence[Figures]:
+        agent = servers.layout.agents[number % len(servers.agents)]
+        job = Job(
+            kind=kind,
+            address=agent.http,
+            connections=connections,
+            seconds=settings.seconds,
+            path=_HEALTH,
+            tokens=(secret,) if secret else (),
+        )
+        tally, cpu_s = await timed(servers, agent.name, job)
+        return [rate(tally), Figures([cpu_s / tally.answers_total * 1e6])]
+
+    cost = Line(name=f"agent's CPU time: {name}", unit="µs", more_is_better=False, goal=Times(1))
+    return Measurement(lines=(Line(name=name), cost), turn=turn, sharing=Sharing.BURSTS)
