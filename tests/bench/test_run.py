@@ -135,6 +135,14 @@ def test_sidecar_is_measured_beside_installed_proxies(tmp_path: Path, data: Path
         assert f"| {what}, raftreg |" in out
 
 
+def test_the_footprint_has_ratios_and_a_table_of_idle_processes(data: Path) -> None:
+    code, out, err = _bench("--quick", "--only", "footprint", "--markdown", "--dir", str(data))
+    assert code == 0, err
+    assert out.count(", to `import aiohttp.web` |") == 4
+    for process in ("agent, 200 checks", "follower", "raftreg run", "sidecar"):
+        assert f"| {process} |" in out
+
+
 def test_changes_reach_callers(data: Path) -> None:
     """A split, an instance that comes and one that dies are felt through a sidecar, in figures."""
     code, out, err = _bench("--quick", "--only", "mesh-change", "--markdown", "--dir", str(data))
