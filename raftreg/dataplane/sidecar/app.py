@@ -86,8 +86,10 @@ class Sidecar:
             self._proxy_socket = _listening(settings.client, settings.proxy_port, PROXY_PORT_FIRST)
         self.proxy = _place(self._proxy_socket) if self._proxy_socket is not None else ""
         self._telemetry = Telemetry()
+        # `rng` may need a system call for each number. Only ids must be unpredictable.
+        balancing = Random(rng.getrandbits(128))
         self._engine = MeshEngine(
-            clock, rng, self._telemetry.outbound.tell, self._telemetry.inbound.tell
+            clock, balancing, self._telemetry.outbound.tell, self._telemetry.inbound.tell
         )
         self._telemetry.watch(self._engine)
         spans = SpanSender(settings.traces, settings.service) if settings.traces else None
