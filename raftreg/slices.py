@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Generator, Iterable
+from contextvars import ContextVar
 from dataclasses import dataclass
 from time import perf_counter, thread_time
 from typing import Any, ClassVar, Final, TypeVar
@@ -28,6 +29,8 @@ SLICE_S: Final = 0.003
 JOBS_MAX: Final = 1_024
 #: CPU time of all slices of one job. An agent waits 5 s for the response of a server.
 JOB_S_MAX: Final = 4.0
+#: Multiplies `JOB_S_MAX` for the jobs that a task and its listeners start.
+job_time_factor: Final = ContextVar("job_time_factor", default=1)
 
 
 class Busy(RaftregError):
@@ -42,6 +45,7 @@ class Busy(RaftregError):
 class _Job:
     steps: Steps[Any]
     result: asyncio.Future[Any]
+    limit_s: float
     used_s: float = 0.0
 
 
@@ -141,7 +145,7 @@ def _add(steps: Steps[_T]) -> asyncio.Future[_T]:
     if loop not in _jobs:
         _jobs[loop] = deque()
         loop.call_soon(_take_turn, loop)
-    job = _Job(steps, loop.create_future())
+    job = _Job(steps, loop.create_future(), JOB_S_MAX * job_time_factor.get())
     _jobs[loop].append(job)
     return job.result
 
@@ -173,10 +177,10 @@ def _continue(job: _Job) -> None:
         job.result.set_exception(error)
     else:
         job.used_s += thread_time() - began_s
-        if job.used_s > JOB_S_MAX:
+        if job.used_s > job.limit_s:
             job.result.set_exception(
                 TooLarge(
-                    f"the response needs more than {JOB_S_MAX:g} s of CPU time: "
+                    f"the response needs more than {job.limit_s:g} s of CPU time: "
                     "ask for fewer rows, or use a simpler filter"
                 )
             )

@@ -63,6 +63,13 @@ async def test_the_error_of_a_job_reaches_only_its_callers(one_step):
         await failing
 
 
+async def test_a_task_can_allow_its_jobs_more_time(one_step, monkeypatch):
+    monkeypatch.setattr(slices, "JOB_S_MAX", 0.001)
+    slices.job_time_factor.set(3)
+    with pytest.raises(TooLarge, match=r"0\.003 s"):
+        await finish(job("a", 10**9, []))
+
+
 async def test_jobs_are_limited_in_number_and_time(one_step, monkeypatch):
     monkeypatch.setattr(slices, "JOBS_MAX", 1)
     monkeypatch.setattr(slices, "JOB_S_MAX", 0)

@@ -14,6 +14,7 @@ from raftreg.clock import Clock, SystemClock
 from raftreg.config import AgentSettings
 from raftreg.durable import for_this_process
 from raftreg.errors import ConfigurationError
+from raftreg.slices import job_time_factor
 from raftreg_agent.app import AgentApp
 from raftreg_agent.ending import RESTART_SIGNAL, Ending, ending_of
 from raftreg_agent.local import LocalAgent
@@ -53,6 +54,7 @@ async def run_agent(
         ConfigurationError: The settings or a definition file can't be used, or the registry refuses
             this host.
     """
+    job_time_factor.set(3)  # scans of the view unpack their rows
     with for_this_process(settings.data_dir):
         keep_sockets(settings)
         app = AgentApp(settings, clock or SystemClock(), rng or SystemRandom())

@@ -1,7 +1,8 @@
 """The view on disk, so that an agent that starts without servers answers and decides as before.
 
 The file has the time at which the content was last known to be current, with a CRC-32, then the
-frames of the feed, and their SHA-256. A new content is a new file, which replaces the old one.
+frames, and their SHA-256. The frames are those of the feed, but since version 2 the catalog is in
+`packed_frames`. A new content is a new file, which replaces the old one.
 
 Restoring a large catalog takes seconds. So the tables of access control, which are the first
 frames, are restored by themselves before the agent takes requests.
@@ -25,18 +26,21 @@ from raftreg.background import finish_in_thread
 from raftreg.clock import Clock
 from raftreg.core.access import feed as acl_feed
 from raftreg.core.access.table import AclTable
+from raftreg.core.catalog import Catalog
 from raftreg.durable import replacing
 from raftreg.schema.view_frames import content_frames, reset_frame
+from raftreg_agent.packed_frames import packed_frames
 from raftreg_agent.problems import Problem
 from raftreg_agent.view import CatalogView, Frame
 
 FILE_NAME: Final = "view.saved"
 SAVE_EVERY_S: Final = 30.0
 #: Average rate of writes, which makes the time between two saves of a large view longer.
-BYTES_PER_S_MAX: Final = 100_000
+BYTES_PER_S_MAX: Final = 20_000
 #: A larger view is not saved.
 BYTES_MAX: Final = 512 << 20
-_MAGIC: Final = b"raftreg view 1\n"
+_MAGIC: Final = b"raftreg view 2\n"
+_FORMER_MAGIC: Final = b"raftreg view 1\n"
 _TIME_BYTES: Final = 12
 
 log = structlog.get_logger(__name__)
@@ -60,8 +64,8 @@ class SavedView:
         #: Version of the content in the file; None before the first save.
         self._saved: Hashable = None
         self._size_bytes = 0
-        #: The result of `read_file`, from `load_access` until `load_catalog`.
-        self._read: tuple[int, list[memoryview]] | None = None
+        #: The result of `read_file` and whether it is of version 1, until `load_catalog`.
+        self._read: tuple[int, list[memoryview], bool] | None = None
 
     @property
     def pause_s(self) -> float:
@@ -76,19 +80,22 @@ class SavedView:
         if not self._path.exists():
             return
         with self._ignoring_damage():
-            current_ms, frames = await asyncio.to_thread(lambda: read_file(self._path.read_bytes()))
+            data = await asyncio.to_thread(self._path.read_bytes)
+            current_ms, frames = await asyncio.to_thread(read_file, data)
             self._view.acl = await _access_tables(islice(frames, 1, None))
-            self._read = current_ms, frames
+            self._read = current_ms, frames, data.startswith(_FORMER_MAGIC)
 
     async def load_catalog(self) -> None:
         """Restore the whole view from the file that `load_access` has read."""
         if self._read is None:
             return
-        (current_ms, frames), self._read = self._read, None
+        (current_ms, frames, is_former), self._read = self._read, None
         age_s = max(0.0, self._clock.wall() - current_ms / 1000)
         with self._ignoring_damage():
             await self._view.restore_in_slices(frames, age_s)
             self._saved, self._size_bytes = self._view.version, sum(map(len, frames))
+            if is_former:  # replace it at once: by its size, `pause_s` may be an hour
+                self._saved = None
             log.info("saved_view_read", age_s=round(age_s), index=self._view.catalog.index)
 
     @contextmanager
@@ -136,8 +143,8 @@ class SavedView:
                 self._problem = ""
                 return
             index = view.catalog.index
-            frames = content_frames(index, view.catalog, view.config, view.acl)
-            parts = chain([reset_frame(index, view.epoch)], frames)
+            frames = content_frames(index, Catalog(), view.config, view.acl)
+            parts = chain([reset_frame(index, view.epoch)], frames, packed_frames(view.catalog))
             self._size_bytes = await finish_in_thread(write_file, self._path, time, parts)
             self._saved, self._problem = version, ""
         except (OSError, ValueError) as error:
@@ -204,7 +211,7 @@ def read_file(data: bytes) -> tuple[int, list[memoryview]]:
     Raises:
         ValueError: The file is damaged, or of another version.
     """
-    if not data.startswith(_MAGIC):
+    if not data.startswith((_MAGIC, _FORMER_MAGIC)):
         raise ValueError("it has another format")
     start = len(_MAGIC) + _TIME_BYTES
     time, body, digest = data[len(_MAGIC) : start], memoryview(data)[start:-32], data[-32:]

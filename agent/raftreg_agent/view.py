@@ -23,17 +23,18 @@ from raftreg.client.stream import Stream
 from raftreg.clock import Clock
 from raftreg.core.access import feed as acl_feed
 from raftreg.core.access.table import AclTable
-from raftreg.core.catalog import Catalog
 from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.delta import decode_config, decode_deltas
 from raftreg.core.hold import SMALL_FLEET
+from raftreg.core.packed_catalog import PackedCatalog
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import ConnectionLost, RaftregError
 from raftreg.http.reads.source_age import AGING_S, CURRENT_S
 from raftreg.http.reads.watch import WatchHub
 from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
 from raftreg.schema.view_frames import DECIDES, acl_rows
+from raftreg_agent.packed_frames import restore_frame
 from raftreg_agent.tokens import lacks_permission
 
 VIEW_PATH = "/v1/internal/view"
@@ -96,7 +97,7 @@ class _Content:
     """
 
     def __init__(self, head: Frame) -> None:
-        self.catalog = Catalog(index_floor=head.index)
+        self.catalog = PackedCatalog(index_floor=head.index)
         self.config = ConfigTable()
         self.acl = AclTable()
         self.epoch = head.epoch
@@ -129,7 +130,7 @@ class CatalogView:
     def __init__(
         self, client: RegistryClient, clock: Clock, rng: Random, hub: WatchHub | None = None
     ) -> None:
-        self.catalog = Catalog()
+        self.catalog = PackedCatalog()
         self.config = ConfigTable()
         self.acl = AclTable()
         self.hub = hub or WatchHub()
@@ -425,8 +426,13 @@ class CatalogView:
         fresh_at_s = self._clock.monotonic() - age_s
         try:
             for data in frames:
-                self._take(_frames.decode(data), "")
-                await self._pause_after(len(data))
+                frame = _frames.decode(data)
+                if frame.kind == "packed" and self._building is not None:
+                    restore_frame(self._building.catalog, frame.entries)
+                    await asyncio.sleep(0)
+                else:
+                    self._take(frame, "")
+                    await self._pause_after(len(data))
             self._replace_content()
         finally:
             self._building = None

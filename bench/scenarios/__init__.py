@@ -23,6 +23,7 @@ from bench.scenarios import (
     rollouts,
     starts,
     ui,
+    view,
 )
 
 SCENARIOS: dict[str, Scenario] = {
@@ -42,6 +43,7 @@ SCENARIOS: dict[str, Scenario] = {
     "tokens": costs.tokens,
     "memory": costs.memory,
     "footprint": footprint.run,
+    "view": view.run,
     "alarms": failures.false_alarms,
     "host": failures.host_killed,
     "leader": failures.leader_lost,

@@ -11,10 +11,10 @@ from jepsen_like.planted.bug import replace
 from jepsen_like.planted.consensus import small_snapshots
 from raftreg.core import kv, snapshot
 from raftreg.core.access.principals import Principal, Principals
-from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Changes, Topic
 from raftreg.core.commands import KVOp, KVVerb
 from raftreg.core.delta import CatalogDelta
+from raftreg.core.packed_catalog import PackedCatalog
 from raftreg.core.snapshot import Table
 from raftreg.core.state import State
 from raftreg.errors import RaftregError
@@ -127,7 +127,7 @@ def forgetful_agent() -> None:
         try:
             await real(self)
         except RaftregError:
-            self.catalog, self._epoch = Catalog(), ""
+            self.catalog, self._epoch = PackedCatalog(), ""
             raise
 
     replace(CatalogView, "_follow", follow)

@@ -78,9 +78,13 @@ class Catalog(CatalogRows):
         for topic in topics:
             changed = self._changed.get(topic)
             if changed is None:
-                changed = self._changed.get(_folded(topic), self._removed.get(topic[0], 0))
+                changed = self._unlisted_change(_folded(topic))
             index = changed if changed > index else index  # faster than `max`
         return index
+
+    def _unlisted_change(self, folded: Topic) -> int:
+        """Return the last change of a topic that was not found as it was spelled."""
+        return self._changed.get(folded, self._removed.get(folded[0], 0))
 
     def commit(self, changes: Changes, index: int) -> None:
         """Set the last change of all changed topics to an index.
@@ -235,7 +239,7 @@ class Catalog(CatalogRows):
             case None:
                 self._apply_deletion(delta, changes)
             case Node():
-                self._write_node(delta.node, delta.row, delta.index, changes)
+                self._write_node(delta.row.name, delta.row, delta.index, changes)
             case ServiceInstance():
                 self._write_service(delta.node, delta.id, delta.row, delta.index, changes)
             case Check():
@@ -344,7 +348,7 @@ class Catalog(CatalogRows):
         if (kind, node) in changes.swept:
             return ()
         changes.swept.add((kind, node))
-        return self._services.get(node, {}).values()
+        return self._instances_on(node)
 
 
 def _folded(topic: Topic) -> Topic:

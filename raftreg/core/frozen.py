@@ -40,10 +40,10 @@ def writable(table: dict[_K, Any], key: _K) -> dict[Any, Any]:
 
 def _changeable(table: dict[Any, Any]) -> dict[Any, Any]:
     """Return copies of the values that writes change in place."""
-    if {dict, set}.isdisjoint(map(type, table.values())):
+    if {dict, set, list}.isdisjoint(map(type, table.values())):
         return {}
     return {
         key: inner.copy()
         for key, inner in table.items()
-        if (len(inner) > SHARED_ROWS_MAX if type(inner) is dict else type(inner) is set)
+        if (len(inner) > SHARED_ROWS_MAX if type(inner) is dict else type(inner) in (set, list))
     }

@@ -17,7 +17,7 @@ For each query, a function `topics_…` returns the topics that a watcher of the
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Generic, TypeVar
 
 import msgspec
@@ -160,28 +160,15 @@ def topics_node(name_or_id: str) -> tuple[Topic, ...]:
 # -- services --------------------------------------------------------------------------------------
 
 
-def services(catalog: Catalog, node_meta: MetaFilter = ()) -> Found[dict[str, list[str]]]:
-    """Return the names of all services with the sorted tags of their instances.
-
-    Args:
-        catalog: The catalog.
-        node_meta: Only count instances on nodes with this metadata.
-    """
-    index = catalog.last_change(topics_services(node_meta))
-    names = sorted(catalog.service_names())
-    if not node_meta:
-        return Found(index, {name: catalog.tags_of(name) for name in names})
-    tags: dict[str, set[str]] = {}
-    for row in catalog.all_services():
-        owner = catalog.nodes.get(row.node)
-        if owner is not None and has_meta(owner.meta, node_meta):
-            tags.setdefault(row.name, set()).update(row.tags)
-    return Found(index, {name: sorted(tags[name]) for name in names if name in tags})
+def services(catalog: Catalog) -> Found[dict[str, list[str]]]:
+    """Return the names of all services with the sorted tags of their instances."""
+    index = catalog.last_change(topics_services())
+    return Found(index, {name: catalog.tags_of(name) for name in sorted(catalog.service_names())})
 
 
-def topics_services(node_meta: MetaFilter = ()) -> tuple[Topic, ...]:
+def topics_services() -> tuple[Topic, ...]:
     """Return the topics of `services`."""
-    return topics_instances() if node_meta else (("services", ""),)
+    return (("services", ""),)
 
 
 def topics_instances() -> tuple[Topic, ...]:
@@ -306,8 +293,8 @@ def topics_checks_of_service(name: str) -> tuple[Topic, ...]:
 
 def checks_in_state(
     catalog: Catalog, status: Status | str, node_meta: MetaFilter = ()
-) -> Found[list[Check]]:
-    """Return the checks with a status, by node and id.
+) -> Found[Iterator[Check | None]]:
+    """Return the checks with a status, by node and id; see `CatalogRows.scan_checks`.
 
     Args:
         catalog: The catalog.
@@ -318,17 +305,10 @@ def checks_in_state(
         ValueError: The status is unknown.
     """
     index = catalog.last_change(topics_checks_in_state(status, node_meta))
-    if status == ANY_STATE:
-        checks = sorted(catalog.all_checks(), key=lambda row: (row.node, row.check_id))
-    else:
-        checks = catalog.checks_by_state(Status(status))
+    checks = catalog.scan_checks(None if status == ANY_STATE else Status(status))
     if node_meta:
-        nodes = catalog.nodes
-        checks = [
-            row
-            for row in checks
-            if (owner := nodes.get(row.node)) is not None and has_meta(owner.meta, node_meta)
-        ]
+        names = {row.name for row in catalog.nodes.values() if has_meta(row.meta, node_meta)}
+        checks = (row if row and row.node in names else None for row in checks)
     return Found(index, checks)
 
 

@@ -10,12 +10,13 @@ spelling. All other methods expect a name as it is stored.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import TypeVar
 
 import msgspec
 
+from raftreg.core.addresses import bucket, canonical
 from raftreg.core.changes import fold
 from raftreg.core.frozen import writable
 from raftreg.core.sharing import share_check, share_instance, share_node
@@ -52,6 +53,8 @@ class CatalogRows:
         self._instances: dict[str, dict[tuple[str, str], ServiceInstance]] = {}
         #: Mesh endpoints by the service that they serve (`mesh_service`), then by (node, id).
         self._connected: dict[str, dict[tuple[str, str], ServiceInstance]] = {}
+        #: Instances with an address of their own, by its `bucket`, then by (node, id).
+        self._at_address: dict[int, dict[tuple[str, str], ServiceInstance]] = {}
         #: Number of instances with each tag, by service name.
         self._tag_counts: dict[str, dict[str, int]] = {}
         #: Checks by (node, instance id); the id is "" for checks of the node itself. Most instances
@@ -137,8 +140,19 @@ class CatalogRows:
 
     def services_of(self, node: str) -> list[ServiceInstance]:
         """Return the instances on a node, by id."""
-        rows = self._services.get(node)
-        return [rows[key] for key in sorted(rows)] if rows else []
+        return sorted(self._instances_on(node), key=lambda row: row.id)
+
+    def services_named(self, node: str, name: str) -> list[ServiceInstance]:
+        """Return the instances of a service on a node, by id; the name's letter case is ignored."""
+        return [row for row in self.services_of(node) if fold(row.name) == fold(name)]
+
+    def _instances_on(self, node: str) -> Iterable[ServiceInstance]:
+        return self._services.get(node, {}).values()
+
+    def instances_at(self, address: str, count_max: int) -> list[ServiceInstance]:
+        """Return at most `count_max` instances with a `canonical` address, in no order."""
+        rows = self._at_address.get(bucket(address), _NO_KEYS).values()
+        return list(islice((row for row in rows if canonical(row.address) == address), count_max))
 
     def row_counts(self, node: str) -> tuple[int, int]:
         """Return the number of instances on a node, and that of all checks on it."""
@@ -206,6 +220,24 @@ class CatalogRows:
     def all_checks(self) -> list[Check]:
         """Return all checks, in table order."""
         return [row for rows in self._checks.values() for row in rows.values()]
+
+    def scan_services(self) -> Iterator[ServiceInstance | None]:
+        """Return all present instances, to be read in slices. None is a step without a row."""
+        return iter(self.all_services())
+
+    def scan_checks(self, status: Status | None) -> Iterator[Check | None]:
+        """Return the checks with a status (None: any) by node and id, like `scan_services`."""
+        if status is not None:
+            return iter(self.checks_by_state(status))
+        return iter(sorted(self.all_checks(), key=lambda row: (row.node, row.check_id)))
+
+    def prefetch(self, name: str) -> Iterator[None]:
+        """Return steps after which a service's instances are quick to read.
+
+        A scan of a `frozen` catalog runs them before each service.
+        """
+        del name  # only a packed catalog has steps
+        return iter(())
 
     def load(
         self, nodes: Iterable[Node], services: Iterable[ServiceInstance], checks: Iterable[Check]
@@ -290,6 +322,10 @@ class CatalogRows:
             _put(self._instances, row.name, key, row)
             self._note_spelling(row.name)
         self._set_connected(key, old, row)
+        if old is not None and old.address:
+            _put(self._at_address, bucket(old.address), key, None)
+        if row is not None and row.address:
+            _put(self._at_address, bucket(row.address), key, row)
         tag_added = row is not None and self._count_tags(row.name, row.tags, 1)
         tag_gone = old is not None and self._count_tags(old.name, old.tags, -1)
         name_gone = old is not None and old.name not in self._instances

@@ -26,8 +26,11 @@ _JSON_OF_CHECK = ("definition",)
 
 
 def share_node(row: Node, like: Node | None) -> None:
-    """Replace values of a node by equal ones of another row."""
+    """Replace values of a node by equal ones of another row, or by its own address."""
     _share(row, like, _NODE)
+    for tag, address in row.tagged_addresses.items():
+        if address == row.address:
+            row.tagged_addresses[tag] = row.address
 
 
 def share_instance(row: ServiceInstance, node: Node | None, like: ServiceInstance | None) -> None:

@@ -46,8 +46,8 @@ def represented(
         return [found]
     here = [
         each
-        for each in catalog.services_of(sidecar.node)
-        if fold(each.name) == fold(service) and (each.node, each.id) not in taken
+        for each in catalog.services_named(sidecar.node, service)
+        if (each.node, each.id) not in taken
     ]
     at_port = [each for each in here if port and each.port == port]
     return at_port or ([] if named else here)
@@ -77,7 +77,7 @@ def entries(
         for entry in reads.entries_of(catalog, (row,), tags, node_meta):
             checks = catalog.health_checks(row)
             for sidecar in sidecars:
-                if sidecar is not row:
+                if sidecar.id != row.id:
                     checks += tuple(catalog.checks_of_instance(sidecar.node, sidecar.id))
             found.append(SidecarEntry(entry.node, row, checks, sidecars[0].id if sidecars else ""))
     return found

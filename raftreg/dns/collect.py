@@ -14,6 +14,7 @@ import dns.rrset
 import msgspec
 
 from raftreg.config import DnsSettings
+from raftreg.core.addresses import canonical
 from raftreg.core.catalog import Catalog
 from raftreg.core.changes import Topic
 from raftreg.core.mesh_reads import topics_health_connected
@@ -28,7 +29,7 @@ from raftreg.dns.external_data import (
     QueryKey,
     host_key,
 )
-from raftreg.dns.lookup import CatalogLookup, Row, canonical, is_served
+from raftreg.dns.lookup import CatalogLookup, Row, is_served
 from raftreg.dns.question import (
     AddressName,
     Apex,

@@ -1,45 +1,23 @@
 """Catalog reads for DNS: healthy instances, and names by address.
 
-The tables by address are computed on first use after a change of nodes or instances.
+The table of nodes by address is computed on first use after a change of nodes.
 """
 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Collection, Iterable
-from typing import Generic, TypeVar
+from collections.abc import Collection, Iterable
 
+from raftreg.core.addresses import canonical
 from raftreg.core.catalog import Catalog
-from raftreg.core.changes import Topic
-from raftreg.core.reads import aggregate
+from raftreg.core.reads import aggregate, topics_nodes
 from raftreg.dns.question import IPAddress
 from raftreg.model import Node, ServiceInstance, Status
 
-T = TypeVar("T")
-_NamesByAddress = dict[str, dict[str, None]]
-
+#: Instances with one address that are read for a reverse query.
+REVERSE_INSTANCES_MAX = 2048
 #: Consul's names for the tagged addresses that hold a virtual address.
 VIRTUAL_TAGS = frozenset({"virtual", "consul-virtual"})
-
-
-class _Derived(Generic[T]):
-    """A value computed from a catalog, cached until one of its topics changes."""
-
-    def __init__(self, topics: tuple[Topic, ...], compute: Callable[[Catalog], T]) -> None:
-        self._topics = topics
-        self._compute = compute
-        self._of: Catalog | None = None
-        self._index = 0
-        self._value: T
-
-    def get(self, view: Catalog) -> T:
-        """Return the value for this catalog, computed again if a topic has changed."""
-        index = view.last_change(self._topics)
-        if view is not self._of or index != self._index:
-            self._value = self._compute(view)
-            self._of, self._index = view, index
-        return self._value
-
 
 Row = tuple[ServiceInstance, Node, Status]  #: an instance, its node, and the health of both
 
@@ -47,12 +25,12 @@ Row = tuple[ServiceInstance, Node, Status]  #: an instance, its node, and the he
 class CatalogLookup:
     """Looks up instances and addresses in a catalog.
 
-    The address tables of the last catalog are cached.
+    The addresses of the last catalog's nodes are cached.
     """
 
     def __init__(self) -> None:
-        self._node_of = _Derived((("nodes", ""),), _nodes_by_address)
-        self._service_of = _Derived((("instances", ""),), _services_by_address)
+        self._version: tuple[Catalog, int] | None = None
+        self._nodes: dict[str, list[str]] = {}
 
     def instances(self, view: Catalog, name: str, tag: str, *, only_passing: bool) -> list[Row]:
         """Return the instances of a service that are healthy enough for an answer.
@@ -84,11 +62,16 @@ class CatalogLookup:
 
     def nodes_at(self, view: Catalog, address: IPAddress) -> Collection[str]:
         """Return the names of the nodes with this address."""
-        return self._node_of.get(view).get(str(address), ())
+        version = view, view.last_change(topics_nodes())
+        if version != self._version:
+            self._version, self._nodes = version, {}
+            for node in view.nodes.values():
+                self._nodes.setdefault(canonical(node.address), []).append(node.name)
+        return self._nodes.get(str(address), ())
 
     def services_at(self, view: Catalog, address: IPAddress) -> Collection[str]:
         """Return the names of the services that have an instance with this address of its own."""
-        return self._service_of.get(view).get(str(address), ())
+        return sorted({row.name for row in view.instances_at(str(address), REVERSE_INSTANCES_MAX)})
 
 
 def is_served(status: Status, *, only_passing: bool) -> bool:
@@ -127,24 +110,3 @@ def as_ip(text: str) -> IPAddress | None:
         return None if "%" in text else ipaddress.ip_address(text)
     except ValueError:
         return None
-
-
-def canonical(address: str) -> str:
-    """Return the same text for all forms of an address or a host name."""
-    return str(as_ip(address) or address) if ":" in address else address.lower().rstrip(".")
-
-
-def _nodes_by_address(view: Catalog) -> _NamesByAddress:
-    return _by_address((node.address, node.name) for node in view.nodes.values())
-
-
-def _services_by_address(view: Catalog) -> _NamesByAddress:
-    """Return the names of services by the addresses that their instances have of their own."""
-    return _by_address((row.address, row.name) for row in view.all_services() if row.address)
-
-
-def _by_address(pairs: Iterable[tuple[str, str]]) -> _NamesByAddress:
-    found: _NamesByAddress = {}
-    for address, name in pairs:
-        found.setdefault(canonical(address), {})[name] = None
-    return found

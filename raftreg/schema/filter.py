@@ -316,11 +316,11 @@ def stored_filter(text: str, fields: Struct) -> Predicate:
 
 
 def selected(
-    sources: Iterable[_S], render: Callable[[_S], _R], holds: Predicate
+    sources: Iterable[_S | None], render: Callable[[_S], _R], holds: Predicate
 ) -> Iterator[_R | None]:
-    """Render rows on demand, with None in place of each one that a filter does not select."""
-    rows = map(render, sources)
-    return rows if holds is _always else (row if holds(row) else None for row in rows)
+    """Render rows on demand, with None for each one that is None or that a filter excludes."""
+    for source in sources:
+        yield row if source is not None and holds(row := render(source)) else None
 
 
 def _comparisons(expression: _Expression) -> int:

@@ -1,6 +1,6 @@
 """Frames from which agents build their views: a msgpack map behind its length (big-endian u32).
 
-Servers stream them (`raftreg.server.viewfeed`), and agents save their view in the same form.
+Servers stream them (`raftreg.server.viewfeed`), and the saved view of an agent consists of them.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ def _encoded_content(
     index: int, rows: Iterator[CatalogDelta], entries: list[ConfigDelta], acl: list[AclDelta]
 ) -> Iterator[bytes]:
     yield from _frames("acl", index, map(encode_delta, acl), ROWS_PER_FRAME)
-    for batch in _batches(map(encode_row, rows), ROWS_PER_FRAME):
+    for batch in batches(map(encode_row, rows), ROWS_PER_FRAME):
         yield frame({"kind": "deltas", "index": index, "deltas": batch})
     yield from _frames("config", index, map(encode_config, entries), ROWS_PER_FRAME)
 
@@ -113,11 +113,11 @@ def _encoded_content(
 def _frames(
     kind: str, index: int, entries: Iterable[msgspec.Raw], count_max: int = 0
 ) -> Iterator[bytes]:
-    for batch in _batches(entries, count_max):
+    for batch in batches(entries, count_max):
         yield frame({"kind": kind, "index": index, "entries": batch})
 
 
-def _batches(rows: Iterable[msgspec.Raw], count_max: int) -> Iterator[list[msgspec.Raw]]:
+def batches(rows: Iterable[msgspec.Raw], count_max: int) -> Iterator[list[msgspec.Raw]]:
     """Divide rows by `ENTRIES_BYTES`, and by their number unless `count_max` is 0."""
     batch: list[msgspec.Raw] = []
     size_bytes = 0

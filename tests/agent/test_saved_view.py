@@ -11,8 +11,9 @@ from raftreg.client.api import RegistryClient
 from raftreg.clock import ManualClock
 from raftreg.core.access.feed import AclDelta
 from raftreg.core.access.records import AclSettings, Mode
+from raftreg.core.catalog import Catalog
 from raftreg.core.delta import CatalogDelta
-from raftreg.model import Node
+from raftreg.model import Check, Node, ServiceInstance
 from raftreg.schema.view_frames import acl_frames, deltas_frame, reset_frame
 from raftreg_agent import saved_view
 from raftreg_agent.saved_view import FILE_NAME, SavedView
@@ -79,6 +80,47 @@ async def test_a_damaged_file_is_ignored(tmp_path: Path, at: int) -> None:
     (tmp_path / FILE_NAME).write_bytes(data)
     second = await started(tmp_path, ManualClock())
     assert (second.view.epoch, second.view.age_s) == ("", None)
+
+
+@pytest.fixture
+async def upgraded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Agent:
+    """An agent that has started from a file of version 1, with an instance and its check."""
+    catalog = Catalog()
+    catalog.load(
+        [Node(name="n1", address="10.0.0.1")],
+        [ServiceInstance(node="n1", id="web-1", name="web")],
+        [Check(node="n1", check_id="alive", service_id="web-1")],
+    )
+    frames = [reset_frame(9, "e1"), deltas_frame(9, catalog.rows())]
+    with monkeypatch.context() as patch:
+        patch.setattr(saved_view, "_MAGIC", b"raftreg view 1\n")
+        saved_view.write_file(tmp_path / FILE_NAME, saved_view._time_field(0), frames)
+    return await started(tmp_path, ManualClock())
+
+
+async def test_a_file_of_version_1_is_read_and_replaced(tmp_path: Path, upgraded: Agent) -> None:
+    await upgraded.saved.save()
+    assert (tmp_path / FILE_NAME).read_bytes().startswith(b"raftreg view 2\n")
+    catalog = (await started(tmp_path, ManualClock())).view.catalog
+    (instance,) = catalog.instances("web")
+    assert [row.check_id for row in catalog.health_checks(instance)] == ["alive"]
+
+
+async def test_a_cut_file_is_ignored(tmp_path: Path, upgraded: Agent) -> None:
+    await upgraded.saved.save()
+    data = (tmp_path / FILE_NAME).read_bytes()
+    for size in range(0, len(data), 17):
+        (tmp_path / FILE_NAME).write_bytes(data[:size])
+        assert (await started(tmp_path, ManualClock())).view.age_s is None
+
+
+@pytest.mark.parametrize("dictionaries", [[], [b"short"], [bytes(500)]])
+async def test_invalid_rows_are_noticed_at_the_start_despite_a_valid_checksum(
+    tmp_path: Path, upgraded: Agent, dictionaries: list[bytes]
+) -> None:
+    upgraded.view.catalog.packed_checks.dictionaries = dictionaries
+    await upgraded.saved.save()
+    assert (await started(tmp_path, ManualClock())).view.age_s is None
 
 
 async def test_a_large_view_is_saved_less_often(

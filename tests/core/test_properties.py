@@ -187,14 +187,11 @@ def filtered_watches(catalog: Catalog, meta: reads.MetaFilter) -> dict[str, Watc
     """The queries that can be restricted to some nodes."""
     found: dict[str, Watch] = {
         f"nodes {meta}": (partial(reads.nodes, catalog, meta), reads.topics_nodes()),
-        f"services {meta}": (
-            partial(reads.services, catalog, meta),
-            reads.topics_services(meta),
-        ),
+        "services": (partial(reads.services, catalog), reads.topics_services()),
     }
     for state in ("any", *Status):
         found[f"state {state} {meta}"] = (
-            partial(reads.checks_in_state, catalog, state, meta),
+            partial(checks_in_state, catalog, state, meta),
             reads.topics_checks_in_state(state, meta),
         )
     for name in (*world.SERVICES, "none"):
@@ -212,6 +209,12 @@ def filtered_watches(catalog: Catalog, meta: reads.MetaFilter) -> dict[str, Watc
                 reads.topics_health_service(name),
             )
     return found
+
+
+def checks_in_state(catalog: Catalog, state: Any, meta: reads.MetaFilter) -> reads.Found[Any]:
+    """The checks with a status, as a list."""
+    found = reads.checks_in_state(catalog, state, meta)
+    return reads.Found(found.index, list(filter(None, found.value)))
 
 
 def tree(state: State, prefix: str) -> reads.Found[Any]:

@@ -144,7 +144,7 @@ async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster,
     services = (await api.get(agent, "/v1/agent/services")).json()
     assert set(services) == {"in-a-snapshot", "in-the-log"}
     said = agent.log.read_text()[logged:]
-    assert "saved_view_read" in said
+    assert "it has another format" in said  # the saved view, which a server replaces
     assert "damaged" not in said
 
     await _send(api, first, "kv/?recurse", None, "DELETE")

@@ -7,6 +7,7 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg import slices
 from raftreg.core.access.rights import Resource
 from raftreg.core.catalog import Catalog
 from raftreg.errors import Rejected
@@ -79,7 +80,7 @@ class IdentityRoutes:
             "DebugConfig": debug_config(settings, node) | access_config(authorizer),
             "Coord": coord_json(self._local.coordinates.coordinate),
             "Member": self._own_member(),
-            "Stats": self._agent_stats() | access_stats(authorizer) | self._stats(),
+            "Stats": await self._agent_stats() | access_stats(authorizer) | self._stats(),
             "Meta": node.meta,
             "xDS": None,
         }
@@ -100,7 +101,9 @@ class IdentityRoutes:
         if query_of(request).get("segment", "") not in {"", "_all"}:
             raise Rejected("Network segments are not supported in this version of Consul")
         shows = authorization_of(request).shows
-        listed = [row for row in self._all_members() if shows(Resource.NODE, str(row["Name"]))]
+        listed = [
+            row for row in await self._all_members() if shows(Resource.NODE, str(row["Name"]))
+        ]
         if "wan" in query_of(request):
             listed = [
                 row | {"Name": f"{row['Name']}.{row['Tags']['dc']}"}
@@ -109,8 +112,9 @@ class IdentityRoutes:
             ]
         return json_response(request, listed)
 
-    def _all_members(self) -> list[Json]:
-        known = [row for row in members(self._catalog()) if row["Name"] != self._local.node.name]
+    async def _all_members(self) -> list[Json]:
+        rows = await slices.finish(slices.listed(members(self._catalog())))
+        known = [row for row in rows if row["Name"] != self._local.node.name]
         return sorted([*known, self._own_member()], key=lambda row: str(row["Name"]))
 
     def _own_member(self) -> Json:
@@ -118,7 +122,7 @@ class IdentityRoutes:
         port = settings.raft_port if settings.server else 0
         return member_json(self._local.node, raft_port=port, alive=True)
 
-    def _agent_stats(self) -> Stats:
+    async def _agent_stats(self) -> Stats:
         state = self._local.state
         own = {
             "agent": {
@@ -131,4 +135,4 @@ class IdentityRoutes:
                 "refused": str(len(self._local.ledger.refused)),
             }
         }
-        return own | program_stats() | member_stats(self._all_members())
+        return own | program_stats() | member_stats(await self._all_members())

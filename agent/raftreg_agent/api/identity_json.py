@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import platform
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from raftreg.config import AgentSettings
@@ -149,23 +149,19 @@ def member_stats(members: Iterable[Mapping[str, Any]]) -> Stats:
     }
 
 
-def members(catalog: Catalog) -> list[Json]:
-    """Return the members in a catalog, sorted by name."""
-    return [
-        member(catalog, node)
-        for _, node in sorted(catalog.nodes.items())
-        if catalog.check(node.name, SERF_HEALTH) is not None
-    ]
+def members(catalog: Catalog) -> Iterator[Json | None]:
+    """Yield the member of each node, or None if it has no lease. The catalog may change meanwhile.
 
-
-def member(catalog: Catalog, node: Node) -> Json:
-    """Return one host. It is a server if it runs the servers' own service."""
-    health = catalog.check(node.name, SERF_HEALTH)
-    alive = health is None or health.status is not Status.CRITICAL
-    server = next(
-        (row for row in catalog.services_of(node.name) if row.name == SERVER_SERVICE), None
-    )
-    return member_json(node, raft_port=server.port if server else 0, alive=alive)
+    A host is a server if it runs the servers' own service.
+    """
+    servers = reversed(catalog.instances(SERVER_SERVICE))
+    ports = {row.node: row.port for row in servers if row.name == SERVER_SERVICE}
+    for node in list(catalog.nodes.values()):
+        if (health := catalog.check(node.name, SERF_HEALTH)) is None:
+            yield None
+        else:
+            alive = health.status is not Status.CRITICAL
+            yield member_json(node, raft_port=ports.get(node.name, 0), alive=alive)
 
 
 def member_json(node: Node, *, raft_port: int, alive: bool) -> Json:

@@ -249,15 +249,14 @@ class CoverageJson(TypedDict):
 def coverage(catalog: Catalog, entries: ConfigTable) -> Iterator[CoverageJson | None]:
     """Yield the TLS coverage of each service, sorted by name, without the servers' own service.
 
-    None marks a step of the search for the names.
+    The catalog is `frozen`. None marks a step without a result.
     """
-    names: set[str] = set()
-    for known in catalog.service_names():
-        names.update(
-            mesh_service(r) or ("" if r.kind else r.name) for r in catalog.instances(known)
-        )
+    for name in sorted({*catalog.service_names(), *catalog.connected_names()} - {SERVER_SERVICE}):
+        yield from catalog.prefetch(name)
+        rows = (*catalog.instances(name), *catalog.connected(name))
         yield None
-    for name in sorted(names - {"", SERVER_SERVICE}):
+        if name not in (mesh_service(row) or ("" if row.kind else row.name) for row in rows):
+            continue
         called = [speaks_tls(row) for row, _ in callable_instances(catalog, Instances(name))]
         yield CoverageJson(
             Service=name,

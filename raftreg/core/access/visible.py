@@ -165,6 +165,10 @@ class VisibleCatalog(Catalog):
         """See `CatalogRows.services_of`."""
         return self._only(self._complete.services_of(node))
 
+    def services_named(self, node: str, name: str) -> list[ServiceInstance]:
+        """See `CatalogRows.services_named`."""
+        return self._only(self._complete.services_named(node, name))
+
     def stored_service_id(self, node: str, service_id: str) -> str:
         """See `CatalogRows.stored_service_id`."""
         found = self._complete.stored_service_id(node, service_id)
@@ -193,9 +197,22 @@ class VisibleCatalog(Catalog):
         """See `CatalogRows.health_checks`. A visible instance has no hidden check."""
         return self._complete.health_checks(instance) if self._shows(instance) else ()
 
-    def checks_by_state(self, status: Status) -> list[Check]:
-        """See `CatalogRows.checks_by_state`."""
-        return self._only(self._complete.checks_by_state(status))
+    def instances_at(self, address: str, count_max: int) -> list[ServiceInstance]:
+        """See `CatalogRows.instances_at`. Hidden instances count for the limit."""
+        return self._only(self._complete.instances_at(address, count_max))
+
+    def scan_services(self) -> Iterator[ServiceInstance | None]:
+        """See `CatalogRows.scan_services`."""
+        return (row if row and self._shows(row) else None for row in self._complete.scan_services())
+
+    def scan_checks(self, status: Status | None) -> Iterator[Check | None]:
+        """See `CatalogRows.scan_checks`."""
+        rows = self._complete.scan_checks(status)
+        return (row if row and self._shows(row) else None for row in rows)
+
+    def prefetch(self, name: str) -> Iterator[None]:
+        """See `CatalogRows.prefetch`."""
+        return self._complete.prefetch(name)
 
     def all_services(self) -> list[ServiceInstance]:
         """See `CatalogRows.all_services`."""

@@ -160,23 +160,21 @@ def services_query(options: ReadOptions) -> CatalogQuery:
 
     A filter selects among the instances. Services without a selected instance are left out.
     """
-    meta, topics = options.node_meta, reads.topics_services(options.node_meta)
-    if not options.filter:
-        return _names_query(
-            ("services", meta), topics, lambda catalog: reads.services(catalog, meta).value.items()
-        )
-    holds = compile_filter(options.filter, CATALOG_SERVICE)
+    meta = options.node_meta
+    if not options.filter and not meta:
+        topics = reads.topics_services()
+        return _names_query("services", topics, lambda rows: reads.services(rows).value.items())
+    holds = compile_filter(options.filter, CATALOG_SERVICE) if options.filter else None
 
     def find(catalog: Catalog) -> Iterator[_Name | None]:
-        for name in sorted(catalog.service_names()):
-            tags: set[str] | None = None
-            for entry in reads.service_instances(catalog, name, (), meta).value:
-                row = entry.service
-                if row.name == name and holds(catalog_json.catalog_service_json(entry.node, row)):
-                    tags = tags or set()
-                    tags.update(row.tags)
-                yield None
-            yield None if tags is None else (name, sorted(tags))
+        tags: dict[str, set[str]] = {}
+        for row in catalog.scan_services():
+            yield None
+            if row is None or not reads.has_meta((node := catalog.nodes[row.node]).meta, meta):
+                continue
+            if holds is None or holds(catalog_json.catalog_service_json(node, row)):
+                tags.setdefault(row.name, set()).update(row.tags)
+        yield from ((name, sorted(tags[name])) for name in sorted(tags))
 
     # The filter may select by any field of an instance, so the result can change without a change
     # in the list of names.
@@ -266,7 +264,7 @@ def health_state_query(state: str, options: ReadOptions) -> CatalogQuery:
 _STATES = frozenset({reads.ANY_STATE, *(status.value for status in Status)})
 
 
-def _checks(options: ReadOptions) -> Callable[[Iterable[Check]], Iterator[CheckJson | None]]:
+def _checks(options: ReadOptions) -> Callable[[Iterable[Check | None]], Iterator[CheckJson | None]]:
     """Return a function that renders the checks selected by the filter."""
     holds = compile_filter(options.filter, CHECK)
     return lambda checks: selected(checks, catalog_json.check_json, holds)

@@ -183,14 +183,19 @@ def _page_json(catalog: Catalog, page: Page, holds: Predicate) -> Iterator[tuple
         if scanned and (scanned >= SCAN_MAX or returned >= INSTANCES_MAX):
             break
         at += 1
-        scanned += len(catalog.instances(name)) + 1
         entries = yield from selected(catalog, name, page)
+        scanned += len(catalog.instances(name)) + 1
         if not entries or not holds(row := summary(name, entries)):
             continue
         returned += len(entries) if page.instances else 0
         rows.append({**row, "Instances": map(health_json, entries)} if page.instances else row)
     yield "Services", iter(rows)
     yield "After", cursor(names[at - 1]) if at < len(names) else ""
+
+
+def _meet_instances(catalog: Catalog) -> Iterator[None]:
+    """Read all instances without keeping them; see `follow_query`."""
+    return (None for _ in catalog.scan_services())
 
 
 def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[web.RouteDef]:
@@ -232,9 +237,7 @@ def service_pages_routes(source: CatalogSource, streams: DeltaStreams) -> list[w
         page = read_page(query_of(request), options)
         if wants_events(request):
             query = stream_query(page, source.rendered)
-            return await follow_query(
-                streams, source, request, options, query, lambda catalog: catalog.all_services()
-            )
+            return await follow_query(streams, source, request, options, query, _meet_instances)
         return await answer(source, request, options, page_query(page))
 
     return [web.get(PATH, services)]

@@ -84,10 +84,11 @@ def topics() -> tuple[tuple[str, str], ...]:
 
 
 def selected(catalog: Catalog, name: str, selection: Selection) -> Steps[list[ServiceEntry]]:
-    """Return the selected instances of a service.
+    """Return the selected instances of a service in a `frozen` catalog.
 
     Names that differ in letter case have rows of their own.
     """
+    yield from catalog.prefetch(name)
     found: list[ServiceEntry] = []
     tags, meta = selection.tags, selection.node_meta
     if selection.sidecars:

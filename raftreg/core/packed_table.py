@@ -1,0 +1,209 @@
+"""A table of compressed rows by node, with a bounded cache of the rows that were looked up.
+
+Each row is compressed by itself, so a read or write costs about the same on a node of any size. Its
+compression dictionary is an earlier, similar row, which leaves some 40 bytes. An object for each
+row or key would triple that. So rows are joined to pages, and the keys of a node are one string of
+hashes.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Iterator
+from copy import copy
+from typing import Final, Generic, Self, TypeVar
+
+import msgspec
+from msgspec.structs import force_setattr, replace
+
+from raftreg.model import Check, ServiceInstance
+
+_R = TypeVar("_R", ServiceInstance, Check)
+
+#: The column with the key that is unique on a node.
+ID: Final = 0
+#: Estimated memory of the cache of one table.
+CACHE_BYTES_MAX: Final = 24 << 20
+#: Dictionaries are never removed. Further families share the last one, and compress less well.
+DICTIONARIES_MAX: Final = 16_384
+_DICTIONARY_BYTES_MAX: Final = 1024
+#: This and `_WINDOW_BITS` are part of the format of saved views.
+PAGE_ROWS: Final = 16
+_WINDOW_BITS: Final = 12
+#: Memory of an unpacked row besides its content, and of an entry of the cache.
+_ROW_BYTES: Final = 600
+_ENTRY_BYTES: Final = 450
+
+_encode = msgspec.msgpack.Encoder().encode
+_split = msgspec.msgpack.Decoder(list[bytes]).decode
+
+
+class NodeRows(msgspec.Struct, frozen=True, gc=False):
+    """The rows of one node.
+
+    Attributes:
+        hashes: For each row, a character for each column. They differ between processes.
+        pages: msgpack lists of `PAGE_ROWS` rows; the last may have fewer. A row is the number of
+            its dictionary (u16), then the deflated msgpack without the node's name.
+    """
+
+    hashes: str = ""
+    pages: tuple[bytes, ...] = ()
+
+    def data(self, at: int) -> bytes:
+        """Return the compressed row at a position."""
+        return _split(self.pages[at // PAGE_ROWS])[at % PAGE_ROWS]
+
+    def replaced(self, at: int, hashes: str, data: bytes) -> NodeRows:
+        """Return a copy with another row at a position, which may be the one after the last."""
+        number, offset = divmod(at, PAGE_ROWS)
+        page = _split(self.pages[number]) if number < len(self.pages) else []
+        page[offset : offset + 1] = (data,)
+        return NodeRows(
+            self.hashes[: at * len(hashes)] + hashes + self.hashes[(at + 1) * len(hashes) :],
+            (*self.pages[:number], _exact(_encode(page)), *self.pages[number + 1 :]),
+        )
+
+    def without(self, at: int, columns: int) -> NodeRows:
+        """Return a copy without the row at a position. The last row takes its place."""
+        rows = self.replaced(at, self.hashes[-columns:], _split(self.pages[-1])[-1])
+        rest = _split(rows.pages[-1])[:-1]
+        pages = rows.pages[:-1] + ((_exact(_encode(rest)),) if rest else ())
+        return NodeRows(rows.hashes[:-columns], pages)
+
+
+_NO_ROWS: Final = NodeRows()
+
+
+class PackedTable(Generic[_R]):
+    """Instances or checks. A `copy` is for reading: it has its own cache, and sees no later write.
+
+    Args:
+        kind: Type of the rows.
+        columns: Up to four functions that return a key of a row. The first is `ID`.
+        family: Returns a value that is equal for similar rows.
+    """
+
+    def __init__(
+        self,
+        kind: type[_R],
+        columns: tuple[Callable[[_R], str], ...],
+        family: Callable[[_R], Hashable],
+    ) -> None:
+        self.nodes: dict[str, NodeRows] = {}
+        self._decode: Callable[[bytes], _R] = msgspec.msgpack.Decoder(kind).decode
+        self._columns: tuple[Callable[[_R], str], ...] = columns
+        self._family: Callable[[_R], Hashable] = family
+        self.dictionaries: list[bytes] = []
+        #: Numbers of dictionaries, by the hash of the family.
+        self._numbers: dict[int, int] = {}
+        self.clear_cache()
+
+    def __copy__(self) -> Self:
+        found = object.__new__(type(self))
+        vars(found).update(vars(self), nodes=copy(self.nodes))
+        found.clear_cache()
+        return found
+
+    def clear_cache(self) -> None:
+        """Drop all unpacked rows."""
+        #: Results of `find` with their sizes, the oldest first.
+        self._cache: OrderedDict[tuple[str, int, str], tuple[tuple[_R, ...], int]] = OrderedDict()
+        self._cache_bytes = 0
+
+    def find(self, node: str, column: int, key: str, *, cache: bool) -> tuple[_R, ...]:
+        """Return the rows of a node that have a key, by id. `cache` keeps them unpacked."""
+        if (known := self._cache.get((node, column, key))) is not None:
+            return known[0]
+        rows, size_bytes = [], _ENTRY_BYTES
+        for _, row, row_bytes in self._search(node, column, key):
+            rows.append(row)
+            size_bytes += _ROW_BYTES + row_bytes
+        found = tuple(sorted(rows, key=self._columns[ID]) if len(rows) > 1 else rows)
+        if cache and size_bytes <= CACHE_BYTES_MAX:
+            self._cache[node, column, key] = found, size_bytes
+            self._cache_bytes += size_bytes
+            while self._cache_bytes > CACHE_BYTES_MAX:
+                self._cache_bytes -= self._cache.popitem(last=False)[1][1]
+        return found
+
+    def matching(self, node: str, column: int, key: str) -> Iterator[_R]:
+        """Unpack the rows of a node that have a key, on demand and in no order."""
+        return (row for _, row, _ in self._search(node, column, key))
+
+    def rows(self, node: str) -> Iterator[_R]:
+        """Unpack all rows of a node, on demand and in no order."""
+        pages = map(_split, self.nodes.get(node, _NO_ROWS).pages)
+        return (self._unpack(node, data)[0] for page in pages for data in page)
+
+    def _search(self, node: str, column: int, key: str) -> Iterator[tuple[int, _R, int]]:
+        """Yield position, row and encoded size of the rows with a key."""
+        rows, wanted, offset = self.nodes.get(node, _NO_ROWS), _hash(column, key), -1
+        while (offset := rows.hashes.find(wanted, offset + 1)) >= 0:
+            at = offset // len(self._columns)
+            row, size_bytes = self._unpack(node, rows.data(at))
+            if self._columns[column](row) == key:
+                yield at, row, size_bytes
+
+    def put(self, node: str, row_id: str, row: _R | None) -> _R | None:
+        """Write a row, or delete an existing one (None). Return the former row, if any."""
+        rows = self.nodes.get(node, _NO_ROWS)
+        count = len(rows.hashes) // len(self._columns)
+        old: _R | None
+        at, old, _ = next(self._search(node, ID, row_id), (count, None, 0))
+        for version in filter(None, (old, row)) if self._cache else ():
+            for column, key in enumerate(self._columns):
+                self._cache_bytes -= self._cache.pop((node, column, key(version)), ((), 0))[1]
+        if row is not None:
+            self.nodes[node] = rows.replaced(at, self._hashes(row), self._pack(row))
+        elif count > 1:
+            self.nodes[node] = rows.without(at, len(self._columns))
+        else:
+            del self.nodes[node]
+        return old
+
+    def restore(self, node: str, page: bytes) -> list[_R]:
+        """Append a saved page to the full pages of a node, and return its rows.
+
+        Raises:
+            zlib.error, msgspec.DecodeError: The page is invalid.
+            IndexError: `dictionaries` lacks that of a row.
+        """
+        old, rows = self.nodes.get(node, _NO_ROWS), []
+        for data in _split(page):
+            rows.append(self._unpack(node, data)[0])
+            self._numbers[hash(self._family(rows[-1]))] = data[0] << 8 | data[1]
+        hashes = "".join(map(self._hashes, rows))
+        self.nodes[node] = NodeRows(old.hashes + hashes, (*old.pages, page))
+        return rows
+
+    def _hashes(self, row: _R) -> str:
+        return "".join([_hash(column, key(row)) for column, key in enumerate(self._columns)])
+
+    def _pack(self, row: _R) -> bytes:
+        """Compress a row. The first row of a family becomes its dictionary."""
+        data, family = _encode(replace(row, node="")), hash(self._family(row))
+        if family not in self._numbers and len(self.dictionaries) < DICTIONARIES_MAX:
+            self._numbers[family] = len(self.dictionaries)
+            self.dictionaries.append(_exact(data[:_DICTIONARY_BYTES_MAX]))
+        number = self._numbers.get(family, DICTIONARIES_MAX - 1)
+        packer = zlib.compressobj(wbits=-_WINDOW_BITS, memLevel=3, zdict=self.dictionaries[number])
+        return number.to_bytes(2) + packer.compress(data) + packer.flush()
+
+    def _unpack(self, node: str, data: bytes) -> tuple[_R, int]:
+        """Return a row, and its encoded size."""
+        dictionary = self.dictionaries[data[0] << 8 | data[1]]
+        data = zlib.decompressobj(-_WINDOW_BITS, dictionary).decompress(data[2:])
+        row = self._decode(data)
+        force_setattr(row, "node", node)
+        return row, len(data)
+
+
+def _hash(column: int, key: str) -> str:
+    return chr(hash(key) & 0xFFFC | column)
+
+
+def _exact(data: bytes) -> bytes:
+    """Return a copy without the spare memory that the encoder leaves behind its result."""
+    return bytes(memoryview(data))
