@@ -111,6 +111,7 @@ class Worker:
         """Bring all agents into the state of a fleet that has run undisturbed for long."""
         while self._traffic:
             self._traffic.pop().cancel()
+        gc.collect()  # see `main`; the errors of one event may fill gigabytes
         waiting = iter(self._agents.values())
 
         async def settle() -> None:
