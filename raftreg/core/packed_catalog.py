@@ -39,7 +39,7 @@ _CHECK_COLUMNS: Final = (_check_id, attrgetter("service_id"), attrgetter("status
 #: A check with larger tags is stored with `_TAGS_OF_INSTANCE`, and shares them when read.
 TAGS_BYTES_MAX: Final = 4096
 _TAGS_OF_INSTANCE: Final = ("",)
-#: A scan unpacks a service with more instances in steps.
+#: `prefetch` unpacks a service with more instances in steps.
 AT_ONCE_MAX: Final = 200
 
 
@@ -68,10 +68,11 @@ class PackedCatalog(Catalog):
         self._node_changes: dict[str, dict[str, int]] = {"node": {}, "node-checks": {}}
         #: False during writes, whose reads would fill the caches with rows that no client wants.
         self._caches = True
+        self._is_copy = False
 
     def __copy__(self) -> Self:
         found = object.__new__(type(self))
-        vars(found).update(vars(self))
+        vars(found).update(vars(self), _is_copy=True)
         found.packed_instances = copy(self.packed_instances)
         found.packed_checks = copy(self.packed_checks)
         return found
@@ -164,14 +165,15 @@ class PackedCatalog(Catalog):
             yield from map(self._tagged, sorted(rows, key=_check_id)) if rows else (None,)
 
     def prefetch(self, name: str) -> Iterator[None]:
-        """See `CatalogRows.prefetch`. The rows of the previous service leave the cache."""
-        for packed in (self.packed_instances, self.packed_checks):
+        """See `CatalogRows.prefetch`. A copy caches the rows of only one service."""
+        for packed in (self.packed_instances, self.packed_checks) if self._is_copy else ():
             packed.clear_cache()
             yield
         has_sidecars = bool(self._nodes_of(self._connected, name))
         for table in (self._instances, self._connected):
             if len(self._nodes_of(table, name)) > AT_ONCE_MAX:
                 for row in self._of_service(table, name):
+                    self.checks_of_instance(row.node, row.id)
                     if has_sidecars and table is self._instances:
                         self.service(row.node, row.id)  # as `sidecars.represented` reads it
                     yield

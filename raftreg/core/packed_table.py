@@ -150,8 +150,9 @@ class PackedTable(Generic[_R]):
         """Write a row, or delete an existing one (None). Return the former row, if any."""
         rows = self.nodes.get(node, _NO_ROWS)
         count = len(rows.hashes) // len(self._columns)
-        old: _R | None
-        at, old, _ = next(self._search(node, ID, row_id), (count, None, 0))
+        found = next(self._search(node, ID, row_id), None)
+        at = found[0] if found else count
+        old = found[1] if found else None
         for version in filter(None, (old, row)) if self._cache else ():
             for column, key in enumerate(self._columns):
                 self._cache_bytes -= self._cache.pop((node, column, key(version)), ((), 0))[1]

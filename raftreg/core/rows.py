@@ -232,7 +232,7 @@ class CatalogRows:
         return iter(sorted(self.all_checks(), key=lambda row: (row.node, row.check_id)))
 
     def prefetch(self, name: str) -> Iterator[None]:
-        """Return steps after which a service's instances are quick to read.
+        """Return steps after which a service's instances and checks are quick to read.
 
         A scan of a `frozen` catalog runs them before each service.
         """

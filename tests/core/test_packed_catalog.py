@@ -145,4 +145,4 @@ def test_only_lookups_fill_the_cache_and_only_to_its_limit(large, monkeypatch):
 def test_a_scan_unpacks_a_large_service_in_steps(large, monkeypatch):
     assert len(list(large.prefetch("web"))) >= 500
     monkeypatch.delattr(packed_table.PackedTable, "_unpack")
-    assert len(large.instances("web")) == 500
+    assert len(sidecars.health_service(large, "web").value) == 500

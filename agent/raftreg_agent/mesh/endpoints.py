@@ -94,7 +94,9 @@ class Endpoints:
         self._known: dict[tuple[str, str], tuple[_Rows, Endpoint | None]] = {}
 
     def read(self, catalog: Catalog) -> Steps[tuple[Endpoint, ...]]:
-        """Return the endpoints at the time of the first step, sorted by node and id."""
+        """Return the endpoints at the time of one step, sorted by node and id."""
+        if not self._known:
+            yield from catalog.prefetch(self._wanted.service)
         before, after = self._known, {}
         live: list[Endpoint] = []
         dead: list[Endpoint] = []
