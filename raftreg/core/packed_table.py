@@ -150,12 +150,9 @@ class PackedTable(Generic[_R]):
         """Write a row, or delete an existing one (None). Return the former row, if any."""
         rows = self.nodes.get(node, _NO_ROWS)
         count = len(rows.hashes) // len(self._columns)
-        found = next(self._search(node, ID, row_id), None)
-        at = found[0] if found else count
-        old = found[1] if found else None
-        for version in filter(None, (old, row)) if self._cache else ():
-            for column, key in enumerate(self._columns):
-                self._cache_bytes -= self._cache.pop((node, column, key(version)), ((), 0))[1]
+        at, old, _ = next(self._search(node, ID, row_id), (count, None, 0))
+        self._evict(node, old)
+        self._evict(node, row)
         if row is not None:
             self.nodes[node] = rows.replaced(at, self._hashes(row), self._pack(row))
         elif count > 1:
@@ -163,6 +160,12 @@ class PackedTable(Generic[_R]):
         else:
             del self.nodes[node]
         return old
+
+    def _evict(self, node: str, row: _R | None) -> None:
+        """Drop the cached results that a row belongs to."""
+        if row is not None and self._cache:
+            for column, key in enumerate(self._columns):
+                self._cache_bytes -= self._cache.pop((node, column, key(row)), ((), 0))[1]
 
     def restore(self, node: str, page: bytes) -> list[_R]:
         """Append a saved page to the full pages of a node, and return its rows.
