@@ -19,7 +19,7 @@ from msgspec.structs import force_setattr, replace
 
 from raftreg.model import Check, ServiceInstance
 
-_R = TypeVar("_R", ServiceInstance, Check)
+_R = TypeVar("_R", bound=ServiceInstance | Check)
 
 #: The column with the key that is unique on a node.
 ID: Final = 0
