@@ -166,9 +166,7 @@ class HostRights:
         denials = [*lasting, *self._authorizer.denials.all()]
         if self._authorizer.settings.mode is not Mode.OFF and (denials or self._has_reported):
             self._has_reported = True
-            try:
-                await client.request("PUT", DENIALS_PATH, data=encode_report(denials))
-            except RaftregError:
+            if not await send_report(client, denials):
                 return False
             self._has_reported = bool(denials)
         return True
@@ -215,3 +213,16 @@ def service_token_remedy(name: str) -> str:
         f"Create a token with `raftreg acl token create --service-identity {name}`. Put it into "
         'the definition file as "token" and reload the agent, or register again with it.'
     )
+
+
+async def send_report(client: RegistryClient, denials: list[Denial]) -> bool:
+    """Send denials in one patient attempt; return False if it fails.
+
+    Every agent reports soon after its start. Quick retries would slow a fleet that restarts.
+    """
+    body = encode_report(denials)
+    try:
+        await client.request("PUT", DENIALS_PATH, data=body, repeat_s=0.0, wait_s=LASTING_EVERY_S)
+    except RaftregError:
+        return False
+    return True

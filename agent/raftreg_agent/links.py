@@ -62,6 +62,9 @@ class DialPacer:
     After a dial, and after the loss of a link, the next dial waits for a random part of `spread_s`.
     An agent that is not served, and has no dial under way, never waits.
 
+    If an agent had no link, the whole fleet may be without one. Servers take the newest handshake
+    first, so a dial for a reserve would overtake those agents. It waits for `spread_s` more.
+
     Args:
         rng: Source of the waits.
 
@@ -72,15 +75,15 @@ class DialPacer:
     def __init__(self, rng: Random) -> None:
         self.spread_s = 0
         self._rng = rng
-        self._next_s = -math.inf
+        self._next_s = self._reserve_s = -math.inf
         #: The dials under way, with the time at which another one may begin beside them.
         self._dials: dict[str, float] = {}
 
-    def allows(self, now_s: float, *, is_served: bool) -> bool:
+    def allows(self, now_s: float, *, is_served: bool, is_reserve: bool = False) -> bool:
         """Return whether a dial may begin now."""
         if any(now_s < next_s for next_s in self._dials.values()):
             return False
-        return now_s >= self._next_s or not is_served
+        return now_s >= (self._reserve_s if is_reserve else self._next_s) or not is_served
 
     def began(self, url: str, now_s: float) -> None:
         """Record the start of a dial."""
@@ -90,9 +93,10 @@ class DialPacer:
         """Record the end of a dial."""
         del self._dials[url]
 
-    def links_changed(self, now_s: float) -> None:
-        """Record that a link was opened or lost."""
+    def links_changed(self, now_s: float, *, is_first: bool = False) -> None:
+        """Record that a link was opened or lost. Before a first one, the agent was not served."""
         self._next_s = self._later(now_s)
+        self._reserve_s = self._next_s + (self.spread_s if is_first else 0)
 
     def _later(self, now_s: float) -> float:
         return now_s + self._rng.random() * self.spread_s
@@ -136,6 +140,7 @@ class Links:
         on_change: Called when a link was opened or lost.
         is_current: Returns whether a linked server shows that it hears the leader. In a large fleet
             a request then dials no other server: a slow cluster must not get more handshakes.
+        hears_leader: The same, but a late beat is accepted. A further link is only a reserve then.
         dials_total: Number of dials.
     """
 
@@ -145,6 +150,7 @@ class Links:
         self.pacer = DialPacer(rng)
         self.on_change: Callable[[], None] = lambda: None
         self.is_current: Callable[[], bool] = lambda: False
+        self.hears_leader: Callable[[], bool] = lambda: False
         self.dials_total = 0
         self._tls = tls
         self._clock = clock
@@ -211,7 +217,8 @@ class Links:
         if url in self or url in self._dials or self._is_plain(url):
             return
         now_s = self._clock.monotonic()
-        if self.pacer.allows(now_s, is_served=self._is_served(now_s)):
+        is_served = self._is_served(now_s)
+        if self.pacer.allows(now_s, is_served=is_served, is_reserve=self.hears_leader()):
             assert self._tasks is not None
             self.dials_total += 1
             self.pacer.began(url, now_s)
@@ -308,9 +315,9 @@ class Links:
                 self._use(url, Link(transport, lambda link: self._lost(url, link)), now_s)
 
     def _use(self, url: str, link: Link, now_s: float) -> None:
+        self.pacer.links_changed(now_s, is_first=not self._is_served(now_s))
         self.drop(url)  # a stalled one
         self._open[url] = _Open(link, now_s, now_s, now_s)
-        self.pacer.links_changed(now_s)
         self.on_change()
 
     def _lost(self, url: str, link: Link) -> None:

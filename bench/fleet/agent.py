@@ -21,13 +21,13 @@ from raftreg.client.http import TOKEN_HEADER
 from raftreg.client.tls import ClientTls
 from raftreg.errors import RaftregError
 from raftreg.http.authorizer import TOKEN_FROM_HEADER
-from raftreg.http.denials import encode_report
+from raftreg.http.denials import LASTING_EVERY_S
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import Node
 from raftreg_agent import trust
 from raftreg_agent.app import ATTEMPT_S
 from raftreg_agent.coordinates import YOUNG_ROUNDS, CoordinateKeeper, HttpProber, pace_s, scale_of
-from raftreg_agent.host_rights import DENIALS_PATH, REPORT_EVERY_S
+from raftreg_agent.host_rights import REPORT_EVERY_S, send_report
 from raftreg_agent.lease import HEDGES, LeaseKeeper
 from raftreg_agent.links import spread_s
 from raftreg_agent.registration.ledger import SyncLedger
@@ -221,8 +221,8 @@ class Agent:
     async def _report_denials(self) -> None:
         """Send the one empty report of `HostRights`."""
         await asyncio.sleep(REPORT_EVERY_S * self._shared.rng.uniform(0.5, 1.5))
-        with contextlib.suppress(RaftregError):
-            await self.client.request("PUT", DENIALS_PATH, data=encode_report([]))
+        while not await send_report(self.client, []):  # noqa: ASYNC110
+            await asyncio.sleep(LASTING_EVERY_S)
 
     async def stop(self, *, silently: bool = False) -> None:
         """End all tasks and connections. If `silently`, the servers see nothing of it."""

@@ -111,7 +111,6 @@ class Worker:
         """Bring all agents into the state of a fleet that has run undisturbed for long."""
         while self._traffic:
             self._traffic.pop().cancel()
-        gc.collect()  # see `main`; the errors of one event may fill gigabytes
         waiting = iter(self._agents.values())
 
         async def settle() -> None:
@@ -212,7 +211,8 @@ def main() -> None:
     """Carry out orders until stdin ends."""
     drop_logs()
     os.nice(10)  # an agent that a response wakes must not take the core of its server
-    gc.set_threshold(10_000, 2, 1 << 30)  # a full collection would stall the loop for seconds
+    # A full collection stalls the loop for seconds. But without any, errors would fill the memory.
+    gc.set_threshold(10_000, 2, 200)
     uvloop.run(_serve())
 
 

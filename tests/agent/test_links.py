@@ -204,6 +204,18 @@ def test_a_large_fleet_spreads_the_dials_of_agents_that_are_served():
     assert 850 < sum(waiting) < 950
 
 
+def test_a_reserve_waits_until_the_whole_fleet_had_time_for_its_first_links():
+    pacer = DialPacer(Random(1))
+    pacer.spread_s = 50
+    pacer.links_changed(0.0, is_first=True)
+    assert not pacer.allows(50.0, is_served=True, is_reserve=True)
+    assert pacer.allows(100.0, is_served=True, is_reserve=True)
+    assert pacer.allows(50.0, is_served=True)  # its server hears no leader
+    assert pacer.allows(0.0, is_served=False, is_reserve=True)
+    pacer.links_changed(0.0)
+    assert pacer.allows(50.0, is_served=True, is_reserve=True)
+
+
 def test_an_agent_of_a_large_fleet_waits_for_one_server_before_it_dials_the_next():
     pacer = DialPacer(Random(1))
     pacer.spread_s = 50
