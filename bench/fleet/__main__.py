@@ -32,6 +32,13 @@ from raftreg.errors import RaftregError
     metavar="SHARE",
     help="Share of the agents that open separate connections, as earlier versions do.",
 )
+@click.option(
+    "--core-speed",
+    type=click.FloatRange(0.1),
+    default=1.0,
+    metavar="FACTOR",
+    help="Give each server a core that is this many times as fast as one of this machine.",
+)
 @click.option("--servers", "commit", metavar="COMMIT", help="Run the servers of this commit.")
 @click.option(
     "--json",
@@ -45,6 +52,7 @@ def main(
     runs: int,
     scale: float,
     without_links: float,
+    core_speed: float,
     commit: str | None,
     json_file: BinaryIO | None,
 ) -> None:
@@ -54,7 +62,7 @@ def main(
     """
     began_s = CLOCK.monotonic()
     names = [name for name in events or EVENTS for _ in range(runs)]
-    job = Job(agents, names, scale, round(without_links * agents), commit or "")
+    job = Job(agents, names, scale, round(without_links * agents), commit or "", "", core_speed)
 
     def say(what: str) -> None:
         print(f"{CLOCK.monotonic() - began_s:4.0f} s: {what}", file=sys.stderr)

@@ -32,6 +32,7 @@ class Job(msgspec.Struct, frozen=True):
         events, scale: See `measure_all`.
         commit: Version of the servers; "" for this one.
         directory: Parent of the servers' directories; "" for the system's temporary one.
+        core_speed: The core of a server is this many times as fast as one of this machine.
     """
 
     agents: int
@@ -40,6 +41,7 @@ class Job(msgspec.Struct, frozen=True):
     without_links: int = 0
     commit: str = ""
     directory: str = ""
+    core_speed: float = 1.0
 
 
 async def outcomes(job: Job, say: Callable[[str], None]) -> AsyncIterator[Outcome]:
@@ -53,7 +55,7 @@ async def outcomes(job: Job, say: Callable[[str], None]) -> AsyncIterator[Outcom
         child = await asyncio.create_subprocess_exec(
             *die_with_parent.command(command),
             stdout=asyncio.subprocess.PIPE,
-            env=os.environ | clock.environment,
+            env=os.environ | clock.environment | {"BENCH_CORE_SPEED": str(job.core_speed)},
             start_new_session=True,
         )
         assert child.stdout is not None
@@ -87,6 +89,8 @@ async def _measure(job: Job) -> None:
         shape = Shape(job.agents, job.without_links, servers)
         parent = Path(job.directory) if job.directory else None
         async for outcome in measure_all(shape, job.events, job.scale, parent, _print):
+            outcome.leader_cores /= job.core_speed
+            outcome.follower_cores /= job.core_speed
             _print(outcome)
 
 

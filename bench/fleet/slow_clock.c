@@ -2,7 +2,7 @@
  *
  * The file (BENCH_CLOCK) is mapped into memory. Its setting says how far the clock was behind at an
  * instant, and its speed since then. With BENCH_ONE_CORE, a process that has used more CPU time
- * than has passed on this clock sleeps when it reads the time.
+ * than has passed on this clock sleeps when it reads the time. BENCH_CORE_SPEED divides its CPU time.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -28,6 +28,7 @@ struct setting { int64_t version, since_ns, behind_ns; double speed; };
 static const struct setting true_time = {.speed = 1};
 static const volatile struct setting *setting = &true_time;
 static __thread int has_one_core;
+static double core_speed = 1;
 
 __attribute__((constructor)) static void begin(void) {
     const char *path = getenv("BENCH_CLOCK");
@@ -39,6 +40,8 @@ __attribute__((constructor)) static void begin(void) {
     if (mapped != MAP_FAILED)
         setting = mapped;
     has_one_core = getenv("BENCH_ONE_CORE") != NULL;
+    if (getenv("BENCH_CORE_SPEED"))
+        core_speed = atof(getenv("BENCH_CORE_SPEED"));
 }
 
 static int64_t ns_of(const struct timespec *at) { return at->tv_sec * SECOND + at->tv_nsec; }
@@ -72,7 +75,7 @@ static void keep_to_one_core(int64_t now_ns) {
         return;
     for (;; now_ns = slow_ns(&behind_ns)) {
         int64_t cpu_ns = real_ns(CLOCK_PROCESS_CPUTIME_ID);
-        credit_ns += (now_ns - looked_ns) - (cpu_ns - used_ns);
+        credit_ns += (now_ns - looked_ns) - (cpu_ns - used_ns) / core_speed;
         credit_ns = credit_ns < MS ? credit_ns : MS;
         looked_ns = now_ns, used_ns = cpu_ns;
         if (credit_ns > -MS)
