@@ -174,7 +174,7 @@ class Fleet:
                 return CLOCK.monotonic() - since_s
             if asked_s - said_s >= _SAY_S:  # these seconds may be minutes of real time
                 said_s = asked_s
-                self._say(f"{unserved:,} agents are not served after {asked_s - since_s:.0f} s")
+                self._say(f"{unserved:,.0f} agents are not served after {asked_s - since_s:.0f} s")
             # Counting costs the workers time in proportion to their agents.
             await asyncio.sleep(
                 max(self.shape.agents / 10_000, _LOOK_S, CLOCK.monotonic() - asked_s)

@@ -41,7 +41,7 @@ async def _restart_cost(settings: RunSettings, keys: int) -> Row:
             for _ in range(settings.repeats)
         ]
     name = f"CPU time of a restart with {keys:,} keys, each written twice, to an empty one"
-    return Row(name=name, unit="times", samples=ratios, goal=Goal(1.8))
+    return Row(name=name, unit="x", samples=ratios, goal=Goal(1.8))
 
 
 async def _restart_cpu_s(servers: Cluster) -> float:
