@@ -41,8 +41,9 @@ _LOG_BYTES_MIN = 256 * 1024
 #: A restart replays a byte of the log much more slowly than it reads one of a snapshot. So a quiet
 #: log gets a snapshot when it has grown by this size, and by this part of the state's size.
 _REPLAY_BYTES, _REPLAY_SHARE = 4 * 1024 * 1024, 1 / 8
-#: A log is quiet if it grows by less than this size in this time.
+#: A log is quiet if it grows by less than this size in this time, and few entries wait.
 _QUIET_BYTES, _QUIET_S = 64 * 1024, 1.0
+_UNAPPLIED_MAX = 4
 #: Largest log that is copied to free its segments.
 _REWRITE_BYTES_MAX = 8 * 1024 * 1024
 #: Size of an entry on disk without its command, rounded up.
@@ -179,7 +180,7 @@ class Compaction:
         self._writing = False
         self._not_before = 0.0
         self._bytes_at_last = 0
-        #: When the log had last grown by `_QUIET_BYTES`, and its growth at that time.
+        #: When the log was last not quiet, and its growth at that time.
         self._busy_at, self._busy_bytes = 0.0, 0
         #: Largest size of the state since the last attempt to write a snapshot began.
         self._peak_bytes = 0
@@ -356,14 +357,15 @@ class Compaction:
         if grown < 2 or self._clock() < self._not_before:
             return False
         grown_bytes = self._journal.size_bytes - self._bytes_at_last
-        slows_restart = grown >= limits.entries_max or self._is_quiet_after(grown_bytes)
-        if slows_restart and not self.transfers.is_sending():
+        is_quiet = self._is_quiet_after(grown_bytes, applied_index)
+        if (is_quiet or grown >= limits.entries_max) and not self.transfers.is_sending():
             return True
         return grown_bytes >= limits.log_bytes_max or self._lacks_space
 
-    def _is_quiet_after(self, grown_bytes: int) -> bool:
+    def _is_quiet_after(self, grown_bytes: int, applied_index: int) -> bool:
         """Note the growth of the log; return True if it is worth a snapshot, and has paused."""
-        if abs(grown_bytes - self._busy_bytes) >= _QUIET_BYTES:
+        is_replaying = self._journal.last_index - applied_index > _UNAPPLIED_MAX
+        if is_replaying or abs(grown_bytes - self._busy_bytes) >= _QUIET_BYTES:
             self._busy_at, self._busy_bytes = self._clock(), grown_bytes
         is_quiet = self._clock() - self._busy_at >= _QUIET_S
         return is_quiet and grown_bytes >= max(_REPLAY_BYTES, self._state_bytes() * _REPLAY_SHARE)

@@ -532,3 +532,13 @@ def test_entries_before_the_snapshot_cause_no_other_one_after_a_restart():
     assert room.compaction.load_newest()
     assert room.journal.size_bytes > 4_500_000
     assert not _grow(room, 30, 100)
+
+
+def test_a_log_that_is_being_replayed_is_not_quiet():
+    room = Room(limits=CompactionLimits())
+    _grow(room, 50, 100_000)
+    for applied in range(3, 51):
+        room.scheduler.run_until(room.scheduler.now + 0.1)
+        room.compaction.start_if_due(applied, lambda _: Configuration())
+    assert not room.jobs.waiting
+    assert _grow(room, 15, 100)
