@@ -7,6 +7,20 @@ from typing import Final
 
 from bench.report import Report, Row, number
 
+_WAYS: Final = {
+    "Through an agent": "through an agent",
+    "With TLS and tokens": "through an agent, TLS and tokens",
+}
+_FORWARDED: Final = {
+    "one key read": "read, idle, {}",
+    "one key write": "write, idle, {}",
+    "key reads, 32 connections": "key reads {}, 32 connections",
+    "key writes, 32 connections": "key writes {}, 32 connections",
+    "the agent's CPU time for such a read": "agent's CPU time: key reads {}, 32 connections",
+    "the same for a lookup of 10 instances": (
+        "agent's CPU time: health of 10 instances {}, 1 connections"
+    ),
+}
 #: Text in the table, and the name of its row in the report.
 BESIDE_CONSUL: Final = {
     "Lookup of 100 healthy instances, at a server": (
@@ -30,6 +44,11 @@ BESIDE_CONSUL: Final = {
     "Restart of all servers with 100,000 keys": "the same with 100,000 keys, after kill -9",
     "Memory of the leader with 100,000 instances": "memory with 100,000 instances, leader",
     "Memory of an agent with 100,000 instances": "memory with 100,000 instances, agent",
+    **{
+        f"{heading}: {text}": name.format(how)
+        for heading, how in _WAYS.items()
+        for text, name in _FORWARDED.items()
+    },
 }
 #: Column, and the start of the names of its rows, which end with the name of a proxy.
 BESIDE_PROXIES: Final = {

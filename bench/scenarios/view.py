@@ -22,7 +22,7 @@ INSTANCES = 15_000
 LINES = tuple(
     Line(
         name=f"{what}, to their registered JSON",
-        unit="times",
+        unit="x",
         more_is_better=False,
         goal=Goal(goal),
     )
