@@ -31,7 +31,7 @@ REFRESH_S: Final = 1.0
 UNKNOWN_S: Final = 10.0
 _SHOWN_BY_DNS: Final = (Resource.SERVICE, Resource.NODE)
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("raftreg_agent.access")
 
 
 class AgentAuthorizer(Authorizer):

@@ -33,7 +33,7 @@ from raftreg_agent.problems import Problem
 _DEADLINE_S: Final = 5.0
 COPY_REMEDY: Final = "give the copy another --node, and an empty data directory"
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("raftreg_agent.admission")
 
 
 class NotAdmitted(ConfigurationError):

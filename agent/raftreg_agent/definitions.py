@@ -21,7 +21,7 @@ from raftreg.schema.node_sync import check_key, service_key
 from raftreg.schema.registration_warnings import check_warnings, service_warnings
 from raftreg.schema.service_definition import ServiceDefinition, service_definition
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("raftreg_agent.definitions")
 _T = TypeVar("_T")
 
 

@@ -33,7 +33,7 @@ INDEX_PATH = "/v1/internal/view-index"
 WAIT_S = 1.0
 _READ = Read(consistency=Consistency.STALE)
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("raftreg_agent.dns_backends")
 
 
 class PreparedQueryClient:

@@ -50,7 +50,7 @@ from raftreg_agent.checks.scheduler import CheckScheduler
 TICK_S = 0.5
 WRITES_MAX = 32  #: writes in flight at once
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg_agent.external")
 
 
 class ExternalRegistry(Protocol):

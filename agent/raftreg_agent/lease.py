@@ -49,7 +49,7 @@ _PAUSE_SHARE_MIN: Final = 0.05
 #: Longest time by which the extension of the lease delays a restart.
 EXTEND_DEADLINE_S: Final = 5.0
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("raftreg_agent.lease")
 
 
 class _Answer(msgspec.Struct, frozen=True):

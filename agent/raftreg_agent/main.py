@@ -25,7 +25,7 @@ from raftreg_agent.stopping import begin_stop, remove_signal_handlers
 _Loop = Callable[[LocalAgent], Awaitable[None]]
 _ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT, RESTART_SIGNAL)
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("raftreg_agent.main")
 
 
 async def run_agent(

@@ -61,7 +61,7 @@ LINKS_KEPT: Final = 2
 SEARCH_BACKOFF: Final = Backoff(first_s=1.0, max_s=5.0)
 CONFIRM_BACKOFF: Final = Backoff(first_s=1.0, max_s=60.0)
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("raftreg_agent.servers")
 
 
 class Member(msgspec.Struct, frozen=True):

@@ -31,7 +31,7 @@ _SECRET: Final = re.compile(r"[!-~]{1,256}")
 #: How errors of access control begin.
 DENIALS: Final = ("ACL not found", "Permission denied")
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("raftreg_agent.tokens")
 
 
 class TokenKind(enum.Enum):

@@ -62,7 +62,7 @@ _NOT_ORDINARY: Final = (*_VITAL, *_URGENT)
 
 Handler = Callable[[Any], Awaitable[web.StreamResponse]]
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.http.admission")
 
 
 class Waiting(Protocol):

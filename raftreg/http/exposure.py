@@ -7,7 +7,7 @@ import structlog
 from raftreg.config import is_loopback
 from raftreg.config.processes import ProcessSettings
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.http.exposure")
 
 
 def is_open_to_everyone(settings: ProcessSettings, *, checks_permissions: bool) -> bool:

@@ -42,7 +42,7 @@ from raftreg.raft.settings import RAFT_PORT, ReplicaSettings
 from raftreg.raft.storage.disk import Disk
 from raftreg.raft.superseded import Successor, Superseded, write_successor
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("raftreg.raft.cluster")
 
 PIN_FILE = "bootstrap"
 #: Time after the start in which a server of another cluster means a wrong --join.

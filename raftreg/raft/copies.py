@@ -29,7 +29,7 @@ from raftreg.raft.network.transport import PeerTransport
 from raftreg.raft.node_runner import NodeRunner
 from raftreg.raft.storage.disk import Disk
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("raftreg.raft.copies")
 
 Hello = Mapping[str, Any]
 

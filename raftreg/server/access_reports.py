@@ -43,7 +43,7 @@ ROWS_MAX: Final = 50 * GROUPS_MAX
 #: Limit for the denials in a response.
 SHOWN_MAX: Final = 2 * GROUPS_MAX
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.server.access_reports")
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):

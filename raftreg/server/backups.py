@@ -39,7 +39,7 @@ _EXTRA_SHARE: Final = 0.01
 #: The thread sleeps this long after each chunk, so that the event loop gets the interpreter's lock.
 _PAUSE_S: Final = 0.0005
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.server.backups")
 
 
 class BackupReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -36,7 +36,7 @@ IDLE_S: Final = 1.0
 REST_SHARE: Final = 9
 
 _T = TypeVar("_T")
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.server.call_records")
 
 
 class _Request(msgspec.Struct, frozen=True):

@@ -20,7 +20,7 @@ from raftreg.server.writes import Writes
 #: third of the whole.
 LEAVES_LEFT: Final = 2
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.server.certificate_issuer")
 
 
 class CertificateIssuer:

@@ -42,7 +42,7 @@ WRITE_S: Final = 0.00003
 _KEYS: Final = Resource.KEY
 _WRITE: Final = Level.WRITE
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.server.fastpath_writes")
 
 
 class _Write:

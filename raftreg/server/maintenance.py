@@ -39,7 +39,7 @@ MARK_EVERY_S = 60.0
 RETRY_S = 1.0
 BOOTSTRAP_AUTHOR = "first entries"  #: shown in the history of the entries
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.server.maintenance")
 
 
 class Maintenance:

@@ -27,7 +27,7 @@ _OPTIONS: Final = {
     "DELETE": frozenset({"dc", "cas"}),
 }
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg_agent.key_routes")
 
 
 class KeyRoutes:

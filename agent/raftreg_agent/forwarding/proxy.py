@@ -92,7 +92,7 @@ _FORWARDED = (
     REQUEST_ID_HEADER,
 )
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("raftreg_agent.proxy")
 
 
 class _Read(NamedTuple):

@@ -40,7 +40,7 @@ _LOOK_S: Final = 0.5
 #: Parameters that say how long to wait, not what to read.
 _WAITING: Final = frozenset({"index", "wait"})
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg_agent.shared_reads")
 
 #: Returns a value that changes whenever the view's content for a read may have changed.
 ViewVersion = Callable[[], object]

@@ -33,7 +33,7 @@ RETRY_S: Final = 1.0
 GONE_S: Final = 30.0
 ENVOYS_MAX: Final = 256
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg_agent.xds.session")
 
 
 class EnvoyNode(msgspec.Struct, frozen=True):

@@ -28,7 +28,7 @@ from raftreg.server.acl.invitations import decoded_body
 _PATH: Final = HOSTS_PATH + "/{node}/grants"
 _OWN: Final = "The request needs the token that this host got when it joined."
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.server.acl.grants")
 _decoder = JsonDecoder[GrantBody](GrantBody)
 
 

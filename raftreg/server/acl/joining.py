@@ -41,7 +41,7 @@ REFUSALS_MAX: Final = 10
 REFUSALS_PERIOD_S: Final = 60.0
 _ADDRESSES_MAX: Final = 100
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.server.acl.joining")
 _join_decoder = JsonDecoder[JoinBody](JoinBody)
 
 

@@ -36,7 +36,7 @@ from raftreg.server.permissions import (
 from raftreg.server.writes import write_head
 from raftreg.slices import finish, listed
 
-_log = structlog.get_logger(__name__)
+_log = structlog.get_logger("raftreg.server.api.config_entry")
 _CAS = Param(
     "cas", "only if the entry has this ModifyIndex; 0: only if it does not exist", Unsigned
 )
