@@ -8,9 +8,10 @@ import logging
 import os
 import signal
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from unittest import mock
 
+import aiohttp
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
@@ -19,6 +20,7 @@ from hypothesis import HealthCheck, settings
 import raftreg.raft  # noqa: F401
 from raftreg.client.client_file import user_directory
 from raftreg_agent.ending import RESTART_SIGNAL
+from tests.support import waiting
 from tests.support.tools import NOT_INSTALLED, UNABLE
 
 pytest_plugins = [
@@ -139,3 +141,16 @@ def _report_skips(reporter: pytest.TerminalReporter) -> None:
         )
     for reason, count in Counter(each for each in reasons if UNABLE in each).items():
         reporter.write_line(f"{count} tests were skipped, {reason}")
+
+
+@pytest.fixture
+def eventually() -> Callable[..., Awaitable[None]]:
+    """Return a function that waits for a condition."""
+    return waiting.eventually
+
+
+@pytest.fixture
+async def session() -> AsyncIterator[aiohttp.ClientSession]:
+    """Open an HTTP session."""
+    async with aiohttp.ClientSession() as found:
+        yield found

@@ -22,14 +22,12 @@ from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import hash_secret
 from raftreg.core.access.rights import Level, Resource, Rights, Rule
 from raftreg.durable import write_durably
-from raftreg.errors import ConfigurationError, Forbidden, InvalidRequest, RaftregError, Rejected
+from raftreg.errors import ConfigurationError, InvalidRequest, Rejected
 
 FILE_NAME: Final = "tokens.json"
 POLL_S: Final = 5.0
 #: What can be sent in a header field.
 _SECRET: Final = re.compile(r"[!-~]{1,256}")
-#: How errors of access control begin.
-DENIALS: Final = ("ACL not found", "Permission denied")
 
 log = structlog.get_logger("raftreg_agent.tokens")
 
@@ -220,14 +218,6 @@ class ProcessTokens:
     def _notify(self) -> None:
         for callback in self._changed:
             callback()
-
-
-def lacks_permission(error: RaftregError) -> bool:
-    """Return whether a server has refused a request of this agent because of its token.
-
-    The check of `Host` refuses requests with the same status.
-    """
-    return isinstance(error, Forbidden) and error.message.startswith(DENIALS)
 
 
 def _reason(error: Exception) -> str:

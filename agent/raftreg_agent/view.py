@@ -16,7 +16,7 @@ import msgspec
 import structlog
 
 from raftreg.client import RegistryClient
-from raftreg.client.failures import BadAnswer
+from raftreg.client.failures import BadAnswer, lacks_permission
 from raftreg.client.options import ParamValue
 from raftreg.client.retry import Backoff
 from raftreg.client.stream import Stream
@@ -35,7 +35,6 @@ from raftreg.http.reads.watch import WatchHub
 from raftreg.schema.servers import IDENTITY_PATH, Identity, ListedServer
 from raftreg.schema.view_frames import DECIDES, acl_rows
 from raftreg_agent.packed_frames import restore_frame
-from raftreg_agent.tokens import lacks_permission
 
 VIEW_PATH = "/v1/internal/view"
 #: Topics of which one is published with every change of the catalog.

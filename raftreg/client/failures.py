@@ -36,6 +36,8 @@ _BODY_BYTES_MAX: Final = 16 * 1024
 
 
 _MESSAGE_FIELDS: Final = ("message", "error", "errors", "what", "detail")
+#: How errors of access control begin.
+DENIALS: Final = ("ACL not found", "Permission denied")
 
 
 class BadAnswer(RaftregError):
@@ -167,3 +169,11 @@ def repeatable(error: RaftregError, *, idempotent: bool) -> bool:
         idempotent: A repetition of the request has no further effect.
     """
     return transient(error) and (error.definite or idempotent)
+
+
+def lacks_permission(error: RaftregError) -> bool:
+    """Return whether a server has refused a request because of its token.
+
+    The check of `Host` refuses requests with the same status.
+    """
+    return isinstance(error, Forbidden) and error.message.startswith(DENIALS)

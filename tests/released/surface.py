@@ -1,4 +1,4 @@
-"""What programs can rely on, as data: commands, routes, settings, metrics, loggers, Python names."""
+"""What programs can rely on: commands, routes, settings, metrics, loggers, Python names."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ import msgspec
 import structlog
 
 from raftreg.client.api import RegistryClient
-from raftreg.client.failures import transient
+from raftreg.client.failures import lacks_permission, transient
 from raftreg.client.retry import Backoff
 from raftreg.clock import Clock
 from raftreg.core.sizes import without_tags
@@ -26,7 +26,6 @@ from raftreg.model import SERF_HEALTH, Check, Node, ServiceInstance
 from raftreg.schema.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest, RefusedRow
 from raftreg_agent.outage import Outage
 from raftreg_agent.registration.ledger import SYNC_BYTES_MAX, Batch, HostRegistrations, SyncLedger
-from raftreg_agent.tokens import lacks_permission
 
 SYNC_PATH = "/v1/internal/node-sync"
 MSGPACK = {"Content-Type": "application/msgpack"}
