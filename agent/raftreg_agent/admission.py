@@ -1,11 +1,11 @@
 """Permission to register: the servers belong to this datacenter, and name and id are free.
 
-The registry itself refuses a second agent with the same name (`raftreg.core.registration`). Servers
+The registry itself refuses a second agent with the same name (`raftreg.core.catalog.registration`). Servers
 of version 0.1 do not: the second agent would overwrite the first one's registration.
 
 Two hosts with one id are copies of each other, data directory included. The registry would take
 them for one host that is renamed or moved again and again. So a copy with a name of its own takes a
-new id, and one with the same name is refused (`raftreg.core.twins`).
+new id, and one with the same name is refused (`raftreg.core.expiry.clones`).
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from raftreg.client.failures import transient
 from raftreg.client.http import Response
 from raftreg.clock import Clock
 from raftreg.core.changes import fold
-from raftreg.core.lease import restart_lease_s
-from raftreg.core.twins import Twins
+from raftreg.core.expiry.clones import Twins
+from raftreg.core.expiry.lease import restart_lease_s
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.model import SERF_HEALTH, Check, Node, Status
 from raftreg_agent.problems import Problem

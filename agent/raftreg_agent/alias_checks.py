@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.results import quoted
 from raftreg.model import Check, Status
 from raftreg.schema.checks import CheckDefinition, CheckKind

@@ -25,7 +25,7 @@ from raftreg.client.retry import Backoff
 from raftreg.clock import Clock
 from raftreg.core.access.records import ANONYMOUS_SECRET
 from raftreg.core.changes import Topic
-from raftreg.core.spiffe import ServiceIdentity
+from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.errors import RaftregError
 from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.clock_offset import BACKDATED_S

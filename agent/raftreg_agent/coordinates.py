@@ -27,9 +27,9 @@ from raftreg.client.failures import BadAnswer
 from raftreg.client.http import Tunnel
 from raftreg.client.tls import ClientTls
 from raftreg.clock import Clock
-from raftreg.core.catalog import Catalog
-from raftreg.core.hold import SMALL_FLEET
-from raftreg.core.vivaldi import Position
+from raftreg.core.catalog.table import Catalog
+from raftreg.core.coordinates.vivaldi import Position
+from raftreg.core.expiry.hold import SMALL_FLEET
 from raftreg.errors import RaftregError
 from raftreg.model import SERVER_SERVICE, Coordinate
 from raftreg.schema.coordinate_json import coord_json

@@ -9,7 +9,7 @@ from typing import Any
 from aiohttp import web
 
 from raftreg.clock import Clock
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.errors import DeadlineExceeded, NoLeader
 from raftreg.http.cache_control import NO_CONTROL, read_cache_control
 from raftreg.http.operation import describe, operation_of

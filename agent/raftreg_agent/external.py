@@ -28,10 +28,10 @@ import structlog
 from raftreg.background import keep_running, run_logged
 from raftreg.clock import Clock
 from raftreg.config import ExternalCheckSettings
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import CatalogVerb, CheckOp, Command, Deregister, ServiceOp, Txn
-from raftreg.core.delta import CatalogDelta
+from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import RaftregError, StoreFull
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.checks import CheckDefinition, CheckKind

@@ -20,7 +20,7 @@ from raftreg.client.client_file import LOOKUP_TOKEN
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.rows import written_services
+from raftreg.core.catalog.rows import written_services
 from raftreg.errors import RaftregError
 from raftreg.http.authorizer import Authorizer
 from raftreg.http.denials import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftreg.client.api import RegistryClient
 from raftreg.client.tls import ClientTls
 from raftreg.config.addresses import is_address
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.errors import ConfigurationError, NotFound, RaftregError, Rejected
 from raftreg_agent.coordinates import PING_PATH

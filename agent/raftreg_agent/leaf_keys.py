@@ -6,7 +6,7 @@ The first key loads cryptography, which takes 9 MiB. A host without sidecars nev
 # ruff: noqa: PLC0415
 from __future__ import annotations
 
-from raftreg.core.spiffe import ServiceIdentity
+from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.late_imports import late_import
 
 

@@ -25,8 +25,8 @@ from raftreg.client import REQUEST_ID_HEADER
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer, transient
 from raftreg.clock import Clock, new_id
-from raftreg.core.lease import RESTART_DIGEST
-from raftreg.core.twins import Twins
+from raftreg.core.expiry.clones import Twins
+from raftreg.core.expiry.lease import RESTART_DIGEST
 from raftreg.errors import RaftregError
 from raftreg.mesh.clock_offset import OFF_S, offset_text
 from raftreg_agent.admission import Admission

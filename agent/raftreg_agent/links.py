@@ -22,7 +22,7 @@ from raftreg.client.hedge import Hedge, Late
 from raftreg.client.http import keepalive_socket
 from raftreg.client.tls import ClientTls
 from raftreg.clock import Clock
-from raftreg.core.hold import SMALL_FLEET
+from raftreg.core.expiry.hold import SMALL_FLEET
 from raftreg.errors import RaftregError
 from raftreg.http.link import ALIVE, ALIVE_EVERY_S, Factory, Link, upgrade_request
 from raftreg.tls.transport import TlsChannel, TlsTransport

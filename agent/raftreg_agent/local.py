@@ -26,7 +26,7 @@ from raftreg.clock import Clock
 from raftreg.config import AgentSettings
 from raftreg.config.processes import ProcessSettings
 from raftreg.config.tls import TlsSettings
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.results import quoted
 from raftreg.errors import ConfigurationError, NotFound, NotProposed, RaftregError, Rejected
 from raftreg.model import (

@@ -19,7 +19,7 @@ import msgspec
 
 from raftreg.config import AgentSettings, join_host_port
 from raftreg.config.binding import listen_on_all
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.http.guard import Guard
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE
 from raftreg_agent.own_rows import METRICS_PORT_META

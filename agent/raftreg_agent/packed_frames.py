@@ -14,8 +14,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.core.packed_catalog import PackedCatalog
-from raftreg.core.packed_table import PackedTable
+from raftreg.core.view.packed_catalog import PackedCatalog
+from raftreg.core.view.packed_table import PackedTable
 from raftreg.model import Node
 from raftreg.schema.view_frames import batches, frame
 

@@ -26,7 +26,7 @@ from raftreg.background import finish_in_thread
 from raftreg.clock import Clock
 from raftreg.core.access import feed as acl_feed
 from raftreg.core.access.table import AclTable
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.durable import replacing
 from raftreg.schema.view_frames import content_frames, reset_frame
 from raftreg_agent.packed_frames import packed_frames

@@ -25,9 +25,9 @@ from raftreg.core.access import feed as acl_feed
 from raftreg.core.access.table import AclTable
 from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.delta import decode_config, decode_deltas
-from raftreg.core.hold import SMALL_FLEET
-from raftreg.core.packed_catalog import PackedCatalog
+from raftreg.core.expiry.hold import SMALL_FLEET
+from raftreg.core.view.delta import decode_config, decode_deltas
+from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.decoding import MsgpackDecoder
 from raftreg.errors import ConnectionLost, RaftregError
 from raftreg.http.reads.source_age import AGING_S, CURRENT_S

@@ -7,7 +7,7 @@ from random import Random
 from bench.fleet.hosts import is_simulated
 from bench.fleet.network import CLOCK
 from raftreg.client.api import RegistryClient
-from raftreg.core.delta import decode_deltas
+from raftreg.core.view.delta import decode_deltas
 from raftreg.model import SERF_HEALTH, Check, Status
 from raftreg_agent.view import CatalogView, Frame
 

@@ -8,8 +8,8 @@ from jepsen_like.checkers.liveness import LEASE_S
 from jepsen_like.planted.bug import replace
 from raftreg.client.requester import Requester
 from raftreg.client.retry import AddressPool
-from raftreg.core.lease import LeaseTable
-from raftreg.core.twins import TwinWatch
+from raftreg.core.expiry.clones import TwinWatch
+from raftreg.core.expiry.lease import LeaseTable
 from raftreg.raft.copies import Copies
 from raftreg.raft.network import names
 from raftreg_agent.lease import LeaseKeeper

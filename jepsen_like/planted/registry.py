@@ -9,14 +9,15 @@ from typing import Any
 
 from jepsen_like.planted.bug import replace
 from jepsen_like.planted.consensus import small_snapshots
-from raftreg.core import kv, snapshot
 from raftreg.core.access.principals import Principal, Principals
 from raftreg.core.changes import Changes, Topic
 from raftreg.core.commands import KVOp, KVVerb
-from raftreg.core.delta import CatalogDelta
-from raftreg.core.packed_catalog import PackedCatalog
-from raftreg.core.snapshot import Table
+from raftreg.core.kv import writes as kv
+from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots.encoding import Table
 from raftreg.core.state import State
+from raftreg.core.view.delta import CatalogDelta
+from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.errors import RaftregError
 from raftreg.server.viewfeed import ViewFeed
 from raftreg_agent.view import CatalogView

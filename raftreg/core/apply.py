@@ -11,20 +11,7 @@ from typing import Any
 
 import msgspec
 
-from raftreg.core import (
-    connect_ca,
-    coordinates,
-    events,
-    kv,
-    levels,
-    limits,
-    prepared_queries,
-    registration,
-    restore,
-    sessions,
-    shared_key_writes,
-    txn,
-)
+from raftreg.core import events, levels, txn
 from raftreg.core.access import host_writes, invitation_writes
 from raftreg.core.access import writes as access_writes
 from raftreg.core.access.commands import (
@@ -45,6 +32,7 @@ from raftreg.core.access.invitations import (
     InvitationRevoke,
     PersonAdmit,
 )
+from raftreg.core.catalog import registration
 from raftreg.core.changes import ALL, Changes, Topic
 from raftreg.core.commands import (
     Command,
@@ -73,10 +61,18 @@ from raftreg.core.commands import (
     Txn,
 )
 from raftreg.core.config import entry_writes, intention_writes
-from raftreg.core.connect_ca import AuthoritySet
-from raftreg.core.delta import CatalogDelta
+from raftreg.core.coordinates import operations as coordinates
+from raftreg.core.kv import writes as kv
+from raftreg.core.limits import rules as limits
+from raftreg.core.mesh import connect_ca
+from raftreg.core.mesh.connect_ca import AuthoritySet
+from raftreg.core.migration import writes as migration_writes
+from raftreg.core.prepared_queries import operations as prepared_queries
 from raftreg.core.results import Refused, Result
+from raftreg.core.sessions import writes as sessions
+from raftreg.core.snapshots import restore
 from raftreg.core.state import State
+from raftreg.core.view.delta import CatalogDelta
 
 __all__ = ["ALL", "Applied", "apply"]
 
@@ -190,9 +186,9 @@ _HANDLERS: dict[type[Any], Callable[[State, Any, Changes], Result]] = {
     AclPolicyDelete: access_writes.delete_policy,
     AclRoleSet: access_writes.write_role,
     AclRoleDelete: access_writes.delete_role,
-    SharedKeysSet: shared_key_writes.change,
-    KeysCopy: shared_key_writes.copy,
-    RequestClaim: shared_key_writes.claim,
+    SharedKeysSet: migration_writes.change,
+    KeysCopy: migration_writes.copy,
+    RequestClaim: migration_writes.claim,
     InvitationCreate: invitation_writes.create,
     InvitationRevoke: invitation_writes.revoke,
     HostAdmit: invitation_writes.admit,

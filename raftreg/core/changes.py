@@ -42,7 +42,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftreg.core.delta import CatalogDelta
+from raftreg.core.view.delta import CatalogDelta
 
 Topic = tuple[str, str]
 

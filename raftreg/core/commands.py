@@ -32,9 +32,9 @@ from raftreg.core.access.invitations import (
     PersonAdmit,
 )
 from raftreg.core.config.entry_history import UNSIGNED, Stamp
-from raftreg.core.connect_ca import AuthoritySet
 from raftreg.core.events import Event
-from raftreg.core.shared_keys import KeyCopies, SharedKeys
+from raftreg.core.mesh.connect_ca import AuthoritySet
+from raftreg.core.migration.shared_keys import KeyCopies, SharedKeys
 from raftreg.decoding import MsgpackDecoder
 from raftreg.model import (
     Check,

@@ -29,8 +29,8 @@ from raftreg.core.access.invitations import (
 )
 from raftreg.core.access.records import AclToken
 from raftreg.core.commands import KeysCopy, KVOp, RequestClaim, RestoreChunk, SharedKeysSet
-from raftreg.core.connect_ca import AuthoritySet
 from raftreg.core.levels import FIRST, GRANTS, INVITATIONS, READABLE_TREES
+from raftreg.core.mesh.connect_ca import AuthoritySet
 
 _T = TypeVar("_T")
 _NESTED = (tuple, msgspec.Struct)

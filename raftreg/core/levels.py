@@ -13,7 +13,7 @@ To change the effect of a command:
   it is proposed. A new meaning of an existing command is a new command, or a rule as above.
 * Add a new field of a command or of a replicated row to `compatibility.FIELDS`. Below its level
   every server uses the field's default.
-* Write a new table into snapshots only if it has rows (`raftreg.core.snapshot`).
+* Write a new table into snapshots only if it has rows (`raftreg.core.snapshots.encoding`).
 
 `NEWEST` rises with the first such change after a release, and only once per release. Level 1 is
 that of release 0.2, and level 2 that of 0.3; a released level gets no further rule.
@@ -51,7 +51,7 @@ ONE_AGENT_A_NAME: Final = 1
 SHARED_KEYS: Final = 1
 #: After a recovery a lock delay holds for all keys, and a restore keeps the lineage.
 RECOVERY: Final = 2
-#: Commands are refused if they exceed a limit of `raftreg.core.limits`.
+#: Commands are refused if they exceed a limit of `raftreg.core.limits.rules`.
 LIMITS: Final = 2
 #: `get-tree` in a transaction reads only the ranges of keys that the command names.
 READABLE_TREES: Final = 2

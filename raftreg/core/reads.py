@@ -22,15 +22,15 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from raftreg.core import connect_ca
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic, fold
 from raftreg.core.config.entry_history import Version
 from raftreg.core.config.entry_table import CHAIN_KINDS
-from raftreg.core.connect_ca import Authority
 from raftreg.core.events import Event
-from raftreg.core.key_ranges import KeyRange, prefix_range
-from raftreg.core.sorted_entries import Selection
+from raftreg.core.kv.key_ranges import KeyRange, prefix_range
+from raftreg.core.kv.sorted_entries import Selection
+from raftreg.core.mesh import connect_ca
+from raftreg.core.mesh.connect_ca import Authority
 from raftreg.core.state import State
 from raftreg.model import Check, ConfigEntry, KVEntry, Node, ServiceInstance, Session, Status
 

@@ -8,17 +8,17 @@ from __future__ import annotations
 
 from raftreg.core.access.invitations import Invitation
 from raftreg.core.access.table import AclTable
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entry_history import History
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.connect_ca import Authority
-from raftreg.core.distances import Coordinates
+from raftreg.core.coordinates.distances import Coordinates
 from raftreg.core.events import EventRing
-from raftreg.core.kvstore import KVStore
+from raftreg.core.kv.table import KVStore
 from raftreg.core.levels import ENTRIES_IN_ANY_CASE, FIRST
-from raftreg.core.prepared_query_table import PreparedQueryTable
-from raftreg.core.session_table import SessionTable
-from raftreg.core.staging import Staging
+from raftreg.core.mesh.connect_ca import Authority
+from raftreg.core.prepared_queries.table import PreparedQueryTable
+from raftreg.core.sessions.table import SessionTable
+from raftreg.core.snapshots.staging import Staging
 
 
 class State:
@@ -99,7 +99,7 @@ class State:
 
     @property
     def size_bytes(self) -> int:
-        """Approximate memory of the tables that clients can grow (`raftreg.core.sizes`)."""
+        """Approximate memory of the tables that clients can grow (`raftreg.core.limits.sizes`)."""
         return (
             self.kv.size_bytes
             + self.catalog.size_bytes

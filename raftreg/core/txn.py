@@ -11,12 +11,15 @@ from typing import assert_never
 
 import msgspec
 
-from raftreg.core import kv, levels, registration, sessions
+from raftreg.core import levels
+from raftreg.core.catalog import registration
 from raftreg.core.changes import Changes
 from raftreg.core.commands import CatalogVerb, CheckOp, KVOp, KVVerb, NodeOp, ServiceOp, Txn
+from raftreg.core.kv import writes as kv
+from raftreg.core.kv.sorted_entries import Selection
+from raftreg.core.migration.shared_keys import shared_keys
 from raftreg.core.results import Refused, TxnItem, TxnResult, quoted
-from raftreg.core.shared_keys import shared_keys
-from raftreg.core.sorted_entries import Selection
+from raftreg.core.sessions import writes as sessions
 from raftreg.core.state import State
 from raftreg.model import TXN_OPERATIONS_MAX, Check, KVEntry, Node, ServiceInstance
 

@@ -23,7 +23,7 @@ import dns.rrset
 import msgspec
 
 from raftreg.config import DnsSettings
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.dns.collect import Collector, Draft, Zone
 from raftreg.dns.external_data import NO_EXTERNAL_DATA, ExternalData, NeedsData, QueryKey
 from raftreg.dns.fit import fit

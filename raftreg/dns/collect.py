@@ -14,10 +14,10 @@ import dns.rrset
 import msgspec
 
 from raftreg.config import DnsSettings
-from raftreg.core.addresses import canonical
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.addresses import canonical
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
-from raftreg.core.mesh_reads import topics_health_connected
+from raftreg.core.mesh.reads import topics_health_connected
 from raftreg.core.reads import topics_health_service
 from raftreg.dns import records
 from raftreg.dns.external_data import (

@@ -8,8 +8,8 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Collection, Iterable
 
-from raftreg.core.addresses import canonical
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.addresses import canonical
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.reads import aggregate, topics_nodes
 from raftreg.dns.question import IPAddress
 from raftreg.model import Node, ServiceInstance, Status

@@ -19,7 +19,7 @@ from prometheus_client.registry import Collector
 
 from raftreg.clock import Clock
 from raftreg.config import DnsSettings
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.dns.answer import HEADER_BYTES, Answerer, Forward, LongAnswer, Transport
 from raftreg.dns.backends import Backends, QueryAnswer
 from raftreg.dns.external_data import (

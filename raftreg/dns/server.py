@@ -13,7 +13,7 @@ from raftreg.clock import Clock
 from raftreg.config import DnsSettings, join_host_port
 from raftreg.config.binding import listen_on_all, listen_tcp
 from raftreg.config.descriptors import descriptor_limit
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.dns import datagram
 from raftreg.dns.backends import Backends
 from raftreg.dns.responder import Responder

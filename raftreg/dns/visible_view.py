@@ -8,7 +8,7 @@ import msgspec
 
 from raftreg.core.access.rights import Resource, Rights
 from raftreg.core.access.visible import forbidden, visible
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 
 
 class DnsRights(msgspec.Struct, frozen=True):

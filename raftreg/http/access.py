@@ -29,10 +29,10 @@ from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import EVERYTHING, UNNAMED, Level, Resource, Rights
 from raftreg.core.access.visible import forbidden_ends, named_by, visible
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
-from raftreg.core.key_ranges import KeyRange, gaps, within
-from raftreg.core.kvstore import KVStore
+from raftreg.core.kv.key_ranges import KeyRange, gaps, within
+from raftreg.core.kv.table import KVStore
 from raftreg.errors import ACL_NOT_FOUND, Forbidden
 from raftreg.http.denials import AGENT_SOURCE, Denials, Missing
 

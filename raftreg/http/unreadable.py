@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Container
 
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.key_ranges import prefix_range, within
+from raftreg.core.kv.key_ranges import prefix_range, within
 from raftreg.http.access import Authorization
 from raftreg.http.reply import header
 from raftreg.read_scopes import UNREADABLE_HEADER, Scope, scopes_of

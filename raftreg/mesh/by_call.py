@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_INTENTIONS, SERVICE_ROUTER, SERVICE_SPLITTER
 from raftreg.core.config.entry_table import ConfigTable

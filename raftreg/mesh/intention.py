@@ -24,7 +24,7 @@ from raftreg.core.changes import fold
 from raftreg.core.config.entries.access import Permission
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.core.config.intentions import WILDCARD, Intention
-from raftreg.core.spiffe import parse_service
+from raftreg.core.mesh.spiffe import parse_service
 from raftreg.mesh.match import Condition, always, http_condition
 from raftreg.mesh.types import Call
 

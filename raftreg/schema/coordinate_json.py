@@ -10,7 +10,7 @@ from typing import Annotated, NotRequired, TypedDict
 
 from msgspec import Meta
 
-from raftreg.core.vivaldi import DIMENSIONS, PART_MAX_S, is_valid
+from raftreg.core.coordinates.vivaldi import DIMENSIONS, PART_MAX_S, is_valid
 from raftreg.errors import InvalidRequest
 from raftreg.model import Coordinate, NodeCoordinate
 from raftreg.schema.fields import Fields, name_of

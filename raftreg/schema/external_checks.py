@@ -12,7 +12,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from raftreg.config import split_host_port
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.model import Check, Node
 from raftreg.schema.checks import CheckDefinition, CheckKind, check_definition, with_host

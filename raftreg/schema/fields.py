@@ -12,8 +12,8 @@ from uuid import UUID
 
 from msgspec import Meta as Limit
 
-from raftreg.core.limits import WRITTEN_ROWS_MAX
-from raftreg.core.row_limits import over_limit
+from raftreg.core.limits.row_limits import over_limit
+from raftreg.core.limits.rules import WRITTEN_ROWS_MAX
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.model import (

@@ -37,7 +37,7 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     Attributes:
         id: Its id in the Raft configuration.
         knows_leader: It is a member of a cluster that has a leader.
-        cluster: Id of its cluster's lineage (`raftreg.core.lineage`).
+        cluster: Id of its cluster's lineage (`raftreg.core.snapshots.lineage`).
         replaces: Ids of the clusters and servers that a recovery of its cluster has replaced.
         age_s: Age of its state; None if unknown. Version 0.3 does not send it.
     """

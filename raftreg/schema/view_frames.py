@@ -12,10 +12,10 @@ import msgspec
 
 from raftreg.core.access.feed import AclDelta, all_rows, encode_delta
 from raftreg.core.access.table import AclTable
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entries import OF_THE_MESH
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.delta import CatalogDelta, ConfigDelta, encode_config, encode_row
+from raftreg.core.view.delta import CatalogDelta, ConfigDelta, encode_config, encode_row
 from raftreg.errors import TooLarge
 from raftreg.model import Check, Node, ServiceInstance
 

@@ -19,7 +19,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftreg.core import snapshot
+from raftreg.core.snapshots import encoding as snapshot
 from raftreg.durable import make_directory_durably, replacing, sync_data
 from raftreg.errors import StoreFull
 from raftreg.quota import WARNING_SHARE

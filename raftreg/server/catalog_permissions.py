@@ -15,7 +15,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.reserved_checks import is_reserved_for_other
+from raftreg.core.catalog.rows import written_services
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import (
     CatalogVerb,
     CheckOp,
@@ -26,9 +28,7 @@ from raftreg.core.commands import (
     Register,
     ServiceOp,
 )
-from raftreg.core.reserved_checks import is_reserved_for_other
 from raftreg.core.results import TxnItem
-from raftreg.core.rows import written_services
 from raftreg.http.access import Authorization
 from raftreg.model import Check, Node, ServiceInstance
 from raftreg.schema.servers import HTTP_META, HTTPS_META

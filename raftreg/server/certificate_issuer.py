@@ -9,7 +9,7 @@ from typing import Final
 import structlog
 
 from raftreg.clock import Clock
-from raftreg.core.connect_ca import Authority, AuthoritySet, PassiveValue, Root
+from raftreg.core.mesh.connect_ca import Authority, AuthoritySet, PassiveValue, Root
 from raftreg.errors import Conflict, NotProposed, RaftregError
 from raftreg.raft.api import ReplicaAPI
 from raftreg.server.certificates import Leaf, is_generated, new_root, sign_leaf

@@ -16,8 +16,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from raftreg.core.connect_ca import Root, SecretText
-from raftreg.core.spiffe import ServiceIdentity, parse_service
+from raftreg.core.mesh.connect_ca import Root, SecretText
+from raftreg.core.mesh.spiffe import ServiceIdentity, parse_service
 from raftreg.errors import InvalidRequest, Rejected
 from raftreg.mesh.clock_offset import BACKDATED_S
 from raftreg.tls.builder import certificate_builder, common_name

@@ -16,9 +16,9 @@ import structlog
 from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import CoordinateUpdate
-from raftreg.core.distances import NEAR_AGENT, NEAR_IP, nearest_first, source_node
+from raftreg.core.coordinates.distances import NEAR_AGENT, NEAR_IP, nearest_first, source_node
 from raftreg.errors import NotProposed, RaftregError
 from raftreg.http.access import authorization_of
 from raftreg.http.params import ReadOptions

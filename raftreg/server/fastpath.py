@@ -10,7 +10,7 @@ from typing import Final
 from raftreg.core import reads as core_reads
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.changes import ACL, ALL, Topic
-from raftreg.core.shared_keys import ENTRY, KIND
+from raftreg.core.migration.shared_keys import ENTRY, KIND
 from raftreg.errors import NotProposed
 from raftreg.http.access import Authorization
 from raftreg.http.admission import Admission

@@ -12,8 +12,8 @@ from typing import Final
 import msgspec
 
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.lineage import lineage_of
-from raftreg.core.vivaldi import origin
+from raftreg.core.coordinates.vivaldi import origin
+from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.http.denials import AGENT_SOURCE
 from raftreg.http.fastpath.reads import ReadContext, send_error, send_json, send_written
 from raftreg.http.fastpath.responses import prepared_error

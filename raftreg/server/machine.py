@@ -7,12 +7,13 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 import structlog
 
-from raftreg.core import commands, compatibility, levels, snapshot
+from raftreg.core import commands, compatibility, levels
 from raftreg.core.apply import apply
 from raftreg.core.changes import ALL, Topic
-from raftreg.core.delta import CatalogDelta
 from raftreg.core.results import Outcome, Refused, decode_outcome
+from raftreg.core.snapshots import encoding as snapshot
 from raftreg.core.state import State
+from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import RaftregError
 from raftreg.raft.dedup import Forgotten
 from raftreg.server import kept_results

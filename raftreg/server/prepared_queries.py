@@ -7,8 +7,8 @@ from random import Random
 
 import msgspec
 
-from raftreg.core import prepared_queries
-from raftreg.core.distances import NEAR_AGENT, NEAR_IP, nearest_first, source_node
+from raftreg.core.coordinates.distances import NEAR_AGENT, NEAR_IP, nearest_first, source_node
+from raftreg.core.prepared_queries import operations as prepared_queries
 from raftreg.core.reads import ServiceEntry
 from raftreg.dns.backends import QueryAnswer, QueryRow
 from raftreg.errors import Forbidden, InvalidRequest

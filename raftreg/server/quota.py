@@ -11,7 +11,7 @@ import sys
 from typing import Final
 
 from raftreg.core.commands import Command
-from raftreg.core.growth import Purpose, growth, purpose
+from raftreg.core.limits.growth import Purpose, growth, purpose
 from raftreg.errors import StoreFull
 from raftreg.quota import QUOTA_BYTES_DEFAULT, StoreUsage
 from raftreg.raft.entries import SMALL_COMMAND_BYTES_MAX

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from raftreg.clock import Clock
 from raftreg.core.access.records import row_topic
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.identity import identity_of
 from raftreg.core.state import State

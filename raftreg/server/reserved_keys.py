@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftreg.core.key_ranges import KeyRange, gaps, prefix_range, within
+from raftreg.core.kv.key_ranges import KeyRange, gaps, prefix_range, within
 from raftreg.errors import InvalidRequest
 
 #: Prefix of the keys with the figures of rollouts; the name of the service follows.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftreg.config import is_loopback
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.model import SERVER_SERVICE
 from raftreg.raft.api import ReplicaStatus, Server
 from raftreg.schema.servers import HTTP_META, HTTPS_META, ListedServer

@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.registration import removed_checks
+from raftreg.core.catalog.rows import written_services
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import NodeSync
-from raftreg.core.registration import removed_checks
-from raftreg.core.rows import written_services
-from raftreg.core.sizes import without_tags
+from raftreg.core.limits.sizes import without_tags
 from raftreg.model import SERVICE_MAINTENANCE_PREFIX, Check, ServiceInstance
 from raftreg.schema.node_sync import RefusedRow, check_key, service_key
 

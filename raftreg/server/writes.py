@@ -8,10 +8,11 @@ import math
 from aiohttp import web
 from msgspec.structs import replace
 
-from raftreg.core import commands, levels, limits
+from raftreg.core import commands, levels
 from raftreg.core.commands import Command
 from raftreg.core.compatibility import level_of
-from raftreg.core.effort import ENTRY_MAX, effort
+from raftreg.core.limits import rules as limits
+from raftreg.core.limits.effort import ENTRY_MAX, effort
 from raftreg.core.results import Outcome, Refused
 from raftreg.errors import InvalidRequest, RaftregError, Rejected, UnknownOutcome
 from raftreg.http.access import Authorization, authorization_of

@@ -19,9 +19,9 @@ from aiohttp import web
 from raftreg.clock import Clock, SystemClock
 from raftreg.config import AgentSettings
 from raftreg.core import commands
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.digest import node_digest
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import Command, Deregister, NodeSync
-from raftreg.core.digest import node_digest
 from raftreg.core.results import Refused
 from raftreg.errors import RaftregError
 from raftreg.http.middleware import Handler

@@ -20,7 +20,7 @@ from structlog.testing import capture_logs
 
 from raftreg.client import ANY_STATUS, RegistryClient
 from raftreg.clock import ManualClock, SystemClock
-from raftreg.core.spiffe import ServiceIdentity
+from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.errors import NoLeader, RaftregError
 from raftreg_agent import certificates
 from raftreg_agent.api.connect import MatchedIntention, judge

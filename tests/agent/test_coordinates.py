@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from raftreg.client.api import RegistryClient
 from raftreg.clock import ManualClock
-from raftreg.core.vivaldi import origin
+from raftreg.core.coordinates.vivaldi import origin
 from raftreg.errors import Unreachable
 from raftreg.model import Coordinate
 from raftreg_agent.coordinates import (
@@ -167,7 +167,9 @@ async def test_nobody_in_reach_is_no_matter() -> None:
 async def test_coordinates_appear_soon_and_sort(eventually: Any, monkeypatch: Any) -> None:
     """Of the agent's host and of the server's; `?near=_agent` at the agent means its own host."""
     # With the round trips of loopback, a host may seem nearer to another host than to itself.
-    monkeypatch.setattr("raftreg.core.distances.round_trip_s", lambda a, b: float(a is not b))
+    monkeypatch.setattr(
+        "raftreg.core.coordinates.distances.round_trip_s", lambda a, b: float(a is not b)
+    )
     async with (
         registry() as found,
         running(agent_of(found)) as app,

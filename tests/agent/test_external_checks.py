@@ -16,12 +16,12 @@ from structlog.testing import capture_logs
 from raftreg.clock import ManualClock
 from raftreg.config import ExternalCheckSettings
 from raftreg.core.apply import apply
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import CatalogVerb, CheckOp, Command, Deregister, Register, Txn
-from raftreg.core.delta import CatalogDelta
 from raftreg.core.results import Refused, TxnResult
 from raftreg.core.state import State
+from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import NotProposed, StoreFull
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.checks import CheckDefinition, CheckKind

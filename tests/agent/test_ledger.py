@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from raftreg.clock import ManualClock
 from raftreg.core import commands
 from raftreg.core.apply import apply
+from raftreg.core.catalog.digest import node_digest
 from raftreg.core.commands import NodeSync
-from raftreg.core.digest import node_digest
-from raftreg.core.growth import growth
+from raftreg.core.limits.growth import growth
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Node, ServiceInstance, Status
 from raftreg.schema.checks import CheckDefinition, CheckKind

@@ -9,7 +9,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftreg.core import levels, limits, row_limits
+from raftreg.core import levels
+from raftreg.core.limits import row_limits
+from raftreg.core.limits import rules as limits
 from raftreg.errors import ConfigurationError
 from raftreg.model import Status
 from tests.agent.mesh import running

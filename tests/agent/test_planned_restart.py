@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 from raftreg import config
 from raftreg.clock import ManualClock, new_id
 from raftreg.config import AgentSettings
-from raftreg.core.lease import restart_lease_s
+from raftreg.core.expiry.lease import restart_lease_s
 from raftreg.model import SERF_HEALTH, Status
 from raftreg_agent import lease
 from raftreg_agent.ending import Ending, ending_of

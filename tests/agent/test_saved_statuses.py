@@ -16,7 +16,7 @@ import pytest
 
 from raftreg.clock import ManualClock
 from raftreg.config import AgentSettings
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.model import Node, Status
 from raftreg.schema.checks import check_definition
 from raftreg_agent.alias_checks import AliasChecks

@@ -11,8 +11,8 @@ from raftreg.client.api import RegistryClient
 from raftreg.clock import ManualClock
 from raftreg.core.access.feed import AclDelta
 from raftreg.core.access.records import AclSettings, Mode
-from raftreg.core.catalog import Catalog
-from raftreg.core.delta import CatalogDelta
+from raftreg.core.catalog.table import Catalog
+from raftreg.core.view.delta import CatalogDelta
 from raftreg.model import Check, Node, ServiceInstance
 from raftreg.schema.view_frames import acl_frames, deltas_frame, reset_frame
 from raftreg_agent import saved_view

@@ -16,7 +16,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.retry import Backoff
 from raftreg.client.tls import TlsOptions, client_tls
 from raftreg.clock import SystemClock
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.model import Status
 from raftreg.schema.servers import HTTP_META, IDENTITY_PATH, ListedServer
 from raftreg_agent import servers

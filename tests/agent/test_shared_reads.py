@@ -20,7 +20,7 @@ from raftreg.core.access.records import (
     row_topic,
 )
 from raftreg.core.access.table import AclTable
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.errors import NoLeader, NotProposed
 from raftreg.http.authorizer import NO_TOKEN, Authorizer, Token
 from raftreg.http.fastpath.access import FastAuthorizer, SentToken

@@ -11,8 +11,8 @@ import pytest
 
 from raftreg.client.api import RegistryClient
 from raftreg.clock import ManualClock
-from raftreg.core.delta import CatalogDelta, ConfigDelta, encode_deltas
-from raftreg.core.hold import SMALL_FLEET
+from raftreg.core.expiry.hold import SMALL_FLEET
+from raftreg.core.view.delta import CatalogDelta, ConfigDelta, encode_deltas
 from raftreg.errors import ConnectionLost
 from raftreg.model import ConfigEntry, Node
 from raftreg.schema.view_frames import config_frames, deltas_frame

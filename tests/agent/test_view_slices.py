@@ -10,7 +10,7 @@ import pytest
 
 from raftreg.client.api import RegistryClient
 from raftreg.clock import ManualClock
-from raftreg.core.delta import CatalogDelta
+from raftreg.core.view.delta import CatalogDelta
 from raftreg.model import Node
 from raftreg.schema.view_frames import deltas_frame, reset_frame
 from raftreg_agent.view import SLICE_BYTES, CatalogView

@@ -17,7 +17,7 @@ from bench.fleet.slow_clock import ONE_CORE, slow_clock, why_unavailable
 from bench.fleet.view import Feed
 from bench.scenarios.fleet import summary
 from raftreg.clock import SystemClock
-from raftreg.core.delta import CatalogDelta
+from raftreg.core.view.delta import CatalogDelta
 from raftreg.schema.view_frames import deltas_frame, frame, reset_frame
 from tests.support.tools import missing
 

@@ -17,7 +17,7 @@ import msgspec
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.core.commands import KVOp, KVVerb, encode
-from raftreg.core.lineage import lineage_of
+from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.model import Lineage
 from raftreg.raft.replica import Replica, open_replica
 from raftreg.raft.storage import disk

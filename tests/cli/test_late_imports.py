@@ -8,7 +8,7 @@ import sys
 _PROGRAM = """
 import resource
 from raftreg.core.patterns import check_pattern
-from raftreg.core.spiffe import ServiceIdentity
+from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.late_imports import NotLoaded
 from raftreg_agent.api.host_info import host_json
 from raftreg_agent.leaf_keys import new_key

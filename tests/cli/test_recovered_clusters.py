@@ -21,8 +21,8 @@ from raftreg.config import ServerSettings
 from raftreg.core import levels
 from raftreg.core.access.invitations import Invitation
 from raftreg.core.commands import KVOp, KVVerb, encode
-from raftreg.core.kv import ALL_KEYS
-from raftreg.core.lineage import lineage_of
+from raftreg.core.kv.writes import ALL_KEYS
+from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.errors import ConfigurationError, Conflict, InvalidRequest, RaftregError
 from raftreg.raft.api import RequestId, Server
 from raftreg.raft.entries import Batch, Proposal, encode_batch

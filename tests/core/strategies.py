@@ -35,7 +35,7 @@ from raftreg.core.commands import (
 )
 from raftreg.core.config.entries import KINDS
 from raftreg.core.config.entry_history import Stamp
-from raftreg.core.connect_ca import AuthoritySet, Root, SecretText
+from raftreg.core.mesh.connect_ca import AuthoritySet, Root, SecretText
 from raftreg.model import (
     Check,
     ConfigEntry,

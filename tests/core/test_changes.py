@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from raftreg.core import reads
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Changes, Topic, covers
 from raftreg.core.commands import ConfigDelete, ConfigSet
-from raftreg.core.delta import CatalogDelta
+from raftreg.core.view.delta import CatalogDelta
 from raftreg.model import ConfigEntry, Node
 from tests.core.registry_rig import Registry
 

@@ -14,17 +14,20 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftreg.core import coordinates, frozen, levels, prepared_queries, reads
+from raftreg.core import levels, reads
 from raftreg.core.apply import Applied, apply
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog import frozen
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic, covers
 from raftreg.core.commands import Command, RestoreChunk, decode, encode
 from raftreg.core.config.entry_history import body_of
-from raftreg.core.delta import decode_deltas, encode_deltas
+from raftreg.core.coordinates import operations as coordinates
 from raftreg.core.identity import IDENTITY
+from raftreg.core.prepared_queries import operations as prepared_queries
 from raftreg.core.results import Outcome, Refused, TxnResult, decode_outcome, encode_outcome
-from raftreg.core.snapshot import restore, snapshot
+from raftreg.core.snapshots.encoding import restore, snapshot
 from raftreg.core.state import State
+from raftreg.core.view.delta import decode_deltas, encode_deltas
 from raftreg.model import NodeCoordinate, Status
 from tests.core import strategies as world
 from tests.core.plain_model import PlainModel

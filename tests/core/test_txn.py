@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg.core import kvstore, levels, txn
+from raftreg.core import levels, txn
 from raftreg.core.commands import (
     CatalogVerb,
     CheckOp,
@@ -15,6 +15,7 @@ from raftreg.core.commands import (
     SessionDestroy,
     Txn,
 )
+from raftreg.core.kv import table as kv_table
 from raftreg.core.results import TxnItem, TxnResult
 from raftreg.model import Check, Node, ServiceInstance, Status
 from tests.core.registry_rig import Registry, web, web_check
@@ -278,7 +279,7 @@ def test_conditions_that_hold_answer_with_the_row() -> None:
 
 def test_a_failure_brings_back_tombstones_and_lock_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also when the transaction made the registry forget the one and overwrite the other."""
-    monkeypatch.setattr(kvstore, "TOMBSTONES_MAX", 1)
+    monkeypatch.setattr(kv_table, "TOMBSTONES_MAX", 1)
     registry = Registry()
     registry.host("n1", web(), checks=(web_check(),))
     registry.session("s1")

@@ -11,8 +11,8 @@ from typing import Any
 from aiohttp import web
 
 from raftreg.clock import SystemClock
-from raftreg.core.connect_ca import Authority, Root
-from raftreg.core.spiffe import ServiceIdentity
+from raftreg.core.mesh.connect_ca import Authority, Root
+from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.schema import json
 from raftreg.server.api.connect import roots_json
 from raftreg.server.certificates import new_root, sign_leaf

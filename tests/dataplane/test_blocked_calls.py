@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 from msgspec.structs import replace
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.dataplane.client import MeshClient
 from raftreg.dataplane.telemetry.calls import CallMeter

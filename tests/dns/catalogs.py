@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftreg.core.catalog import Catalog
-from raftreg.core.delta import CatalogDelta
+from raftreg.core.catalog.table import Catalog
+from raftreg.core.view.delta import CatalogDelta
 from raftreg.dns.answer import LongAnswer
 from raftreg.model import Check, Node, ServiceInstance, Status, Weights
 from raftreg.slices import at_once

@@ -17,7 +17,7 @@ import pytest
 
 from raftreg.clock import SystemClock
 from raftreg.config import DnsSettings
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError

@@ -10,7 +10,7 @@ from random import Random
 import msgspec
 
 from raftreg.client.api import RegistryClient
-from raftreg.core.delta import CatalogDelta, decode_deltas
+from raftreg.core.view.delta import CatalogDelta, decode_deltas
 from raftreg.errors import ConnectionLost, RaftregError
 from raftreg.model import Check
 from tests.e2e.cluster import HTTP_PORT, Member

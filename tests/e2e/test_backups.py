@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from raftreg.core import snapshot
+from raftreg.core.snapshots import encoding as snapshot
 from raftreg.server.archive import read_backup
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member

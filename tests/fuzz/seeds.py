@@ -7,11 +7,13 @@ import io
 import dns.message
 import msgspec
 
-from raftreg.core import commands, delta, snapshot
+from raftreg.core import commands
 from raftreg.core.access.commands import AclTokenSet
 from raftreg.core.access.records import AclToken
 from raftreg.core.apply import apply
+from raftreg.core.snapshots import encoding as snapshot
 from raftreg.core.state import State
+from raftreg.core.view import delta
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.raft.network import wire
 from raftreg.server.archive import Meta, write_archive

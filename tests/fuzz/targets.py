@@ -18,13 +18,15 @@ import dns.message
 import msgspec
 
 from raftreg.config import DnsSettings
-from raftreg.core import commands, delta, snapshot
+from raftreg.core import commands
 from raftreg.core.access.commands import AclPolicySet, AclRoleSet, AclTokenSet
 from raftreg.core.access.rules import parse_rules
 from raftreg.core.access.rules_text import rules_text, translated
 from raftreg.core.apply import apply
-from raftreg.core.spiffe import parse_service
+from raftreg.core.mesh.spiffe import parse_service
+from raftreg.core.snapshots import encoding as snapshot
 from raftreg.core.state import State
+from raftreg.core.view import delta
 from raftreg.dataplane.telemetry.trace_context import parse
 from raftreg.dns.answer import Answerer, Forward, Transport
 from raftreg.dns.external_data import ExternalData
@@ -75,7 +77,7 @@ INPUT_BYTES_MAX = 4096
 
 _view = sample().catalog
 _answerer = Answerer(DnsSettings(recursors=("127.0.0.1",)), Random(1), lambda: 0.0)
-_FRAME = struct.Struct(">BII")  #: see `raftreg.core.snapshot`
+_FRAME = struct.Struct(">BII")  #: see `raftreg.core.snapshots.encoding`
 _snapshot_head = next(snapshot.snapshot(State()))
 _row = {
     "Node": {"Node": "n1", "Meta": {"zone": "a"}, "TaggedAddresses": None},

@@ -52,7 +52,7 @@ def test_a_process_with_a_bug_runs_the_command_line() -> None:
 def test_a_bug_without_its_target_is_an_error() -> None:
     """If the patched code was renamed, the bug must not vanish silently."""
     with pytest.raises(AttributeError, match="gone"):
-        replace(importlib.import_module("raftreg.core.kv"), "gone", None)
+        replace(importlib.import_module("raftreg.core.kv.writes"), "gone", None)
 
 
 @pytest.mark.parametrize("arguments", [[], ["blind-cas"], ["no-such-bug", "--", "version"]])

@@ -13,7 +13,7 @@ from raftreg.core.config.entries.access import Permission
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import Intention, matching_destination
-from raftreg.core.spiffe import ServiceIdentity
+from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.mesh.intention import Intentions, lenient_path, source_of
 from raftreg.mesh.types import Call
 from raftreg.model import ConfigEntry

@@ -21,7 +21,7 @@ from raftreg.config.authority import (
     read_authority,
     write_authority,
 )
-from raftreg.core import snapshot
+from raftreg.core.snapshots import encoding as snapshot
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.server.archive import Meta, read_backup, write_archive

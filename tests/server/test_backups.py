@@ -16,10 +16,11 @@ from raftreg.clock import ManualClock, SystemClock
 from raftreg.config import ServerSettings
 from raftreg.config.authority import store_authority, write_authority
 from raftreg.config.backup import BackupSettings
-from raftreg.core import commands, snapshot
+from raftreg.core import commands
 from raftreg.core.access.host_tokens import host_admit
 from raftreg.core.access.invitations import Invitation
 from raftreg.core.commands import KVOp, KVVerb
+from raftreg.core.snapshots import encoding as snapshot
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica

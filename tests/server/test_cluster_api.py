@@ -18,8 +18,8 @@ import msgspec
 import pytest
 
 from raftreg.clock import SystemClock
-from raftreg.core.catalog import Catalog
-from raftreg.core.delta import decode_deltas
+from raftreg.core.catalog.table import Catalog
+from raftreg.core.view.delta import decode_deltas
 from raftreg.errors import NoLeader, UnknownOutcome
 from raftreg.raft.api import PeerStatus, ReplicaStatus, Role, Server
 from raftreg.server.api.autopilot import health_json

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 
 from raftreg.clock import ManualClock
-from raftreg.core.connect_ca import Root
-from raftreg.core.snapshot import restore, snapshot
+from raftreg.core.mesh.connect_ca import Root
+from raftreg.core.snapshots.encoding import restore, snapshot
 from tests.server.conftest import Running
 
 ROOTS, CONFIG, SIGN = (

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftreg.core.vivaldi import DIMENSIONS
+from raftreg.core.coordinates.vivaldi import DIMENSIONS
 from raftreg.server import coordinates
 from tests.server.conftest import Running
 from tests.support.waiting import eventually

@@ -12,13 +12,14 @@ import msgspec
 import pytest
 
 from raftreg.clock import SystemClock
-from raftreg.core import levels, snapshot
-from raftreg.core.catalog import Catalog
+from raftreg.core import levels
+from raftreg.core.catalog.digest import node_digest
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import CatalogVerb, CheckOp, Deregister, Register, Txn, encode
-from raftreg.core.delta import COPY_CHARS_MAX, decode_deltas
-from raftreg.core.digest import node_digest
 from raftreg.core.results import TxnResult
-from raftreg.core.snapshot import SnapshotError, Table
+from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots.encoding import SnapshotError, Table
+from raftreg.core.view.delta import COPY_CHARS_MAX, decode_deltas
 from raftreg.model import Check, Node, Status
 from raftreg.schema import view_frames
 from raftreg.schema.view_frames import content_frames, reset_frame

@@ -13,7 +13,7 @@ from raftreg.client import RegistryClient
 from raftreg.clock import SystemClock
 from raftreg.core import commands
 from raftreg.core.commands import KVOp, KVVerb
-from raftreg.core.staging import RESTORE_BYTES_MAX
+from raftreg.core.snapshots.staging import RESTORE_BYTES_MAX
 from raftreg.errors import StoreFull
 from raftreg.quota import QUOTA_BYTES_DEFAULT
 from raftreg.server.disks import DiskReport, of_majority

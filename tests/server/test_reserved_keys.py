@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftreg.core.kvstore import KVStore
+from raftreg.core.kv.table import KVStore
 from raftreg.model import KVEntry
 from raftreg.server.reserved_keys import ROLLOUTS, users_ranges
 

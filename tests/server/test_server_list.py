@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Changes
 from raftreg.model import Node, ServiceInstance
 from raftreg.raft.api import Server

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Changes
 from raftreg.errors import InvalidRequest
 from raftreg.http.params import Query, ReadOptions

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg import slices
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Changes
 from raftreg.http.reads import service_summaries
 from raftreg.http.reads.rendered import RenderedCache

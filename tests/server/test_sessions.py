@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftreg.clock import ManualClock
-from raftreg.core.digest import node_digest
+from raftreg.core.catalog.digest import node_digest
 from raftreg.errors import NotProposed, UnknownOutcome
 from tests.server.conftest import Running, running
 

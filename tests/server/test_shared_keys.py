@@ -18,7 +18,7 @@ from raftreg.client import RegistryClient
 from raftreg.clock import SystemClock
 from raftreg.config import ConsulSettings
 from raftreg.core.commands import SharedKeysSet
-from raftreg.core.shared_keys import SharedKeys
+from raftreg.core.migration.shared_keys import SharedKeys
 from raftreg.server.api.shared_keys import COPIES_MAX, PATH
 from tests.server.access_rig import by, token, turn_on
 from tests.server.conftest import Running, running

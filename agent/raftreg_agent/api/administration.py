@@ -10,7 +10,7 @@ from aiohttp import web
 
 from raftreg.client.options import segment
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest, NotFound, Rejected
 from raftreg.http.access import PUBLIC, Need, authorization_of

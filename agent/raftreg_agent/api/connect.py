@@ -15,7 +15,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.http import TOKEN_HEADER
 from raftreg.core.changes import fold
 from raftreg.core.config.intentions import WILDCARD
-from raftreg.core.spiffe import ServiceIdentity, parse_service
+from raftreg.core.mesh.spiffe import ServiceIdentity, parse_service
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.http.access import BY_HANDLER, PUBLIC
 from raftreg.http.operation import operation

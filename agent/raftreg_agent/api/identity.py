@@ -9,7 +9,7 @@ from aiohttp import web
 
 from raftreg import slices
 from raftreg.core.access.rights import Resource
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.errors import Rejected
 from raftreg.http.access import BY_HANDLER, authorization_of
 from raftreg.http.authorizer import AUTHORIZER

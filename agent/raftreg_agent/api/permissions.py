@@ -13,8 +13,8 @@ from collections.abc import Collection
 from typing import Final
 
 from raftreg.core.access.rights import Level, Resource, Rights
-from raftreg.core.reserved_checks import is_reserved_for_other
-from raftreg.core.rows import written_services
+from raftreg.core.catalog.reserved_checks import is_reserved_for_other
+from raftreg.core.catalog.rows import written_services
 from raftreg.http.access import OWN_NODE as _NODE
 from raftreg.http.access import Authorization, Need
 from raftreg.http.early_refusal import refuse_early, writes_on_node

@@ -7,7 +7,7 @@ from functools import cache
 
 from aiohttp import web
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.http.access import BY_HANDLER, PUBLIC
 from raftreg.http.operation import undocumented
 from raftreg.http.problems import method_not_allowed

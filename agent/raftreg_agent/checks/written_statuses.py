@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
-from raftreg.core.delta import CatalogDelta
+from raftreg.core.view.delta import CatalogDelta
 from raftreg.model import SERF_HEALTH, Check, Status
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.external_checks import HOST_CHECK, external_definition, is_external

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic, fold
 from raftreg.core.config.chain_graph import ChainError, ChainTarget
 from raftreg.core.config.entries import OF_THE_MESH, PROXY_DEFAULTS

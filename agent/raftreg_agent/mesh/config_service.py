@@ -18,10 +18,10 @@ from msgspec.structs import replace
 
 from raftreg import slices
 from raftreg.core.access.rights import Level, Resource
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.frozen import frozen
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic, fold
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.frozen import frozen
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, NotProposed, RaftregError
 from raftreg.http.access import UNCHECKED, Authorization
 from raftreg.http.reads.watch import WatchHub

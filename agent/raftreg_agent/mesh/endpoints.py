@@ -26,13 +26,13 @@ from typing import Final, TypedDict
 
 import msgspec
 
-from raftreg.core import sidecars
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog import sidecars
+from raftreg.core.catalog.reserved_checks import is_maintenance
+from raftreg.core.catalog.rows import mesh_service
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.reads import aggregate
-from raftreg.core.reserved_checks import is_maintenance
-from raftreg.core.rows import mesh_service
 from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, ServiceInstance, Status, Weights
 from raftreg.schema.catalog_json import health_entry_json

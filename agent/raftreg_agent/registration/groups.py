@@ -13,8 +13,8 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.core.commands import NodeSync
-from raftreg.core.reserved_checks import is_maintenance
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg_agent.checks.machine import SEVERITY
 

@@ -17,9 +17,9 @@ from typing import Protocol
 import msgspec
 from msgspec.structs import replace
 
+from raftreg.core.catalog.digest import node_digest
 from raftreg.core.commands import NodeSync
-from raftreg.core.digest import node_digest
-from raftreg.core.sizes import encoded_bytes, without_tags
+from raftreg.core.limits.sizes import encoded_bytes, without_tags
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.node_sync import RefusedRow, check_key, service_key
 from raftreg_agent.registration.groups import (

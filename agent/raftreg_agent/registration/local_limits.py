@@ -1,10 +1,10 @@
-"""The limits of the registry (`raftreg.core.limits`) for the registrations of a host. Pure."""
+"""The limits of the registry (`raftreg.core.limits.rules`) for the registrations of a host. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from raftreg.core.limits import rows_refusal
+from raftreg.core.limits.rules import rows_refusal
 from raftreg.errors import TooLarge
 from raftreg.model import Check, ServiceInstance
 from raftreg.schema.checks import CheckDefinition

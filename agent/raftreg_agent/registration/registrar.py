@@ -20,7 +20,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.failures import lacks_permission, transient
 from raftreg.client.retry import Backoff
 from raftreg.clock import Clock
-from raftreg.core.sizes import without_tags
+from raftreg.core.limits.sizes import without_tags
 from raftreg.errors import Forbidden, RaftregError
 from raftreg.model import SERF_HEALTH, Check, Node, ServiceInstance
 from raftreg.schema.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest, RefusedRow

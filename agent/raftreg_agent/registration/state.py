@@ -12,7 +12,7 @@ from functools import lru_cache
 
 import msgspec
 
-from raftreg.core.reserved_checks import is_maintenance
+from raftreg.core.catalog.reserved_checks import is_maintenance
 from raftreg.durations import format_duration
 from raftreg.errors import NotFound, Rejected
 from raftreg.model import (

@@ -8,7 +8,9 @@ from typing import Any
 from bench.holds.inputs.variants import TOO_MUCH, VIEW, streamed
 from bench.holds.request import BODY_BYTES_MAX, Request, Token, filling
 from bench.holds.store import Size, batches, locks, new_session
-from raftreg.core import limits, row_limits, txn
+from raftreg.core import txn
+from raftreg.core.limits import row_limits
+from raftreg.core.limits import rules as limits
 
 _REMOVE = Request("PUT /v1/catalog/deregister", {"Node": "full"})
 

@@ -19,7 +19,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.cluster import kv_op
 from raftreg.client.options import key_path
 from raftreg.client.records import kv_entries
-from raftreg.core.shared_keys import SharedKeys
+from raftreg.core.migration.shared_keys import SharedKeys
 from raftreg.errors import Conflict, RaftregError
 from raftreg.model import KVEntry
 from raftreg_cli.batches import batches, json_bytes

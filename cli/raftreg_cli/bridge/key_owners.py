@@ -1,4 +1,4 @@
-"""Reads and changes the owners of shared keys (`raftreg.core.shared_keys`)."""
+"""Reads and changes the owners of shared keys (`raftreg.core.migration.shared_keys`)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftreg.client.options import Consistency, Read, key_path
 from raftreg.client.records import kv_entries
 from raftreg.client.watch import Change
 from raftreg.clock import new_id
-from raftreg.core.shared_keys import KeyCopies, SharedKeys
+from raftreg.core.migration.shared_keys import KeyCopies, SharedKeys
 from raftreg.errors import Conflict, Forbidden
 from raftreg.model import KVEntry
 from raftreg_cli.bridge.permissions import denied

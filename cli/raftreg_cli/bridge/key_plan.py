@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.client.cluster import kv_op
-from raftreg.core.shared_keys import RESERVED, KeyCopies, KeyCopy, SharedKeys
+from raftreg.core.migration.shared_keys import RESERVED, KeyCopies, KeyCopy, SharedKeys
 from raftreg.errors import Conflict
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, KVEntry
 from raftreg_cli.batches import batches

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftreg.client.api import RegistryClient
-from raftreg.core.shared_keys import RESERVED
+from raftreg.core.migration.shared_keys import RESERVED
 from raftreg_cli.bridge.key_copies import LOST
 from raftreg_cli.bridge.key_owners import KeyOwners
 from raftreg_cli.bridge.report import KeyReport

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from raftreg.client.api import RegistryClient
 from raftreg.client.options import key_path
 from raftreg.client.records import kv_entries
-from raftreg.core.shared_keys import RESERVED, SharedKeys
+from raftreg.core.migration.shared_keys import RESERVED, SharedKeys
 from raftreg.errors import Conflict, RaftregError
 from raftreg_cli.bridge.key_copies import KeyCopier
 from raftreg_cli.bridge.key_owners import CONSISTENT, KeyOwners, Owners

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from raftreg.client.options import Read, segment
-from raftreg.core.vivaldi import round_trip_s
+from raftreg.core.coordinates.vivaldi import round_trip_s
 from raftreg.errors import Conflict, NotFound
 from raftreg.model import KUBERNETES_TIMES, SERF_HEALTH, Coordinate, NodeCoordinate
 from raftreg.schema.joining import HOSTS_PATH

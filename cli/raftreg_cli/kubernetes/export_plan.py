@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from raftreg.core.limits import NODE_INSTANCES_MAX
+from raftreg.core.limits.rules import NODE_INSTANCES_MAX
 from raftreg.errors import InvalidRequest
 from raftreg_cli.kubernetes import annotations as notes
 from raftreg_cli.kubernetes.objects import Cluster, Endpoint, Key, Port, Service, Slice, subject

@@ -12,12 +12,12 @@ from typing import Final
 
 from raftreg.clock import Clock
 from raftreg.config import ServerSettings
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import Command
-from raftreg.core.delta import CatalogDelta
-from raftreg.core.mesh_reads import ingress_instances
+from raftreg.core.mesh.reads import ingress_instances
 from raftreg.core.results import TxnResult
+from raftreg.core.view.delta import CatalogDelta
 from raftreg.dns.backends import QueryAnswer, QueryLookup, QueryRow
 from raftreg.dns.visible_view import VisibleView
 from raftreg.http.reads.watch import WatchHub

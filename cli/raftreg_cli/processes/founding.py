@@ -10,8 +10,8 @@ import msgspec
 
 from raftreg.clock import SystemClock, new_id
 from raftreg.config import ServerSettings, join_host_port
-from raftreg.core import snapshot
-from raftreg.core.recovery import make_successor
+from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots.recovery import make_successor
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft import offline

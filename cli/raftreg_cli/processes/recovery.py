@@ -11,7 +11,7 @@ import structlog
 from raftreg.clock import SystemClock
 from raftreg.config import RAFT_PORT_DEFAULT, ServerSettings
 from raftreg.config.authority import ROTATION, read_authority, store_authority, write_authority
-from raftreg.core.lineage import lineage_of
+from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, Conflict
 from raftreg.raft.network.peers import Address

@@ -9,7 +9,7 @@ import structlog
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings, is_loopback
 from raftreg.config.processes import ProcessSettings
-from raftreg.core.lineage import lineage_of
+from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.durable import for_this_process
 from raftreg.raft.api import Role
 from raftreg.raft.replica import open_replica

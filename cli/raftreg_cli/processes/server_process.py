@@ -19,7 +19,7 @@ from raftreg.background import keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock, new_id
 from raftreg.config import ServerSettings, join_host_port
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError, RaftregError

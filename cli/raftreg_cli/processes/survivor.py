@@ -6,7 +6,7 @@ import msgspec
 
 from raftreg.clock import SystemClock, new_id
 from raftreg.config import ServerSettings
-from raftreg.core.recovery import make_successor
+from raftreg.core.snapshots.recovery import make_successor
 from raftreg.core.state import State
 from raftreg.raft import offline
 from raftreg.raft.copies import COPIED_FILE

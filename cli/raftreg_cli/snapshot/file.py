@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
-from raftreg.core import snapshot
+from raftreg.core.snapshots import encoding as snapshot
 from raftreg.server.archive import Backup, read_backup
 from raftreg_cli.durations import duration_text
 

@@ -12,7 +12,7 @@ from raftreg.core.access.host_tokens import accessors_of
 from raftreg.core.access.invitations import GrantSet, HostForget
 from raftreg.core.access.records import MANAGEMENT_ID
 from raftreg.core.changes import Changes
-from raftreg.core.lease import forget_after_s
+from raftreg.core.expiry.lease import forget_after_s
 from raftreg.core.results import Refused
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Status

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from raftreg.core.changes import fold
-from raftreg.core.key_ranges import KeyRange, key_range, prefix_range
+from raftreg.core.kv.key_ranges import KeyRange, key_range, prefix_range
 
 
 class Level(enum.IntEnum):

@@ -8,8 +8,8 @@ from typing import Final
 from raftreg.core.access.commands import AclPolicySet, AclRoleSet, AclTokenSet
 from raftreg.core.access.records import AclPolicy, AclRole, AclToken
 from raftreg.core.access.table import AclTable
+from raftreg.core.limits.row_limits import over_limit
 from raftreg.core.results import Refused
-from raftreg.core.row_limits import over_limit
 
 #: Of all policies of a token, with those of its roles.
 TOKEN_RULES_CHARS_MAX: Final = 512 * 1024

@@ -19,7 +19,7 @@ from raftreg.core.access.records import (
     Mode,
     hash_secret,
 )
-from raftreg.core.sizes import size_of
+from raftreg.core.limits.sizes import size_of
 
 #: The anonymous token exists without having been written.
 _ANONYMOUS: Final = AclToken(
@@ -44,7 +44,7 @@ class AclTable:
         generation: Another number after each change, and in each table.
         removed_index: Registry index of the last removal of a policy or role; 0 if there was none
             since the table was made.
-        size_bytes: Size of the rows that commands have written (`raftreg.core.sizes`).
+        size_bytes: Size of the rows that commands have written (`raftreg.core.limits.sizes`).
     """
 
     def __init__(self) -> None:

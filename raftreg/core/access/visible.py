@@ -12,9 +12,9 @@ from itertools import filterfalse
 from typing import Final, TypeVar
 
 from raftreg.core.access.rights import Level, Resource, Rights
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.frozen import frozen
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
-from raftreg.core.frozen import frozen
 from raftreg.model import Check, Node, ServiceInstance, Status
 
 #: Names of services, and of nodes, whose decisions a catalog remembers.
@@ -85,7 +85,7 @@ class VisibleCatalog(Catalog):
         self.nodes = _Nodes(self)  # type: ignore[assignment] # readers need no more than a Mapping
 
     def freeze(self) -> None:
-        """Read a copy of the complete catalog from now on; see `raftreg.core.frozen`."""
+        """Read a copy of the complete catalog from now on; see `raftreg.core.catalog.frozen`."""
         self._complete = frozen(self._complete)
         self.nodes = _Nodes(self)  # type: ignore[assignment] # as above
 

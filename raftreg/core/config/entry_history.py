@@ -21,7 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftreg.core.sizes import ROW_BYTES, size_of
+from raftreg.core.limits.sizes import ROW_BYTES, size_of
 from raftreg.model import ConfigEntry
 
 FORMER_MAX = 100  #: versions of an entry besides the current one
@@ -119,7 +119,7 @@ class History:
 
     @property
     def size_bytes(self) -> int:
-        """Size of all versions (`raftreg.core.sizes`)."""
+        """Size of all versions (`raftreg.core.limits.sizes`)."""
         return self._size_bytes + ROW_BYTES * len(self._former) + self._present_bytes
 
     def written(

@@ -30,8 +30,8 @@ from raftreg.core.config.entries.routing import (
     ServiceSplitter,
 )
 from raftreg.core.config.source_index import SourceIndex
-from raftreg.core.delta import ConfigDelta
-from raftreg.core.sizes import size_of
+from raftreg.core.limits.sizes import size_of
+from raftreg.core.view.delta import ConfigDelta
 from raftreg.model import ConfigEntry
 
 GLOBAL = "global"
@@ -52,7 +52,7 @@ class ConfigTable(dict[Key, ConfigEntry]):
             on the feature level (`levels.ENTRIES_IN_ANY_CASE`).
         writes: Number of changes so far. Readers compare it to see if results that they derived are
             still valid.
-        size_bytes: Size of all entries (`raftreg.core.sizes`).
+        size_bytes: Size of all entries (`raftreg.core.limits.sizes`).
         sources: The sources of active service-intentions entries.
     """
 

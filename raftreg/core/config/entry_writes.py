@@ -12,6 +12,7 @@ from collections.abc import Sequence
 import msgspec
 
 from raftreg.core import levels
+from raftreg.core.catalog.registration import nesting_refusal
 from raftreg.core.changes import Changes
 from raftreg.core.commands import ConfigBatch, ConfigDelete, ConfigSet
 from raftreg.core.config import intentions
@@ -20,7 +21,6 @@ from raftreg.core.config.entry_graph import BrokenChain, TooManySteps, replace_r
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.config.entry_rules import entry_refusal
 from raftreg.core.config.entry_table import Key
-from raftreg.core.registration import nesting_refusal
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
 from raftreg.model import ConfigEntry

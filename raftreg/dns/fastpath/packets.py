@@ -22,7 +22,7 @@ import dns.rcode
 import dns.rdatatype
 
 from raftreg.config import DnsSettings
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
 from raftreg.dns.answer import EDNS_PAYLOAD_BYTES, HEADER_BYTES, Answerer, Transport, limits
 from raftreg.dns.collect import Draft

@@ -10,10 +10,12 @@ from typing import Any
 
 import msgspec
 
-from raftreg.core import mesh_reads, reads, sidecars
-from raftreg.core.catalog import Catalog
+from raftreg.core import reads
+from raftreg.core.catalog import sidecars
+from raftreg.core.catalog.frozen import frozen
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
-from raftreg.core.frozen import frozen
+from raftreg.core.mesh import reads as mesh_reads
 from raftreg.core.reads import Found, MetaFilter, ServiceEntry
 from raftreg.errors import InvalidRequest
 from raftreg.http.params import ReadOptions

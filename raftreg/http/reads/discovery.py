@@ -14,7 +14,7 @@ from typing import Final, Protocol
 import msgspec
 from aiohttp import web
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import (

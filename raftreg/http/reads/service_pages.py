@@ -21,8 +21,8 @@ from typing import Any, Final, TypedDict
 
 from aiohttp import web
 
-from raftreg.core.catalog import Catalog
-from raftreg.core.frozen import frozen
+from raftreg.core.catalog.frozen import frozen
+from raftreg.core.catalog.table import Catalog
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER
 from raftreg.http.operation import Flag, Param, Unsigned, operation

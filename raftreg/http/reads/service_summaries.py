@@ -7,11 +7,12 @@ from typing import Final, NotRequired, TypedDict
 
 import msgspec
 
-from raftreg.core import reads, sidecars
-from raftreg.core.catalog import Catalog
-from raftreg.core.frozen import frozen
+from raftreg.core import reads
+from raftreg.core.catalog import sidecars
+from raftreg.core.catalog.frozen import frozen
+from raftreg.core.catalog.rows import mesh_service
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.reads import ServiceEntry
-from raftreg.core.rows import mesh_service
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.model import ServiceInstance, Status
 from raftreg.schema.catalog_json import HealthEntryJson

@@ -13,13 +13,14 @@ from typing import Any, Final, NamedTuple, TypedDict
 
 import msgspec
 
-from raftreg.core import mesh_reads, reads
+from raftreg.core import reads
 from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_DEFAULTS
 from raftreg.core.config.entries.chaos import ObjectiveSettings
 from raftreg.core.config.entries.settings import MeshConfigError
-from raftreg.core.connect_ca import Root
 from raftreg.core.dates import DAY_MS, index_at
+from raftreg.core.mesh import reads as mesh_reads
+from raftreg.core.mesh.connect_ca import Root
 from raftreg.core.reads import ServiceEntry
 from raftreg.core.state import State
 from raftreg.durations import format_duration

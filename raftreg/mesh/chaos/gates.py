@@ -12,7 +12,9 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from raftreg.core import mesh_reads, reads
+from raftreg.core import reads
+from raftreg.core.catalog.rows import mesh_service
+from raftreg.core.catalog.sidecars import paired
 from raftreg.core.changes import fold
 from raftreg.core.config.entries.chaos import (
     CLUSTER,
@@ -26,9 +28,8 @@ from raftreg.core.config.entries.chaos import (
 )
 from raftreg.core.config.entries.settings import MeshConfigError, Settings
 from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.mesh import reads as mesh_reads
 from raftreg.core.reads import ServiceEntry
-from raftreg.core.rows import mesh_service
-from raftreg.core.sidecars import paired
 from raftreg.core.state import State as Registry
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.chaos.hours import parse_hours, time_zone

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.changes import fold
 from raftreg.core.config.entries.chaos import FaultKind
-from raftreg.core.rows import mesh_service
 from raftreg.model import SERVER_SERVICE, ServiceInstance
 
 #: Kinds of faults that every agent can carry out.

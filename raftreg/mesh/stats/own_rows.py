@@ -13,11 +13,11 @@ from functools import cache, partial
 
 import msgspec
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.rows import written_services
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import fold
 from raftreg.core.config import intentions
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.rows import written_services
 from raftreg.mesh.stats.report import MeshReport
 from raftreg.mesh.stats.traffic import OTHERS
 

@@ -12,8 +12,8 @@ from aiohttp import web
 from raftreg.clock import Clock
 from raftreg.config import ServerSettings
 from raftreg.core.access.rights import Level, Resource
+from raftreg.core.catalog.frozen import frozen
 from raftreg.core.changes import Topic
-from raftreg.core.frozen import frozen
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import TooLarge

@@ -15,7 +15,7 @@ from msgspec import Meta as Limits
 from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entries.common import Duration
-from raftreg.core.connect_ca import Authority, Root
+from raftreg.core.mesh.connect_ca import Authority, Root
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER, PUBLIC, UNCHECKED, Need, authorization_of

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from aiohttp import web
 
-from raftreg.core import coordinates
 from raftreg.core.access.rights import Level, Resource
+from raftreg.core.coordinates import operations as coordinates
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import Param, operation

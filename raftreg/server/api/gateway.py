@@ -6,10 +6,10 @@ from typing import TypedDict
 
 from aiohttp import web
 
-from raftreg.core import mesh_reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entries import INGRESS_GATEWAY, TERMINATING_GATEWAY
-from raftreg.core.mesh_reads import GatewayService
+from raftreg.core.mesh import reads as mesh_reads
+from raftreg.core.mesh.reads import GatewayService
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.http.access import BY_HANDLER, Authorization, Need

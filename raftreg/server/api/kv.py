@@ -10,12 +10,13 @@ from urllib.parse import unquote_to_bytes
 from aiohttp import web
 from msgspec.structs import replace
 
-from raftreg.core import permits, reads
+from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import KVOp, KVVerb
+from raftreg.core.kv.sorted_entries import Selection
 from raftreg.core.reads import Found
 from raftreg.core.results import Outcome
-from raftreg.core.sorted_entries import Selection
+from raftreg.core.sessions import permits
 from raftreg.core.state import State
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, TooLarge

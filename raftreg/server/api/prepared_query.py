@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from raftreg.core import prepared_queries
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Changes
 from raftreg.core.commands import QueryDelete, QuerySet
+from raftreg.core.prepared_queries import operations as prepared_queries
 from raftreg.core.results import Outcome, Refused
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest

@@ -10,8 +10,8 @@ from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Topic
 from raftreg.core.commands import SessionCreate, SessionDestroy
+from raftreg.core.migration.shared_keys import KIND, MOVED
 from raftreg.core.reads import Found
-from raftreg.core.shared_keys import KIND, MOVED
 from raftreg.core.state import State
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, NotFound, Rejected

@@ -10,8 +10,8 @@ from aiohttp import web
 from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import KeysCopy, SharedKeysSet
-from raftreg.core.reads import Found
-from raftreg.core.shared_keys import (
+from raftreg.core.kv.sorted_entries import Selection
+from raftreg.core.migration.shared_keys import (
     ENTRY,
     KIND,
     RESERVED,
@@ -20,7 +20,7 @@ from raftreg.core.shared_keys import (
     owners_index,
     shared_keys,
 )
-from raftreg.core.sorted_entries import Selection
+from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
 from raftreg.http.access import BY_HANDLER, authorization_of

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from raftreg.config.authority import read_authority
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import RestoreChunk
-from raftreg.core.restore import wants_empty_part
+from raftreg.core.snapshots.restore import wants_empty_part
 from raftreg.errors import NotProposed, TooLarge
 from raftreg.http.access import BY_HANDLER, Need, authorization_of
 from raftreg.http.middleware import BEGUN
@@ -100,7 +100,7 @@ class Snapshots(Endpoints):
         return Reply(b"", 200, TEXT)
 
     async def _replicate(self, state: IO[bytes], sha256: str, *, keep_acl: bool) -> None:
-        """Propose state.bin in parts; see `raftreg.core.restore`."""
+        """Propose state.bin in parts; see `raftreg.core.snapshots.restore`."""
         restore_id, sequence = self._context.new_id(), count()
 
         def part(data: bytes = b"") -> RestoreChunk:

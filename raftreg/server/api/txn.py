@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from raftreg.core import txn
 from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
+from raftreg.core.catalog.registration import MISSING_NODE
 from raftreg.core.changes import Changes
 from raftreg.core.commands import (
     CatalogVerb,
@@ -21,8 +22,7 @@ from raftreg.core.commands import (
     ServiceOp,
     Txn,
 )
-from raftreg.core.key_ranges import prefix_range
-from raftreg.core.registration import MISSING_NODE
+from raftreg.core.kv.key_ranges import prefix_range
 from raftreg.core.results import Refused, Result, TxnItem, TxnResult, quoted
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, TooLarge

@@ -11,14 +11,15 @@ from typing import Any, TypedDict
 
 from aiohttp import web
 
-from raftreg.core import mesh_reads, reads
+from raftreg.core import reads
 from raftreg.core.access.rights import Resource
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.frozen import frozen
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.config import intentions
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.config.intentions import Intention
-from raftreg.core.frozen import frozen
-from raftreg.core.mesh_reads import GatewayService
+from raftreg.core.mesh import reads as mesh_reads
+from raftreg.core.mesh.reads import GatewayService
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.http.access import BY_HANDLER, PUBLIC, AclNotFound

@@ -19,9 +19,9 @@ from raftreg.clock import Clock
 from raftreg.core import commands
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import CatalogVerb, CheckOp, ServiceOp, Txn
-from raftreg.core.delta import CatalogDelta
-from raftreg.core.lease import LeaseTable
+from raftreg.core.expiry.lease import LeaseTable
 from raftreg.core.results import Outcome, TxnResult
+from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, RaftregError, UnknownOutcome
 from raftreg.model import Check, ServiceInstance, Status
 from raftreg.raft.api import ReplicaAPI, Role
@@ -65,7 +65,7 @@ class ExternalTtls:
         machine: Holds the catalog.
         clock: Source of time.
         enabled: Servers run the checks of nodes without an agent (`[external_checks]`).
-        delay_s: Returns the delay of expiries while many hosts are silent (`raftreg.core.hold`).
+        delay_s: Returns the delay of expiries while many hosts are silent (`raftreg.core.expiry.hold`).
 
     Attributes:
         timer: Sleeps until the next expiry.

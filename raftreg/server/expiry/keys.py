@@ -17,7 +17,7 @@ from raftreg.clock import Clock
 from raftreg.core import commands
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import KVExpire
-from raftreg.core.kvstore import EXPIRED_TOGETHER_MAX
+from raftreg.core.kv.table import EXPIRED_TOGETHER_MAX
 from raftreg.core.results import Outcome
 from raftreg.errors import RaftregError
 from raftreg.raft.api import ReplicaAPI, Role

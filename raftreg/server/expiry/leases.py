@@ -9,7 +9,7 @@ Guarantees, and why they hold:
 * A renewal never races with an expiry. While the expiry is being replicated, the renewal waits for
   its outcome.
 * A leader that was stalled expires nothing before it could hear renewals again (`ExpiryTimer`).
-* While many hosts are silent, their leases end late (`raftreg.core.hold`). The TTL of a session is
+* While many hosts are silent, their leases end late (`raftreg.core.expiry.hold`). The TTL of a session is
   not prolonged: its holder gives up the lock after that time anyway.
 * A leader at an address that the catalog does not list gives agents `SEARCH_S` to find it.
 * The longer lease of a planned restart holds under every leader. It is confirmed only once the
@@ -30,21 +30,21 @@ from raftreg import slices
 from raftreg.clock import Clock
 from raftreg.core.access.host_writes import absence_s_max
 from raftreg.core.access.invitations import HostForget
+from raftreg.core.catalog.digest import node_digest
+from raftreg.core.catalog.registration import SERF_FAILED_OUTPUT
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import Command, Deregister, SessionDestroy, SetLiveness
-from raftreg.core.digest import node_digest
-from raftreg.core.effort import effort
-from raftreg.core.hold import MASS_HOSTS
-from raftreg.core.lease import (
+from raftreg.core.expiry.clones import Twins, TwinWatch
+from raftreg.core.expiry.hold import MASS_HOSTS
+from raftreg.core.expiry.lease import (
     RESTART_DIGEST,
     LeaseTable,
     forget_after_s,
     restart_lease_s,
     restart_output,
 )
-from raftreg.core.registration import SERF_FAILED_OUTPUT
+from raftreg.core.limits.effort import effort
 from raftreg.core.state import State
-from raftreg.core.twins import Twins, TwinWatch
 from raftreg.durations import timestamp
 from raftreg.errors import NoLeader, RaftregError, UnknownOutcome
 from raftreg.http.overload import OverloadSigns

@@ -15,7 +15,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 import structlog
 
-from raftreg.core.twins import Twins
+from raftreg.core.expiry.clones import Twins
 from raftreg.errors import NoLeader, NotProposed, RaftregError
 from raftreg.http.overload import OverloadSigns
 from raftreg.mesh.chaos.orders import HostReport, Order
@@ -41,8 +41,8 @@ class NodeRenewal(msgspec.Struct, frozen=True):
     Attributes:
         name: Name of the node.
         id: UUID of the node.
-        digest: Hash of the rows that the agent believes to be registered (`raftreg.core.digest`).
-            Before a planned restart: `raftreg.core.lease.RESTART_DIGEST`.
+        digest: Hash of the rows that the agent believes to be registered (`raftreg.core.catalog.digest`).
+            Before a planned restart: `raftreg.core.expiry.lease.RESTART_DIGEST`.
         ttl_s: Requested term of the lease, in seconds.
         chaos: What the host agrees to; None: to no chaos experiments.
         address: Address of the host; "" from an earlier version.

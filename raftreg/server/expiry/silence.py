@@ -1,4 +1,4 @@
-"""Watches the fleet for mass silence on the leader, and reports the hold (`raftreg.core.hold`)."""
+"""Watches the fleet for mass silence on the leader, and reports the hold (`raftreg.core.expiry.hold`)."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import msgspec
 import structlog
 
 from raftreg.clock import Clock
-from raftreg.core.hold import Census, Hold
-from raftreg.core.lease import LeaseTable
+from raftreg.core.expiry.hold import Census, Hold
+from raftreg.core.expiry.lease import LeaseTable
 from raftreg.http.overload import SIGN_S, OverloadSigns
 from raftreg.server.leader_channel import LeaderRequest
 

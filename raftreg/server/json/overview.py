@@ -12,7 +12,7 @@ from collections import Counter, defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any, NotRequired, TypedDict
 
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.reads import ServiceEntry, aggregate
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.schema.catalog_json import (

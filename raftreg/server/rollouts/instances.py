@@ -6,7 +6,8 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from raftreg.core import mesh_reads, reads
+from raftreg.core import reads
+from raftreg.core.mesh import reads as mesh_reads
 from raftreg.core.reads import ServiceEntry
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest

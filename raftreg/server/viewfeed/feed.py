@@ -9,8 +9,8 @@ from typing import Final
 from raftreg.core.access.feed import AclDelta, present_row
 from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.config.entries import OF_THE_MESH
-from raftreg.core.delta import CatalogDelta, ConfigDelta
 from raftreg.core.state import State
+from raftreg.core.view.delta import CatalogDelta, ConfigDelta
 from raftreg.errors import TooLarge
 from raftreg.schema.view_frames import acl_frames, acl_rows, config_frames, deltas_frame
 from raftreg.server.machine import RegistryMachine

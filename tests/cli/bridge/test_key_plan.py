@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.client import RegistryClient
-from raftreg.core.shared_keys import KeyCopies, SharedKeys
+from raftreg.core.migration.shared_keys import KeyCopies, SharedKeys
 from raftreg.errors import Conflict, Forbidden
 from raftreg.model import KVEntry
 from raftreg_cli.bridge.key_owners import KeyOwners

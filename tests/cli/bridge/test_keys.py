@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import Response
-from raftreg.core.shared_keys import RESERVED, SharedKeys
+from raftreg.core.migration.shared_keys import RESERVED, SharedKeys
 from raftreg.errors import Conflict
 from raftreg_cli.bridge import key_copies, key_owners
 from raftreg_cli.bridge.key_copies import LOST, KeyCopier

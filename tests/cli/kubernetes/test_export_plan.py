@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg.core.limits import NODE_INSTANCES_MAX
+from raftreg.core.limits.rules import NODE_INSTANCES_MAX
 from raftreg_cli.kubernetes.export_plan import changes, wanted, with_agents
 from tests.cli.kubernetes.objects import CONSUL, SYNC, cluster, node, pod, service, slice_
 

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.core.snapshot import snapshot
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.state import State
 from raftreg.errors import RaftregError
 from raftreg_cli.main import cli

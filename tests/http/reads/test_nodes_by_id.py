@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftreg.core import reads
-from raftreg.core.catalog import Catalog
+from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Changes
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.catalog_queries import nodes_query

@@ -11,8 +11,8 @@ from structlog.testing import capture_logs
 
 from raftreg.clock import ManualClock
 from raftreg.config import ExternalCheckSettings
+from raftreg.core.catalog.digest import node_digest
 from raftreg.core.commands import NodeSync
-from raftreg.core.digest import node_digest
 from raftreg.errors import NoLeader, NotProposed
 from raftreg.http.overload import OverloadSigns
 from raftreg.model import SERF_HEALTH, Node, Status

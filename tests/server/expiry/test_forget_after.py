@@ -8,8 +8,8 @@ from raftreg.config import AgentSettings
 from raftreg.core.access.host_tokens import host_admit
 from raftreg.core.access.invitations import Invitation, InvitationCreate
 from raftreg.core.commands import encode
-from raftreg.core.lease import forget_after_s
-from raftreg.core.snapshot import snapshot
+from raftreg.core.expiry.lease import forget_after_s
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.model import FORGET_AFTER_META, SERF_HEALTH, Node
 from raftreg_agent.own_rows import node_row
 from tests.server.conftest import Running

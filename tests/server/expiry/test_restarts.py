@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg.core.lease import RESTART_DIGEST, restart_lease_s
+from raftreg.core.expiry.lease import RESTART_DIGEST, restart_lease_s
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Status
 from raftreg.raft.api import Role
 from tests.server.conftest import Running

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftreg.core.lease import restart_lease_s
+from raftreg.core.expiry.lease import restart_lease_s
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Status
 from tests.sim.scheduler import Violation

@@ -13,7 +13,7 @@ from random import Random
 
 import msgspec
 
-from raftreg.core.lease import restart_lease_s
+from raftreg.core.expiry.lease import restart_lease_s
 from raftreg.model import SERF_HEALTH
 from tests.sim.scheduler import Violation
 from tests.sim.states import Rare

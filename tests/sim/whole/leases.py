@@ -10,7 +10,7 @@ import math
 
 from jepsen_like.client import Response
 from raftreg.core.commands import Command, Deregister, SessionCreate, SessionDestroy, SetLiveness
-from raftreg.core.lease import restart_lease_s
+from raftreg.core.expiry.lease import restart_lease_s
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Status
 from tests.sim.scheduler import Violation

@@ -10,10 +10,13 @@ import msgspec
 import pytest
 
 from raftreg.client.lock import Timing
-from raftreg.core import kv, permits, restore, snapshot
 from raftreg.core.commands import KVVerb
-from raftreg.core.lease import LeaseTable
-from raftreg.core.snapshot import Table
+from raftreg.core.expiry.lease import LeaseTable
+from raftreg.core.kv import writes as kv
+from raftreg.core.sessions import permits
+from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import restore
+from raftreg.core.snapshots.encoding import Table
 from raftreg.http.reads.source_age import LossDetector
 from raftreg.http.reads.watch import WatchHub
 from raftreg.raft.detours import Detours

@@ -17,7 +17,7 @@ import msgspec
 
 from raftreg.config import AgentSettings, ServerSettings
 from raftreg.config.acl import AccessSettings, AclTokens
-from raftreg.core.lineage import lineage_of
+from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.errors import RaftregError
 from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.replica import Replica

@@ -6,7 +6,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from raftreg.core import commands, snapshot
+from raftreg.core import commands
+from raftreg.core.snapshots import encoding as snapshot
 from raftreg.core.state import State
 from raftreg.raft import membership_changes
 from raftreg.raft.membership import Configuration

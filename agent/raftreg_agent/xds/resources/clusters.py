@@ -23,7 +23,7 @@ from raftreg.core.config.entries.mesh_settings import (
     PeakEwmaSettings,
     SlowStart,
 )
-from raftreg.core.spiffe import ServiceIdentity
+from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.mesh.balance.least_request import LeastRequestSettings
 from raftreg.mesh.balance.maglev import MaglevSettings
 from raftreg.mesh.balance.policy import RandomChoiceSettings, RoundRobinSettings

@@ -10,7 +10,7 @@ from typing import Final
 
 from raftreg.core.changes import fold
 from raftreg.core.config.entries.mesh_settings import By, Rate, RateLimitSettings
-from raftreg.core.spiffe import ServiceIdentity
+from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.mesh.proxy_config import ProxyConfig
 from raftreg.mesh.resilience.rate_limit import named_rates
 from raftreg_agent.xds.resources.messages import FILTERS, Json, span, typed

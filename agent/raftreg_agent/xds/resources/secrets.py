@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from raftreg.core.spiffe import ServiceIdentity
+from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg_agent.xds.resources.messages import LEAF, ROOTS, Json, typed
 
 _TLS = "envoy.extensions.transport_sockets.tls.v3"

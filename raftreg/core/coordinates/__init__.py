@@ -1,0 +1,1 @@
+"""Network coordinates, which estimate the round-trip times between hosts."""

@@ -1,0 +1,1 @@
+"""Leases of hosts and sessions. The leader keeps them outside of the log."""

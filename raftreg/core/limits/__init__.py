@@ -1,0 +1,1 @@
+"""Limits of what commands may store, and of the work that they may cause."""

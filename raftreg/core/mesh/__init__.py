@@ -1,0 +1,1 @@
+"""Identities, root certificates and endpoints of the mesh. Its entries are in `core.config`."""

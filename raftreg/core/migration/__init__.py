@@ -1,0 +1,1 @@
+"""Migration from Consul: the owners of keys that both registries show."""

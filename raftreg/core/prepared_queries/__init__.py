@@ -1,0 +1,1 @@
+"""Prepared queries: stored lookups of services."""

@@ -1,0 +1,1 @@
+"""Sessions, which hold locks and permits of semaphores."""

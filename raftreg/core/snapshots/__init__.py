@@ -1,0 +1,1 @@
+"""Snapshots of the state: their encoding, restores through the log, and recovery."""

@@ -1,0 +1,75 @@
+"""Turns the last known state of a lost cluster into the first state of its successor (ADR 0031).
+
+The lost cluster may have gone on after that state. Clients may have seen higher indexes, and may
+hold locks that the state does not show.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from raftreg.core.apply import apply
+from raftreg.core.commands import SessionDestroy
+from raftreg.core.identity import IDENTITY, identity_entry
+from raftreg.core.kv.writes import ALL_KEYS
+from raftreg.core.snapshots.lineage import LINEAGE, lineage_of
+from raftreg.core.state import State
+from raftreg.model import LOCK_DELAY_S_MAX, ConfigEntry, Lineage
+
+#: More than any cluster applies. An index made of the wall time with this factor is above those of
+#: all earlier clusters, also of other recoveries, and stays below 2**53 for 2,800 years.
+_INDEXES_PER_MS: Final = 100
+#: Least rise of the index, which counts if the clock is wrong.
+_JUMP_MIN: Final = 1 << 32
+_MARKS_MAX: Final = 128
+_ADDRESSES_MAX: Final = 32
+
+
+def make_successor(
+    state: State, members: Mapping[str, str], *, recovery_id: str, now_ms: int
+) -> None:
+    """Give a state a new identity, lineage and index, end all sessions, and delay all locks.
+
+    Args:
+        state: Changed in place.
+        members: Raft addresses of the lost cluster's servers, by id.
+        recovery_id: A new random id.
+        now_ms: Wall time.
+    """
+    former = lineage_of(state)
+    marks = filter(None, (former.id, *members, *former.replaces))
+    lineage = Lineage(
+        id=recovery_id,
+        recovered_ms=max(now_ms, former.recovered_ms + 1),
+        replaces=tuple(dict.fromkeys(marks))[:_MARKS_MAX],
+        addresses=tuple(dict.fromkeys((*members.values(), *former.addresses)))[:_ADDRESSES_MAX],
+    )
+    by_clock = now_ms * _INDEXES_PER_MS
+    state.index = by_clock if by_clock > state.index else state.index + _JUMP_MIN
+    state.staging = None
+    _void_locks(state)
+    body = msgspec.json.decode(msgspec.json.encode(lineage))
+    for key, entry in (
+        (IDENTITY, identity_entry(recovery_id)),
+        (LINEAGE, ConfigEntry(kind=LINEAGE[0], name=LINEAGE[1], body=body)),
+    ):
+        state.config[key] = msgspec.structs.replace(
+            entry, create_index=state.index, modify_index=state.index
+        )
+    state.catalog.index = state.catalog.index_floor = state.index
+
+
+def _void_locks(state: State) -> None:
+    """End all sessions, and keep every key from being locked until unknown holders have noticed.
+
+    The LockIndex of a key rises to the registry's index, which no earlier LockIndex can exceed.
+    """
+    for session_id in list(state.sessions):
+        apply(state, SessionDestroy(id=session_id), state.time_ms)
+    state.lock_delays[ALL_KEYS] = state.time_ms + int(LOCK_DELAY_S_MAX * 1000)
+    for entry in [entry for entry in state.kv.rows.values() if entry.lock_index]:
+        raised = msgspec.structs.replace(entry, lock_index=state.index, modify_index=state.index)
+        state.kv.put(raised, None)

@@ -1,0 +1,143 @@
+"""Restore of a snapshot through the log: collect its parts, then replace all tables.
+
+Decoding a large snapshot takes longer than an election timeout. So empty parts follow those with
+data, and each of them does a small share of that work. The last part does whatever is left.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Final
+
+import msgspec
+
+from raftreg.core.changes import ALL, Changes
+from raftreg.core.commands import RestoreChunk
+from raftreg.core.identity import IDENTITY, identity_entry
+from raftreg.core.levels import PERMIT_DELAYS, RECOVERY, RESTORE_DELAYS
+from raftreg.core.migration.shared_keys import ENTRY, entry_of, owners_after_restore, shared_keys
+from raftreg.core.results import Refused
+from raftreg.core.sessions import permits
+from raftreg.core.sessions.writes import lock_delay_ms
+from raftreg.core.snapshots.encoding import SnapshotError, restoring
+from raftreg.core.snapshots.lineage import LINEAGE
+from raftreg.core.snapshots.staging import Decoding, Staging
+from raftreg.core.state import State
+
+#: Steps of `restoring` that an empty part does.
+STEPS_OF_PART: Final = 16
+
+
+def stage(state: State, chunk: RestoreChunk, changes: Changes) -> bool | Refused:
+    """Add a part to the restore. Any error drops the whole restore.
+
+    Part 0 starts a restore and replaces an unfinished one.
+    """
+    if chunk.sequence == 0:
+        state.staging = Staging(chunk.restore_id, state.time_ms)
+    staging = state.staging
+    if staging is None:
+        return _refused(f"restore: part {chunk.sequence} came first: start again with part 0")
+    refusal = staging.refusal(chunk)
+    if refusal is not None:
+        state.staging = None
+        return _refused(refusal)
+    staging.add(chunk, state.time_ms)
+    if not chunk.last:
+        if not chunk.data:
+            _decode(staging, state.level, STEPS_OF_PART)
+        return True
+    state.staging = None
+    return _finish(state, chunk, staging, changes)
+
+
+def wants_empty_part(state: State, restore_id: str) -> bool:
+    """Return whether a restore that has all its data is still being decoded."""
+    staging = state.staging
+    if staging is None or staging.restore_id != restore_id:
+        return False
+    return staging.decoding is None or staging.decoding.result is None
+
+
+def _decode(staging: Staging, level: int, steps_max: int) -> Decoding:
+    """Go on decoding the parts, for at most some steps."""
+    if staging.decoding is None or staging.decoding.level != level:
+        staging.decoding = Decoding(level, restoring(list(staging.parts), level))
+    decoding = staging.decoding
+    try:
+        for _ in range(steps_max if decoding.result is None else 0):
+            next(decoding.steps)
+    except StopIteration as end:
+        decoding.result = end.value
+    except SnapshotError as error:
+        decoding.result = error
+    return decoding
+
+
+def _finish(state: State, last: RestoreChunk, staging: Staging, changes: Changes) -> bool | Refused:
+    """Verify the snapshot, replace all tables and give the registry a new identity."""
+    if staging.sha256() != last.sha256.lower():
+        return _refused("restore: the SHA-256 of the parts differs from the one given")
+    restored = _decode(staging, state.level, sys.maxsize).result
+    if isinstance(restored, SnapshotError):
+        return _refused(f"restore: {restored}")
+    owners = owners_after_restore(shared_keys(state), shared_keys(restored))
+    if state.level >= RECOVERY:
+        _keep_lineage(state, restored)
+    delays = _delays_of_holders(state, restored) if state.level >= RESTORE_DELAYS else {}
+    lost_permits = _delays_of_permits(state, restored) if state.level >= PERMIT_DELAYS else {}
+    state.replace_content(restored, keep_acl=last.keep_acl)
+    _delay_locks(state, delays)
+    for key, delay_ms in sorted(lost_permits.items()):
+        permits.start_delay(state, key, delay_ms, changes)
+    if owners is not None:
+        state.config[ENTRY] = entry_of(owners, state.index)
+    # The id of the restore is unique, and all servers have it.
+    entry = identity_entry(last.restore_id)
+    state.config[IDENTITY] = msgspec.structs.replace(
+        entry, create_index=state.index, modify_index=state.index
+    )
+    changes.topics[ALL] = None
+    return True
+
+
+def _keep_lineage(state: State, restored: State) -> None:
+    """Give the restored tables the lineage of this cluster: it describes servers, not content."""
+    if LINEAGE in state.config:
+        restored.config[LINEAGE] = state.config[LINEAGE]
+    elif LINEAGE in restored.config:
+        del restored.config[LINEAGE]
+
+
+def _delays_of_holders(state: State, restored: State) -> dict[str, int]:
+    """Return until which cluster time a holder that a restore forgets may still use each key."""
+    delays = dict(state.lock_delays)
+    for session_id, keys in state.kv.held.items():
+        delay_ms = lock_delay_ms(state.sessions[session_id])
+        lost = set(keys).difference(restored.kv.held.get(session_id, ()))
+        delays.update(dict.fromkeys(lost, state.time_ms + delay_ms))
+    return {key: until_ms for key, until_ms in delays.items() if until_ms > state.time_ms}
+
+
+def _delays_of_permits(state: State, restored: State) -> dict[str, int]:
+    """Return the delay key and its milliseconds for each permit that a restore forgets."""
+    delays = dict(permits.running_delays(state))
+    for session_id, keys in state.kv.held.items():
+        for key in keys:
+            if (lost := permits.delay_key(state, key)) and not permits.delay_key(restored, key):
+                delays[lost] = lock_delay_ms(state.sessions[session_id])
+    return delays
+
+
+def _delay_locks(state: State, delays: dict[str, int]) -> None:
+    """Start lock delays. A restored holder loses the key, or it would get it without a delay."""
+    for key, until_ms in sorted(delays.items()):
+        state.lock_delays[key] = max(until_ms, state.lock_delays.get(key, 0))
+        entry = state.kv.rows.get(key)
+        if entry is not None and entry.session is not None:
+            freed = msgspec.structs.replace(entry, session=None, modify_index=state.index)
+            state.kv.put(freed, None)
+
+
+def _refused(message: str) -> Refused:
+    return Refused("restore_refused", message, 400)
