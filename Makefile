@@ -102,7 +102,7 @@ test-lowest: $(VENV)/.dev ## some tests with the oldest dependencies that pyproj
 	@$(BIN)/uv pip install -q -p $(LOWEST) -r $(LOWEST)/requirements.txt --group dev
 	@$(BIN)/uv pip install -q -p $(LOWEST) --no-deps --no-build-isolation --editable .
 	@$(LOWEST)/bin/python -m pytest -q tests/client tests/cli/test_commands.py \
-	  tests/dns/test_server.py tests/server/test_kv.py
+	  tests/dns/test_server.py tests/server/kv/test_routes.py
 
 check: $(VENV)/.dev ## format, lint, types, import rules, rules of the tree
 	@echo "==> ruff format" && $(BIN)/ruff format --check $(CODE)

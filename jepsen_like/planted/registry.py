@@ -19,7 +19,7 @@ from raftreg.core.state import State
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.errors import RaftregError
-from raftreg.server.viewfeed import ViewFeed
+from raftreg.server.view import ViewFeed
 from raftreg_agent.view import CatalogView
 
 #: One change in this many is affected.

@@ -1,6 +1,6 @@
 """Client of the catalog's stream (/v1/internal/view): decodes frames and keeps the position.
 
-The format is described in `raftreg.server.viewfeed`. The harness has its own decoder, so that an
+The format is described in `raftreg.server.view`. The harness has its own decoder, so that an
 error in raftreg's can't hide itself.
 """
 

@@ -2,7 +2,7 @@
 
 Consul spreads events by gossip, and each agent keeps those that concern it. Here they are
 replicated: every server has the same events in the same order, so an agent can ask any server.
-`raftreg.server.json.event_filter` filters by node, service and tag when events are listed.
+`raftreg.server.events.filters` filters by node, service and tag when events are listed.
 """
 
 from __future__ import annotations

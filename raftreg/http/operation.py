@@ -1,6 +1,6 @@
 """Descriptions of endpoints, from which the OpenAPI document is made.
 
-`raftreg.server.json.openapi` makes the OpenAPI 3.1 document (https://spec.openapis.org/oas/v3.1.1)
+`raftreg.server.openapi` makes the OpenAPI 3.1 document (https://spec.openapis.org/oas/v3.1.1)
 of `/v1/openapi.json` from the descriptions of all mounted routes. A test refuses a route whose
 handler has none.
 

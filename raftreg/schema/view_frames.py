@@ -1,6 +1,6 @@
 """Frames from which agents build their views: a msgpack map behind its length (big-endian u32).
 
-Servers stream them (`raftreg.server.viewfeed`), and the saved view of an agent consists of them.
+Servers stream them (`raftreg.server.view`), and the saved view of an agent consists of them.
 """
 
 from __future__ import annotations

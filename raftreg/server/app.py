@@ -39,68 +39,68 @@ from raftreg.http.reads.watch import WatchHub
 from raftreg.http.ui.routes import page_routes
 from raftreg.raft.api import ReplicaAPI
 from raftreg.raft.metrics import Distribution
-from raftreg.server.access_reports import AccessReports
-from raftreg.server.acl.denials import AccessModes
-from raftreg.server.acl.first_tables import FirstTables
-from raftreg.server.acl.routes import AccessControl
-from raftreg.server.acl.upkeep import AccessUpkeep
-from raftreg.server.api.authority import AuthorityRoutes
-from raftreg.server.api.autopilot import Autopilot
-from raftreg.server.api.base import Context
-from raftreg.server.api.catalog import Catalog
-from raftreg.server.api.chain import DiscoveryChains
-from raftreg.server.api.config_entry import ConfigEntries
-from raftreg.server.api.config_history import ConfigHistory
-from raftreg.server.api.connect import ConnectAuthority
-from raftreg.server.api.coordinate import CoordinateRoutes
-from raftreg.server.api.events import Events
-from raftreg.server.api.gateway import Gateways
-from raftreg.server.api.intention import Intentions
-from raftreg.server.api.internal import Internal
-from raftreg.server.api.keyring import Keyring
-from raftreg.server.api.kv import KV
-from raftreg.server.api.mesh import CallRecordRoutes
-from raftreg.server.api.prepared_query import PreparedQueries
-from raftreg.server.api.renew import Renewals
-from raftreg.server.api.session import Sessions
-from raftreg.server.api.shared_keys import SharedKeyRoutes
-from raftreg.server.api.snapshot import Snapshots
-from raftreg.server.api.status import Operator, why_not_ready
-from raftreg.server.api.txn import Transactions
-from raftreg.server.api.ui import UserInterface
-from raftreg.server.backups import Backups
-from raftreg.server.call_records import CallRecords
-from raftreg.server.certificate_issuer import CertificateIssuer
+from raftreg.server.access.authority import AuthorityRoutes
+from raftreg.server.access.denials import AccessModes
+from raftreg.server.access.first_tables import FirstTables
+from raftreg.server.access.reports import AccessReports
+from raftreg.server.access.routes import AccessControl
+from raftreg.server.access.upkeep import AccessUpkeep
+from raftreg.server.catalog.agent_routes import Internal
+from raftreg.server.catalog.routes import Catalog
 from raftreg.server.chaos.dates import DateKeeper
 from raftreg.server.chaos.findings import Findings
 from raftreg.server.chaos.leader import ChaosLeader
 from raftreg.server.chaos.routes import ChaosExperiments
-from raftreg.server.consul import Consul
-from raftreg.server.coordinates import CoordinateQueue, NearSorter
-from raftreg.server.disks import Disks
+from raftreg.server.cluster.autopilot import Autopilot
+from raftreg.server.cluster.disks import Disks
+from raftreg.server.cluster.keyring import Keyring
+from raftreg.server.cluster.leader_channel import LeaderChannel
+from raftreg.server.cluster.leadership import Leadership
+from raftreg.server.cluster.status import Operator, why_not_ready
+from raftreg.server.config.chain import DiscoveryChains
+from raftreg.server.config.history import ConfigHistory
+from raftreg.server.config.intentions import Intentions
+from raftreg.server.config.routes import ConfigEntries
+from raftreg.server.coordinates.routes import CoordinateRoutes
+from raftreg.server.coordinates.updates import CoordinateQueue, NearSorter
+from raftreg.server.events.routes import Events
 from raftreg.server.expiry.early_renewals import EXTEND, extend_permitted
 from raftreg.server.expiry.external_ttl import ExternalTtls
 from raftreg.server.expiry.keys import KeyExpiry
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import RENEW, RenewalQueue
+from raftreg.server.expiry.routes import Renewals
 from raftreg.server.expiry.silence import SILENCE
 from raftreg.server.expiry.time_records import record_time
-from raftreg.server.fastpath import MoreEndpoints, server_router
-from raftreg.server.json.openapi import OpenApi
-from raftreg.server.leader_channel import LeaderChannel
-from raftreg.server.leadership import Leadership
+from raftreg.server.fastpath.router import MoreEndpoints, server_router
+from raftreg.server.handlers import Context
+from raftreg.server.kv.routes import KV
+from raftreg.server.limits.quota import Quota
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.maintenance import BootstrapEntries, Maintenance
+from raftreg.server.mesh.ca_routes import ConnectAuthority
+from raftreg.server.mesh.call_records import CallRecords
+from raftreg.server.mesh.certificate_issuer import CertificateIssuer
+from raftreg.server.mesh.gateway_routes import Gateways
+from raftreg.server.mesh.routes import CallRecordRoutes
+from raftreg.server.mesh.service_history import ServiceHistory
 from raftreg.server.metrics import BackupCollector, QuotaCollector, ServerCollector, counters_of
-from raftreg.server.prepared_queries import QueryRunner
-from raftreg.server.quota import Quota
+from raftreg.server.migration.consul import Consul
+from raftreg.server.migration.routes import SharedKeyRoutes
+from raftreg.server.migration.shared_keys import SharedKeyRequests
+from raftreg.server.openapi import OpenApi
+from raftreg.server.prepared_queries.execution import QueryRunner
+from raftreg.server.prepared_queries.routes import PreparedQueries
 from raftreg.server.reads import Reads
-from raftreg.server.rollouts.leader import RolloutLeader
-from raftreg.server.rollouts.routes import Rollouts
-from raftreg.server.service_history import ServiceHistory
-from raftreg.server.shared_keys import SharedKeyRequests
-from raftreg.server.viewfeed import ViewFeed
-from raftreg.server.viewfeed.writer import ViewWriter
+from raftreg.server.rollout.leader import RolloutLeader
+from raftreg.server.rollout.routes import Rollouts
+from raftreg.server.sessions.routes import Sessions
+from raftreg.server.snapshots.backups import Backups
+from raftreg.server.snapshots.routes import Snapshots
+from raftreg.server.txn.routes import Transactions
+from raftreg.server.ui.routes import UserInterface
+from raftreg.server.upkeep import BootstrapEntries, Maintenance
+from raftreg.server.view import ViewFeed
+from raftreg.server.view.writer import ViewWriter
 from raftreg.server.writes import Writes
 from raftreg.tls.reloading import CertificateCollector
 from raftreg.version import build

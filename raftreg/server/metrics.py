@@ -21,12 +21,12 @@ from raftreg.http.url_tokens import UrlTokens
 from raftreg.model import BRIDGE_TIMES, KUBERNETES_TIMES, SERF_HEALTH, SERVER_SERVICE, Status
 from raftreg.raft.api import ReplicaAPI, ReplicaStatus, Role
 from raftreg.raft.metrics import Distribution, NodeMetrics
-from raftreg.server.api.autopilot import health_json, settings_of
-from raftreg.server.backups import Backups
+from raftreg.server.cluster.autopilot import health_json, settings_of
 from raftreg.server.expiry.keys import KeyExpiry
 from raftreg.server.expiry.leases import Leases
+from raftreg.server.limits.quota import Quota
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.quota import Quota
+from raftreg.server.snapshots.backups import Backups
 
 #: For each kind of program that compares: the prefix of its times, its label, and the help text.
 _COMPARISONS: Final = {

@@ -22,8 +22,8 @@ from raftreg.http.params import parse_uint
 from raftreg.raft.api import ReplicaAPI, RequestId
 from raftreg.raft.dedup import owned
 from raftreg.raft.entries import BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX
+from raftreg.server.limits.quota import Quota
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.quota import Quota
 
 REQUEST_ID_HEADER = "X-Raftreg-Request-Id"
 PROPOSER_CHARS_MAX = 64

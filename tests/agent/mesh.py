@@ -34,7 +34,7 @@ from raftreg.listening import AppRunner
 from raftreg.schema import json
 from raftreg.schema.view_frames import frame
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.viewfeed import ViewFeed
+from raftreg.server.view import ViewFeed
 from raftreg_agent.app import AgentApp
 from tests.support.views import whole_content
 

@@ -12,7 +12,7 @@ from raftreg_agent import certificates
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
 from tests.agent.test_connect import LEAF, ROOTS, get
-from tests.server.test_connect_ca import verified
+from tests.server.mesh.test_ca_routes import verified
 from tests.support.waiting import eventually
 
 JUMP_S = 4 * 86_400

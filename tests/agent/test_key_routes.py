@@ -8,7 +8,7 @@ from yarl import URL
 
 from raftreg.config import AccessSettings, HttpLimits
 from raftreg.config.acl import AclTokens
-from raftreg.server.api import kv
+from raftreg.server.kv import routes as kv_routes
 from tests.agent.mesh import Mood, running, servers, settings_for
 from tests.agent.registry import agent_of, registry
 from tests.server.access_rig import MANAGEMENT, token, turn_on
@@ -79,7 +79,7 @@ async def test_frequent_requests_need_neither_the_client_nor_a_framework(session
         async with session.get(f"{base}/kv/k") as answer:  # opens the connection to the server
             assert answer.status == 404
         monkeypatch.setattr(app._request_client, "request", Mock(side_effect=AssertionError))
-        monkeypatch.setattr(kv, "split_target", Mock(side_effect=AssertionError))
+        monkeypatch.setattr(kv_routes, "split_target", Mock(side_effect=AssertionError))
         for method, path in (("PUT", "kv/k"), ("GET", "kv/k"), ("GET", "health/service/consul")):
             async with session.request(method, f"{base}/{path}") as answer:
                 assert answer.status == 200

@@ -8,7 +8,7 @@ import pytest
 
 from raftreg.config import AccessSettings
 from raftreg.model import Status
-from raftreg.server.quota import RESERVE_SHARE
+from raftreg.server.limits.quota import RESERVE_SHARE
 from raftreg_agent.registration.state import worst
 from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry

@@ -15,7 +15,7 @@ from raftreg.mesh.stats import report as reports
 from raftreg.mesh.stats.instance_calls import InstanceRow
 from raftreg.mesh.stats.report import PROXY_REPORT_BYTES_MAX, REPORT_PATH, ReportBuffer
 from raftreg.mesh.stats.traffic import OTHERS
-from raftreg.server.call_records import WAITING_BYTES_MAX
+from raftreg.server.mesh.call_records import WAITING_BYTES_MAX
 from raftreg_agent.api import mesh
 from raftreg_agent.mesh.reports import PATH
 from tests.agent.registry import registry
@@ -83,7 +83,7 @@ class Mesh:
 
 @pytest.fixture
 async def cluster(monkeypatch):
-    monkeypatch.setattr("raftreg.server.rollouts.leader.TICK_S", math.inf)
+    monkeypatch.setattr("raftreg.server.rollout.leader.TICK_S", math.inf)
     monkeypatch.setattr("raftreg_agent.mesh.reports.FORWARD_S", math.inf)
     async with registry() as found, aiohttp.ClientSession(f"http://{found.address}") as http:
         await turn_on(found)

@@ -21,8 +21,8 @@ from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.model import Lineage
 from raftreg.raft.replica import Replica, open_replica
 from raftreg.raft.storage import disk
-from raftreg.server.archive import Meta, write_archive
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.snapshots.archive import Meta, write_archive
 from raftreg_cli.processes.replica_settings import replica_settings
 from tests.e2e.addresses import AddressBlock
 from tests.raft.replica_rig import STEP_S

@@ -23,8 +23,8 @@ from raftreg.model import (
     Weights,
 )
 from raftreg.schema import catalog_json
-from raftreg.server.json.kv import kv_json
-from raftreg.server.json.session import session_json
+from raftreg.server.kv.json import kv_json
+from raftreg.server.sessions.json import session_json
 
 INDEXES = {"create_index": 3, "modify_index": 4}
 NODE = Node(

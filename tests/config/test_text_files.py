@@ -22,7 +22,7 @@ from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft.network.security import Security
 from raftreg.schema.config_files import read_entries
 from raftreg.schema.joining import Word
-from raftreg.server.acl import bootstrap_reset
+from raftreg.server.access import bootstrap_reset
 from raftreg.tls.authority import Role, Validity, make_authority, make_certificate
 from raftreg.tls.reloading import CertificateFiles
 from raftreg_cli.acl.rows import rules_of

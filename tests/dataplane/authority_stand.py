@@ -14,8 +14,8 @@ from raftreg.clock import SystemClock
 from raftreg.core.mesh.connect_ca import Authority, Root
 from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.schema import json
-from raftreg.server.api.connect import roots_json
-from raftreg.server.certificates import new_root, sign_leaf
+from raftreg.server.mesh.ca_routes import roots_json
+from raftreg.server.mesh.certificates import new_root, sign_leaf
 from raftreg_agent.leaf_keys import new_key
 from tests.dataplane.agent_stand import AgentStand
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from raftreg.core.snapshots import encoding as snapshot
-from raftreg.server.archive import read_backup
+from raftreg.server.snapshots.archive import read_backup
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member
 from tests.e2e.conftest import NewCluster

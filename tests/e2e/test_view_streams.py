@@ -9,8 +9,8 @@ import pytest
 from raftreg.clock import SystemClock
 from raftreg.core.commands import Register
 from raftreg.model import Node, ServiceInstance
-from raftreg.server.viewfeed import catch_up
-from raftreg.server.viewfeed.stream import ViewStream
+from raftreg.server.view import catch_up
+from raftreg.server.view.stream import ViewStream
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member, raftreg
 from tests.e2e.conftest import NewCluster

@@ -16,7 +16,7 @@ from raftreg.core.state import State
 from raftreg.core.view import delta
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.raft.network import wire
-from raftreg.server.archive import Meta, write_archive
+from raftreg.server.snapshots.archive import Meta, write_archive
 from tests.mesh.report_stand import BAD, OK, Proxy, breaker
 from tests.mesh.rollout.leg_rows import new, old
 

@@ -51,7 +51,7 @@ from raftreg.schema.fields import Fields
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 from raftreg.schema.service_definition import service_definition
-from raftreg.server.acl.json import (
+from raftreg.server.access.json import (
     expires_ms_of,
     policy_json,
     policy_of,
@@ -60,15 +60,15 @@ from raftreg.server.acl.json import (
     token_json,
     token_of,
 )
-from raftreg.server.api.kv import decoded
-from raftreg.server.api.session import session_of
-from raftreg.server.api.txn import operations_of
-from raftreg.server.archive import extract_state
-from raftreg.server.json.catalog import catalog_deregistration, catalog_registration
-from raftreg.server.json.config_entry import config_entry_json
-from raftreg.server.json.prepared_query import query_json, query_of
-from raftreg.server.json.prepared_query_template import render as render_template
-from raftreg.server.json.session import session_json
+from raftreg.server.catalog.json import catalog_deregistration, catalog_registration
+from raftreg.server.config.json import config_entry_json
+from raftreg.server.kv.routes import decoded
+from raftreg.server.prepared_queries.json import query_json, query_of
+from raftreg.server.prepared_queries.templates import render as render_template
+from raftreg.server.sessions.json import session_json
+from raftreg.server.sessions.routes import session_of
+from raftreg.server.snapshots.archive import extract_state
+from raftreg.server.txn.routes import operations_of
 from tests.dataplane.http.memory import got, passed
 from tests.dns.catalogs import sample
 

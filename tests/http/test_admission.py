@@ -12,7 +12,7 @@ from raftreg.http import admission
 from raftreg.http.turns import StepQueue
 from raftreg.server import writes
 from tests.http.fastpath_server import serving
-from tests.server.test_fast_renewals import RENEW, renewal, request
+from tests.server.fastpath.test_renewals import RENEW, renewal, request
 from tests.support.waiting import eventually
 
 FAST = request("GET /v1/kv/a?stale")

@@ -17,7 +17,7 @@ from raftreg.model import Status
 from raftreg.schema import json
 from raftreg.schema.checks import CheckKind, check_definition
 from raftreg.schema.service_definition import service_definition
-from raftreg.server.json.catalog import catalog_deregistration, catalog_registration
+from raftreg.server.catalog.json import catalog_deregistration, catalog_registration
 
 
 @pytest.mark.parametrize(

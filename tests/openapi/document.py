@@ -13,8 +13,8 @@ from raftreg.clock import ManualClock
 from raftreg.config import ServerSettings
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.server import openapi
 from raftreg.server.app import RegistryServer
-from raftreg.server.json import openapi
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.local import LocalAgent

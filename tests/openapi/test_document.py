@@ -9,7 +9,7 @@ from raftreg.core.commands import CatalogVerb, KVVerb
 from raftreg.core.txn import OPERATIONS_MAX
 from raftreg.http.access import UNDECLARED
 from raftreg.http.operation import needs_of
-from raftreg.server.json.openapi import undescribed
+from raftreg.server.openapi import undescribed
 from tests.cli.conftest import Dev
 from tests.openapi.document import application, document
 

@@ -11,7 +11,7 @@ from raftreg.raft import engine
 from raftreg.raft.catch_up import LAG_S_MAX, CatchUp
 from raftreg.raft.errors import ProtocolViolation
 from raftreg.raft.node import Timing
-from raftreg.server.api.status import why_not_ready
+from raftreg.server.cluster.status import why_not_ready
 from tests.raft.lab import BY_HAND, EnvelopeLab
 
 

@@ -14,7 +14,7 @@ from raftreg.errors import NoLeader
 from raftreg.raft.network.peers import Address
 from raftreg.raft.node import Timing
 from raftreg.raft.replica import Replica
-from raftreg.server.api.autopilot import health_json
+from raftreg.server.cluster.autopilot import health_json
 from tests.raft.replica_rig import Cluster, cluster_in
 from tests.raft.transport_rig import PATIENT
 from tests.support.waiting import eventually

@@ -13,7 +13,7 @@ from raftreg.core.config.entry_rules import entry_refusal
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.schema import json
 from raftreg.schema.config_body import config_entry
-from raftreg.server.json.config_entry import config_entry_json
+from raftreg.server.config.json import config_entry_json
 
 names = st.sampled_from(
     [

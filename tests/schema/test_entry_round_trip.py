@@ -12,7 +12,7 @@ from raftreg.core.config.entry_rules import entry_refusal
 from raftreg.errors import RaftregError
 from raftreg.schema import json
 from raftreg.schema.config_body import config_entry
-from raftreg.server.json.config_entry import config_entry_json
+from raftreg.server.config.json import config_entry_json
 from tests.agent.entry_values import body
 
 #: Keys of certificates are not shown.

@@ -12,7 +12,7 @@ from raftreg.schema import catalog_json
 from raftreg.schema.checks import CheckBody, CheckKind, check_definition
 from raftreg.schema.fields import Fields
 from raftreg.schema.service_definition import ServiceBody, service_definition
-from raftreg.server.json.catalog import catalog_registration, check_row, service_row
+from raftreg.server.catalog.json import catalog_registration, check_row, service_row
 
 ZEROS: tuple[Any, ...] = (None, "", 0, False, [], {})
 

@@ -10,7 +10,7 @@ from raftreg.model import Status, Weights
 from raftreg.schema.checks import CheckKind, check_definition
 from raftreg.schema.registration_warnings import service_warnings
 from raftreg.schema.service_definition import service_definition
-from raftreg.server.json.catalog import catalog_registration
+from raftreg.server.catalog.json import catalog_registration
 
 #: As Go writes the `Definition` of a check that has none.
 NO_DEFINITION = {

@@ -26,16 +26,16 @@ from tests.server.process_rig import server_process
 from tests.support.waiting import eventually
 
 OF_SERVERS = (
-    "raftreg.server.access_reports:AccessReports.run",
-    "raftreg.server.backups:Backups.run",
-    "raftreg.server.call_records:CallRecords.run",
+    "raftreg.server.access.reports:AccessReports.run",
+    "raftreg.server.snapshots.backups:Backups.run",
+    "raftreg.server.mesh.call_records:CallRecords.run",
     "raftreg.server.chaos.dates:DateKeeper.run",
     "raftreg.server.chaos.leader:ChaosLeader.run",
-    "raftreg.server.coordinates:CoordinateQueue.run",
-    "raftreg.server.disks:Disks.run",
-    "raftreg.server.maintenance:Maintenance.run",
-    "raftreg.server.rollouts.leader:RolloutLeader.run",
-    "raftreg.server.service_history:ServiceHistory.run",
+    "raftreg.server.coordinates.updates:CoordinateQueue.run",
+    "raftreg.server.cluster.disks:Disks.run",
+    "raftreg.server.upkeep:Maintenance.run",
+    "raftreg.server.rollout.leader:RolloutLeader.run",
+    "raftreg.server.mesh.service_history:ServiceHistory.run",
     "raftreg_agent.external:ExternalChecks.run",
     "raftreg_cli.processes:server_process._reload_on",
 )
@@ -166,14 +166,14 @@ def _passes(parts, node, check_id):
 
 
 async def test_a_bug_in_the_first_entries_does_not_keep_access_control_off(monkeypatch, whole_log):
-    Bug(monkeypatch, "raftreg.server.maintenance:BootstrapEntries.write", times=10**9)
+    Bug(monkeypatch, "raftreg.server.upkeep:BootstrapEntries.write", times=10**9)
     async with running(SystemClock(), acl=AccessSettings(enabled=True)) as api:
         await eventually(lambda: api.machine.state.acl.is_on)
     assert "background_loop_failed" in whole_log.text
 
 
 async def test_a_server_that_can_not_turn_access_control_on_stays_closed(monkeypatch, whole_log):
-    Bug(monkeypatch, "raftreg.server.acl.upkeep:AccessUpkeep.next_command", times=10**9)
+    Bug(monkeypatch, "raftreg.server.access.upkeep:AccessUpkeep.next_command", times=10**9)
     async with running(SystemClock(), acl=AccessSettings(enabled=True, enforce=True)) as api:
         await eventually(lambda: "background_loop_failed" in whole_log.text)
         assert (await api.ask("PUT", "/v1/kv/a"))[0] == 500
@@ -194,7 +194,7 @@ async def test_a_failing_listener_rebuilds_what_it_derives(monkeypatch, whole_lo
     """The feed has missed a change, so agents get the whole content again."""
     async with registry() as found, agent_running(agent_of(found)) as app:
         await eventually(lambda: "n1" in app.view.catalog.nodes and app.local.ledger.settled)
-        Bug(monkeypatch, "raftreg.server.viewfeed:ViewFeed._entries_of")
+        Bug(monkeypatch, "raftreg.server.view:ViewFeed._entries_of")
         await found.server.write(Register(node=Node(name="new", address="10.0.0.2")))
         await eventually(lambda: "new" in app.view.catalog.nodes)
     assert "listener_failed" in whole_log.text

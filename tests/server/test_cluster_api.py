@@ -22,7 +22,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.view.delta import decode_deltas
 from raftreg.errors import NoLeader, UnknownOutcome
 from raftreg.raft.api import PeerStatus, ReplicaStatus, Role, Server
-from raftreg.server.api.autopilot import health_json
+from raftreg.server.cluster.autopilot import health_json
 from tests.server.conftest import Running, running
 from tests.support.waiting import eventually
 

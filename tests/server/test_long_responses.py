@@ -12,7 +12,7 @@ from raftreg.core.apply import apply
 from raftreg.core.commands import ConfigSet, Deregister, KVOp, KVVerb, Register
 from raftreg.http import reply
 from raftreg.model import Check, ConfigEntry, Node, ServiceInstance, Status
-from raftreg.server.api import kv
+from raftreg.server.kv import routes as kv_routes
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on
 
 NARROW = """
@@ -126,8 +126,8 @@ async def test_a_long_response_keeps_its_connection_usable(api, in_small_parts):
 async def test_an_export_is_rendered_as_fast_as_its_client_reads(api, monkeypatch):
     for number in range(200):
         apply(api.machine.state, KVOp(verb=KVVerb.SET, key=f"{number}", value=bytes(500_000)), 0)
-    rendered, render = [], kv.kv_json
-    monkeypatch.setattr(kv, "kv_json", lambda entry: rendered.append(entry) or render(entry))
+    rendered, render = [], kv_routes.kv_json
+    monkeypatch.setattr(kv_routes, "kv_json", lambda entry: rendered.append(entry) or render(entry))
     plain = {"Accept-Encoding": "identity"}
     async with api.http.get(f"{api.url}/v1/kv/?recurse", headers=plain):
         for _ in range(200):

@@ -11,7 +11,7 @@ from unittest import mock
 from raftreg.raft import engine, membership_changes, proposals
 from raftreg.raft.compaction import CompactionLimits
 from raftreg.schema import view_frames
-from raftreg.server.viewfeed import content, feed
+from raftreg.server.view import content, feed
 
 #: Constants that are lowered together: module, name, value.
 Knob = tuple[tuple[ModuleType, str, int], ...]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg.server.backups import BackupReport
+from raftreg.server.snapshots.backups import BackupReport
 from tests.server.conftest import Running
 from tests.ui.browser import Browser
 

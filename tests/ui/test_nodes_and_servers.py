@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftreg.raft.api import Role
-from raftreg.server.disks import DiskReport
+from raftreg.server.cluster.disks import DiskReport
 from raftreg.server.expiry.silence import SILENCE, HoldReport, SilenceReport
 from tests.server.conftest import Running
 from tests.ui.browser import Browser

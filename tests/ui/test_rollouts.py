@@ -9,7 +9,7 @@ import pytest
 from raftreg.clock import ManualClock
 from tests.mesh.rollout.leg_rows import new, old
 from tests.server.conftest import running
-from tests.server.rollouts.test_rollouts import START, Service
+from tests.server.rollout.test_rollouts import START, Service
 from tests.ui.browser import ENTER, Browser
 from tests.ui.test_services import MARKUP
 

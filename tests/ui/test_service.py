@@ -12,7 +12,7 @@ from raftreg.clock import SystemClock
 from raftreg.errors import NotProposed
 from raftreg.mesh.resilience.breaker import State
 from raftreg.mesh.stats.instance_calls import InstanceRow
-from raftreg.server.call_records import CallRecords
+from raftreg.server.mesh.call_records import CallRecords
 from tests.mesh.report_stand import BAD, OK, Proxy, breaker
 from tests.server.access_rig import MANAGEMENT, turn_on
 from tests.server.conftest import Running, running

@@ -11,8 +11,8 @@ from bench.holds.request import BODY_BYTES_MAX, Request, Token, filling, most_va
 from bench.holds.store import VALUE, Size, locks, new_session
 from raftreg.core import events, txn
 from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
-from raftreg.server.api.shared_keys import COPIES_MAX
 from raftreg.server.expiry.renewals import BATCH_MAX
+from raftreg.server.migration.routes import COPIES_MAX
 
 _LARGE_VALUES = 32
 

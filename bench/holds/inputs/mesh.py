@@ -25,7 +25,7 @@ from raftreg.http.reply import AGENT_HEADER
 from raftreg.mesh.rollout import legs
 from raftreg.mesh.stats import breaker_rows, instance_calls, report, traffic
 from raftreg.schema.filter import REQUEST_MATCHES_MAX
-from raftreg.server.api.intention import NAMES_MAX
+from raftreg.server.config.intentions import NAMES_MAX
 
 _ROUTES_MAX = 1024
 _SUBSETS_MAX = 256

@@ -11,7 +11,7 @@ import click
 from raftreg.client.http import TOKEN_HEADER
 from raftreg.core.access.records import ANONYMOUS_ID, MANAGEMENT_ID
 from raftreg.errors import ConfigurationError, Forbidden
-from raftreg.server.acl.bootstrap_reset import LAST, NAME
+from raftreg.server.access.bootstrap_reset import LAST, NAME
 from raftreg_cli.acl.rows import Row, token_text
 from raftreg_cli.call import Call, with_client, with_output
 from raftreg_cli.lazy import LazyGroup

@@ -16,7 +16,7 @@ from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft import offline
 from raftreg.raft.api import Server
-from raftreg.server import archive
+from raftreg.server.snapshots import archive
 
 #: File in the Raft directory with the path of the backup from which it was founded.
 _SOURCE_FILE = "restored-from"

@@ -11,7 +11,7 @@ import click
 import msgspec
 
 from raftreg.core.snapshots import encoding as snapshot
-from raftreg.server.archive import Backup, read_backup
+from raftreg.server.snapshots.archive import Backup, read_backup
 from raftreg_cli.durations import duration_text
 
 _T = TypeVar("_T")

@@ -1,6 +1,6 @@
 """The replicated part of the mesh's certificate authority: root certificates and settings.
 
-Servers create keys and certificates (`raftreg.server.certificate_issuer`). This module decides
+Servers create keys and certificates (`raftreg.server.mesh.certificate_issuer`). This module decides
 which roots are trusted. The active root signs; earlier roots stay trusted until all leaf
 certificates that they signed have expired.
 

@@ -1,7 +1,7 @@
 """Keys that raftreg and Consul share while hosts migrate.
 
 Each key has one owner, which alone decides about its writes and locks. raftreg's servers forward
-requests for Consul's keys (`raftreg.server.shared_keys`). A bridge copies raftreg's keys to Consul,
+requests for Consul's keys (`raftreg.server.migration.shared_keys`). A bridge copies raftreg's keys to Consul,
 where they are only read.
 
 The owners are a configuration entry, so all servers agree on them at each index of the log. Only

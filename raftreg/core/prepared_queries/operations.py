@@ -1,7 +1,7 @@
 """Prepared queries: writes, reads, and execution.
 
 Semantics are Consul's (https://developer.hashicorp.com/consul/api-docs/query). Templates are
-rendered in `raftreg.server.json.prepared_query_template` before a query is executed here.
+rendered in `raftreg.server.prepared_queries.templates` before a query is executed here.
 """
 
 from __future__ import annotations

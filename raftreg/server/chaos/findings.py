@@ -8,8 +8,8 @@ from raftreg.http.access import BY_HANDLER
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.reply import Reply
 from raftreg.mesh.chaos.findings import FindingsJson, findings
-from raftreg.server.api.base import Endpoints, ReadRequest, frozen_state, visible_state
-from raftreg.server.certificates import is_generated
+from raftreg.server.handlers import Endpoints, ReadRequest, frozen_state, visible_state
+from raftreg.server.mesh.certificates import is_generated
 from raftreg.slices import finish
 
 

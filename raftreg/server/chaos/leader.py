@@ -52,13 +52,13 @@ from raftreg.mesh.chaos.schedule import (
 )
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaAPI, Role
-from raftreg.server.call_records import CallRecords
 from raftreg.server.chaos.observations import HOST_S_MAX, Observations, Place
 from raftreg.server.chaos.plan import REFUSALS, START, Planner, Start, Started
+from raftreg.server.cluster.leader_channel import LeaderChannel
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import Batch, RenewalResponse
-from raftreg.server.leader_channel import LeaderChannel
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.mesh.call_records import CallRecords
 from raftreg.server.writes import propose_in_term
 
 TICK_S: Final = 1.0

@@ -27,8 +27,8 @@ from raftreg.mesh.stats.instance_calls import InstanceRow
 from raftreg.mesh.stats.report import MeshReport
 from raftreg.mesh.stats.traffic import Report
 from raftreg.model import Status
-from raftreg.server.call_records import CallRecords
 from raftreg.server.machine import RegistryMachine
+from raftreg.server.mesh.call_records import CallRecords
 
 #: A host that has not renewed its lease for this time has no agreement any more.
 HOST_S_MAX: Final = 10.0

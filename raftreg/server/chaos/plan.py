@@ -31,7 +31,7 @@ from raftreg.mesh.chaos.gates import (
 )
 from raftreg.model import Status
 from raftreg.server.chaos.observations import Observations, Place
-from raftreg.server.leader_channel import LeaderRequest
+from raftreg.server.cluster.leader_channel import LeaderRequest
 from raftreg.server.machine import RegistryMachine
 
 

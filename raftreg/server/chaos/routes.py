@@ -43,9 +43,9 @@ from raftreg.mesh.chaos.picture import svg
 from raftreg.model import ConfigEntry
 from raftreg.schema.coerce import typed
 from raftreg.schema.json import dumps
-from raftreg.server.api.base import Endpoints, ReadRequest
 from raftreg.server.chaos.leader import stopped, write_experiment
 from raftreg.server.chaos.plan import START, Start
+from raftreg.server.handlers import Endpoints, ReadRequest
 from raftreg.server.writes import write_head
 
 PREFIX: Final = "/v1/mesh/chaos"

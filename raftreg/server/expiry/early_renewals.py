@@ -20,8 +20,8 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import RaftregError
 from raftreg.http.authorizer import Authorizer
 from raftreg.http.fastpath.gate import Spawn
+from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.expiry.renewals import BUSY_PER_S, NodeRenewal, Renewal
-from raftreg.server.leader_channel import LeaderChannel, LeaderRequest
 
 #: Pause before each request. On a local network the confirmation is faster, and nothing is sent.
 SEND_AFTER_S: Final = 0.2

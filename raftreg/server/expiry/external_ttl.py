@@ -27,8 +27,8 @@ from raftreg.model import Check, ServiceInstance, Status
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.external_checks import external_definition, is_external
+from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.expiry.timer import EXPIRY_TIMEOUT_S, ExpiryTimer, PendingExpiries
-from raftreg.server.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.machine import RegistryMachine
 
 TTL_EXPIRED: Final = "TTL expired"

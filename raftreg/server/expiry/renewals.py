@@ -19,7 +19,7 @@ from raftreg.core.expiry.clones import Twins
 from raftreg.errors import NoLeader, NotProposed, RaftregError
 from raftreg.http.overload import OverloadSigns
 from raftreg.mesh.chaos.orders import HostReport, Order
-from raftreg.server.leader_channel import LeaderChannel, LeaderRequest
+from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 
 BATCH_MAX = 2_000  #: renewals in one request to the leader
 WAITING_MAX = 50_000

@@ -11,7 +11,7 @@ import pytest
 from raftreg.config import AccessSettings
 from raftreg.core.access.records import Mode
 from raftreg.model import Status
-from raftreg.server import access_reports
+from raftreg.server.access import reports
 from raftreg_agent import host_rights
 from raftreg_agent.tokens import TokenKind
 from tests.agent.registry import Registry, registry
@@ -27,7 +27,7 @@ WEB = {"name": "web", "check": {"ttl": "1h"}}
 async def found(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Registry]:
     """Run a server in audit mode."""
     monkeypatch.setattr(host_rights, "GATHER_S", 0.01)
-    monkeypatch.setattr(access_reports, "MENDED_WAIT_S", 0.0)
+    monkeypatch.setattr(reports, "MENDED_WAIT_S", 0.0)
     async with registry(acl=AccessSettings(enabled=True), **LEASE) as made:
         await turn_on(made, Mode.AUDIT)
         yield made
@@ -103,7 +103,7 @@ async def test_a_host_that_has_left_does_not_prevent_enforcement(found: Registry
 async def test_a_restart_with_the_token_ends_the_rows_of_the_earlier_process(
     found: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(access_reports, "SILENT_S", 3600.0)
+    monkeypatch.setattr(reports, "SILENT_S", 3600.0)
     admin = shell_at(found.address)
     async with host(found, data_dir=str(tmp_path)):
         await until_listed(admin, ("agent", "node:write", "n1"), ("agent", "service:read", ""))

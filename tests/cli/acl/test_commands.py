@@ -13,7 +13,7 @@ from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings
 from raftreg.core.access.records import ANONYMOUS_ID
 from raftreg.errors import NoLeader
-from raftreg.server.acl.bootstrap_reset import NAME
+from raftreg.server.access.bootstrap_reset import NAME
 from raftreg_cli.acl.rows import find
 from raftreg_cli.main import cli
 from tests.cli.conftest import Ran

@@ -12,9 +12,9 @@ from raftreg.core.access.records import ANONYMOUS_ID, MANAGEMENT_ID
 from raftreg.core.apply import apply
 from raftreg.core.results import Refused
 from raftreg.core.state import State
-from raftreg.server.acl.json import policy_json, role_json, token_json
-from raftreg.server.json.config_entry import config_entry_json
-from raftreg.server.json.prepared_query import query_json
+from raftreg.server.access.json import policy_json, role_json, token_json
+from raftreg.server.config.json import config_entry_json
+from raftreg.server.prepared_queries.json import query_json
 from raftreg_cli.bridge.importing.objects import Kind, command, present, record_of, with_id_of
 from raftreg_cli.bridge.importing.plan import Objects, Plan, plan
 

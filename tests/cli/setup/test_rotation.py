@@ -21,7 +21,7 @@ from raftreg.errors import Conflict, Forbidden, InvalidRequest, Unreachable
 from raftreg.raft.probe import Found
 from raftreg.schema.authority import AUTHORITY_PATH, HISTORY_PATH
 from raftreg.server import app
-from raftreg.server.api.authority import AuthorityRoutes
+from raftreg.server.access.authority import AuthorityRoutes
 from raftreg.tls.authority import signing_certificate
 from raftreg.tls.fingerprints import fingerprints
 from raftreg.tls.own_certificates import OwnCertificates, new_authority

@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 
 from raftreg.config import AccessSettings
 from raftreg.config.backup import BackupSettings
-from raftreg.server import backups
+from raftreg.server.snapshots import backups
 from raftreg_cli.doctor import collect
 from raftreg_cli.doctor.facts import Unknown
 from raftreg_cli.status import command

@@ -27,7 +27,7 @@ from raftreg.core.limits.effort import effort
 from raftreg.core.results import Refused
 from raftreg.errors import TooLarge
 from raftreg.model import Check, Node, ServiceInstance, Status
-from raftreg.server.json.catalog import catalog_registration
+from raftreg.server.catalog.json import catalog_registration
 from tests.core.registry_rig import Registry, web, web_check
 
 NODE = Node(name="n1", id="id-n1", address="10.0.0.1")

@@ -10,7 +10,7 @@ from typing import Any, Final
 from raftreg.dataplane.sidecar import admin
 from raftreg.http.access import OWN_NODE, PUBLIC, Need, Needs
 from raftreg.http.operation import needs_of
-from raftreg.server.json import openapi
+from raftreg.server import openapi
 from tests.docs.reference import markdown as md
 from tests.openapi.document import application
 

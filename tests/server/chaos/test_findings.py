@@ -10,7 +10,7 @@ from urllib.parse import quote
 import pytest
 
 from raftreg.clock import ManualClock
-from raftreg.server.certificates import new_root
+from raftreg.server.mesh.certificates import new_root
 from raftreg_cli.output import printable
 
 DAY_S = 86_400.0

@@ -20,12 +20,12 @@ from raftreg.core.snapshots.encoding import Table
 from raftreg.http.reads.source_age import LossDetector
 from raftreg.http.reads.watch import WatchHub
 from raftreg.raft.detours import Detours
-from raftreg.server import quota
 from raftreg.server.expiry import leases
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import Renewal
+from raftreg.server.limits import quota
 from raftreg.server.reads import Reads
-from raftreg.server.viewfeed import ViewFeed
+from raftreg.server.view import ViewFeed
 from raftreg_agent.registration import ledger
 from raftreg_agent.registration.groups import Group
 from raftreg_agent.view import CatalogView

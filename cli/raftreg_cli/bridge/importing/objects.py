@@ -31,7 +31,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry, PreparedQuery
 from raftreg.schema.config_body import config_entry
 from raftreg.schema.fields import Fields
-from raftreg.server.acl.json import (
+from raftreg.server.access.json import (
     HIDDEN,
     expires_ms_of,
     is_uuid,
@@ -40,7 +40,7 @@ from raftreg.server.acl.json import (
     time_ms_of,
     token_of,
 )
-from raftreg.server.json.prepared_query import query_of
+from raftreg.server.prepared_queries.json import query_of
 
 Row = dict[str, Any]
 Record = AclPolicy | AclRole | AclToken | ConfigEntry | PreparedQuery

@@ -1,0 +1,134 @@
+"""Shared parts of the endpoints of access control."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from functools import wraps
+from typing import Any, Final, Literal, TypeVar
+
+from aiohttp import web
+
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.access.table import AclTable
+from raftreg.errors import InvalidRequest
+from raftreg.http.access import Need
+from raftreg.http.operation import Param
+from raftreg.http.problems import AclDisabled
+from raftreg.http.request_options import query_of
+from raftreg.schema import json
+from raftreg.schema.fields import Fields
+from raftreg.schema.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
+from raftreg.server.access.json import BODY_BYTES_MAX, is_uuid
+from raftreg.server.handlers import Endpoints, ReadRequest, read_body
+
+READ: Final = Need(Resource.ACL, Level.READ)
+WRITE: Final = Need(Resource.ACL, Level.WRITE)
+OFF: Final = {401: "access control is disabled"}
+_RENDERED_TOGETHER: Final = 500
+MISSING: Final = {**OFF, 404: "it does not exist"}
+#: Lets objects keep their ids when they are copied from another registry.
+CREATES: Final = Param("cas", "create the object with the id in the path", Literal["0"])
+
+_Endpoints = TypeVar("_Endpoints", bound="AclEndpoints")
+_Response = TypeVar("_Response")
+_Row = TypeVar("_Row")
+_Handler = Callable[[_Endpoints, web.Request], Awaitable[_Response]]
+
+
+def while_on(handler: _Handler[_Endpoints, _Response]) -> _Handler[_Endpoints, _Response]:
+    """Make a handler refuse all requests while access control is off.
+
+    The body is not read then, since it may contain a secret.
+    """
+
+    @wraps(handler)
+    async def checked(self: _Endpoints, request: web.Request) -> _Response:
+        if not self.table.is_on:
+            raise AclDisabled
+        return await handler(self, request)
+
+    return checked
+
+
+class AclEndpoints(Endpoints):
+    """Base class of endpoints of access control."""
+
+    @property
+    def table(self) -> AclTable:
+        """The present tables. Await `_read` first to see all changes that were acknowledged."""
+        return self._context.machine.state.acl
+
+    async def _read(self, request: web.Request) -> tuple[ReadRequest, int]:
+        """Wait until the tables are new enough for a request. Return its read and the index."""
+        reading = ReadRequest(self._context, request, cacheable=False)
+        return reading, await reading.ready()
+
+    async def _fields(self, request: web.Request) -> Fields:
+        """Read the body of a write, and wait until the tables are up to date."""
+        refuse_ignored(in_fields(query_of(request), TENANCY_PARAMETERS))
+        fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
+        await self._read(request)
+        return fields
+
+    def _now_ms(self) -> int:
+        return int(self._context.clock.wall() * 1000)
+
+
+async def rendered(rows: Iterable[_Row], render: Callable[[_Row], _Response]) -> list[_Response]:
+    """Render the rows of a list. Other tasks run in between: there may be 50,000 rows."""
+    found = []
+    for row in list(rows):
+        found.append(render(row))
+        if len(found) % _RENDERED_TOGETHER == 0:
+            await asyncio.sleep(0)
+    return found
+
+
+def id_of(request: web.Request, kind: str) -> str:
+    """Return the id in the path.
+
+    Raises:
+        InvalidRequest: There is none.
+    """
+    found = request.match_info["id"]
+    if not found:
+        raise InvalidRequest(f"Missing {kind} ID")
+    return found.lower()
+
+
+def creates(request: web.Request, object_id: str) -> bool:
+    """Return whether a write must create its object: it has no id yet, or the query says `cas=0`.
+
+    Raises:
+        InvalidRequest: The object can't have this id, or `cas` is another number.
+    """
+    cas = query_of(request).get("cas", "") if object_id else ""
+    if cas not in ("", "0"):
+        raise InvalidRequest("the only value of cas is 0: the object must not exist")
+    if cas and not is_uuid(object_id):
+        raise InvalidRequest(f"{object_id[:64]!r} is not a valid UUID")
+    return not object_id or cas == "0"
+
+
+def check_id(fields: Fields, name: str, path_id: str, kind: str) -> None:
+    """Check the id in a body, which may be left out if it is in the path.
+
+    Raises:
+        InvalidRequest: The ids differ, or a new object has one.
+    """
+    given, path_id = fields.text(name).lower(), path_id.lower()
+    if given and not path_id:
+        raise InvalidRequest(f"Cannot specify the ID when creating a new {kind.lower()}")
+    if given and given != path_id:
+        label = "Token Accessor" if kind == "Token" else kind
+        raise InvalidRequest(f"{label} ID in URL and payload do not match")
+
+
+Routes = dict[str, Callable[[web.Request], Awaitable[Any]]]
+
+
+def route_table(handlers: Routes) -> list[web.RouteDef]:
+    """Return routes from handlers by "METHOD path", with paths below /v1/acl/."""
+    named = ((name.split(" ", 1), handler) for name, handler in handlers.items())
+    return [web.route(method, f"/v1/acl/{path}", handler) for (method, path), handler in named]

@@ -1,0 +1,220 @@
+"""Denials of the whole cluster, and the switch between counting and refusing. Not in Consul."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Literal, TypedDict
+
+import msgspec
+from aiohttp import web
+
+from raftreg.core.access.commands import AclConfigure
+from raftreg.core.access.records import Mode
+from raftreg.core.access.rights import Level, Resource
+from raftreg.errors import Conflict, InvalidRequest
+from raftreg.http.access import BY_HANDLER, Need, authorization_of
+from raftreg.http.denials import REPORT_BYTES_MAX, Denial, read_report
+from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
+from raftreg.http.problems import AclDisabled
+from raftreg.http.reply import TRUE, Reply
+from raftreg.http.request_options import query_of
+from raftreg.http.request_origin import agent_of
+from raftreg.schema.config_body import typed
+from raftreg.schema.json import dumps
+from raftreg.server.access.reports import AccessReports, Report
+from raftreg.server.handlers import Context, Endpoints, read_body
+
+
+class DenialJson(TypedDict):
+    """Denials of a node that one rule would resolve.
+
+    `Below` is true if the permission is missing for names that begin with `Name`. `TokenFrom` says
+    where the requests had the token: `query`, `header`, `bearer`, `default` (that of the process),
+    `dns`, `agent` (its own requests), `registration` or `none`. `Lasting` is true if no request was
+    counted, but the next registration of `Node` would lack the permission.
+    """
+
+    AccessorID: str
+    Description: str
+    TokenFrom: str
+    Resource: str
+    Name: str
+    Below: bool
+    Access: Literal["read", "write"]
+    Times: int
+    Last: str
+    Node: str
+    Lasting: bool
+
+
+class ModeJson(TypedDict):
+    """Mode of access control: `audit` counts missing permissions, `enforce` refuses requests."""
+
+    Mode: Literal["audit", "enforce"]
+
+
+class StateJson(TypedDict):
+    """State of access control."""
+
+    Mode: Literal["off", "audit", "enforce"]
+    DefaultPolicy: Literal["allow", "deny"]
+    OldAgents: list[str]
+
+
+class AccessModes(Endpoints):
+    """Endpoints of denials and of the mode.
+
+    Args:
+        context: The parts of the server.
+        reports: Denials and old agents of the cluster.
+    """
+
+    def __init__(self, context: Context, reports: AccessReports) -> None:
+        super().__init__(context)
+        self._reports = reports
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [
+            web.get("/v1/acl/denials", self.denials),
+            web.delete("/v1/acl/denials", self.clear),
+            web.get("/v1/acl/mode", self.mode),
+            web.put("/v1/acl/mode", self.switch),
+            web.put("/v1/internal/denials", self.report),
+        ]
+
+    @operation(
+        "Lists the requests that lacked a permission",
+        tag="acl",
+        about="The list covers the last day on all servers and agents, the newest first. In audit "
+        "mode these requests were allowed. Permissions that the token has by now are left "
+        "out.",
+        needs=Need(Resource.ACL, Level.READ),
+        query=(DATACENTER,),
+        answer=list[DenialJson],
+        also={401: "ACL support disabled"},
+    )
+    async def denials(self, request: web.Request) -> Reply:
+        """Return the denials of all nodes."""
+        self._check(request)
+        known = await self._reports.known()
+        rows = (row for row in known.denials if not self._is_granted(row[1]))
+        return Reply(dumps([_json(denial, node) for node, denial in rows]))
+
+    def _is_granted(self, denial: Denial) -> bool:
+        """Return whether the token of a denial has the permission by now."""
+        authorizer = self._context.authorizer
+        principal = authorizer.principals.of_accessor(denial.accessor, authorizer.now_ms())
+        if principal is None:
+            return False
+        allows = principal.rights.allows_below if denial.below else principal.rights.allows
+        return allows(denial.resource, denial.name, denial.level)
+
+    @operation(
+        "Clears the list of requests that lacked a permission",
+        tag="acl",
+        about="A denial is listed again when it recurs. Denials marked `Lasting` stay.",
+        needs=Need(Resource.ACL, Level.WRITE),
+        query=(DATACENTER,),
+        answer=bool,
+        also={401: "ACL support disabled"},
+    )
+    async def clear(self, request: web.Request) -> Reply:
+        """Leave the denials until now out of the list."""
+        self._check(request)
+        await self._reports.clear()
+        return Reply(TRUE)
+
+    @operation(
+        "Shows the mode of access control",
+        tag="acl",
+        about="`OldAgents` names the nodes of agents that are too old to check permissions.",
+        needs=Need(Resource.OPERATOR, Level.READ),
+        query=(DATACENTER,),
+        answer=StateJson,
+    )
+    async def mode(self, request: web.Request) -> Reply:
+        """Return the mode, the default policy, and agents that prevent enforcement."""
+        self._check_datacenter(request)
+        known = await self._reports.known()
+        present = self._context.machine.state.acl.settings
+        body: StateJson = {
+            "Mode": present.mode.value,
+            "DefaultPolicy": "allow" if present.allow_by_default else "deny",
+            "OldAgents": list(known.old_agents),
+        }
+        return Reply(dumps(body))
+
+    @operation(
+        "Switches between audit mode and enforcement",
+        tag="acl",
+        about="The mode applies to the whole cluster. `enforce` is refused while a connected agent "
+        "is too old to check permissions, since it would allow all requests, and while a "
+        "live agent would lose registrations.",
+        needs=Need(Resource.ACL, Level.WRITE),
+        query=(DATACENTER, Param("force", "enforce although agents lack permissions", Flag)),
+        body=ModeJson,
+        answer=bool,
+        also={401: "ACL support disabled", 409: "an agent is too old, or lacks a permission"},
+    )
+    async def switch(self, request: web.Request) -> Reply:
+        """Change the mode. The result is true if it already was the wanted one."""
+        self._check(request)
+        wanted = Mode(typed(ModeJson, await self._json_body(request))["Mode"])
+        await self._access(request)
+        present = self._context.machine.state.acl.settings.mode
+        if wanted is Mode.ENFORCE and present is not wanted:
+            await self._reports.require_new_agents()
+            if "force" not in query_of(request):
+                await self._reports.require_permitted_agents()
+        command = AclConfigure(mode=wanted, expected_mode=present)
+        outcome = await self._context.writes.run(request, command)
+        if outcome.result is not True:
+            raise Conflict("the mode was changed by another request meanwhile: try again")
+        return Reply(TRUE)
+
+    @undocumented(BY_HANDLER)
+    async def report(self, request: web.Request) -> Reply:
+        """Take the denials of an agent."""
+        node = agent_of(request)
+        authorization_of(request).require(Resource.NODE, node, Level.WRITE)
+        data = await read_body(request, REPORT_BYTES_MAX, "report")
+        try:
+            denials = read_report(data)
+        except msgspec.DecodeError as error:
+            raise InvalidRequest(f"Request decode failed: {error}") from error
+        now_ms = int(self._context.clock.wall() * 1000)
+        known = tuple(  # the clock of the agent may be wrong
+            msgspec.structs.replace(each, last_ms=min(max(each.last_ms, 0), now_ms))
+            for each in denials
+        )
+        await self._reports.send(Report(node=node, denials=known))
+        return Reply(TRUE)
+
+    def _check(self, request: web.Request) -> None:
+        """Check the datacenter, and that access control is on.
+
+        Raises:
+            NoPathToDatacenter: The request is for another datacenter.
+            AclDisabled: It is off.
+        """
+        self._check_datacenter(request)
+        if not self._context.authorizer.is_on:
+            raise AclDisabled
+
+
+def _json(denial: Denial, node: str) -> DenialJson:
+    last = datetime.fromtimestamp(denial.last_ms / 1000, UTC)
+    return {
+        "AccessorID": denial.accessor,
+        "Description": denial.description,
+        "TokenFrom": denial.source,
+        "Resource": denial.resource.value,
+        "Name": denial.name,
+        "Below": denial.below,
+        "Access": "read" if denial.level is Level.READ else "write",
+        "Times": denial.times,
+        "Last": last.isoformat(timespec="seconds").replace("+00:00", "Z"),
+        "Node": node,
+        "Lasting": denial.lasting,
+    }

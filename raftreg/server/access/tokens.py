@@ -1,0 +1,359 @@
+"""/v1/acl/bootstrap and /v1/acl/token: https://developer.hashicorp.com/consul/api-docs/acl/tokens.
+
+Secrets are not stored, so a response has the secret of a token only if it is the caller's own, or
+was created within the last minutes.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from aiohttp import web
+
+from raftreg.core.access.commands import AclBootstrap, AclTokenDelete, AclTokenSet
+from raftreg.core.access.records import (
+    ANONYMOUS_ID,
+    ANONYMOUS_SECRET,
+    MANAGEMENT_ID,
+    NO_ORIGIN,
+    AclToken,
+    Grants,
+    hash_secret,
+)
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.access.writes import bootstrap_refusal
+from raftreg.errors import InvalidRequest
+from raftreg.http.access import BY_HANDLER, PUBLIC, AclNotFound, authorization_of
+from raftreg.http.authorizer import token_of as token_of_request
+from raftreg.http.operation import DATACENTER, Param, operation
+from raftreg.http.reply import Reply
+from raftreg.http.request_options import query_of
+from raftreg.schema import json
+from raftreg.schema.fields import Fields
+from raftreg.server.access.base import (
+    MISSING,
+    OFF,
+    READ,
+    WRITE,
+    AclEndpoints,
+    check_id,
+    id_of,
+    rendered,
+    route_table,
+    while_on,
+)
+from raftreg.server.access.bootstrap_reset import BootstrapReset
+from raftreg.server.access.json import (
+    HIDDEN,
+    BootstrapBody,
+    BootstrapJson,
+    TokenBody,
+    TokenJson,
+    expires_ms_of,
+    not_found,
+    time_ms_of,
+    token_json,
+    token_of,
+    token_stub_json,
+    uuid_of,
+)
+from raftreg.server.access.recent_secrets import KEPT_S, RecentSecrets
+from raftreg.server.handlers import Context
+from raftreg.server.writes import RefusedByRules, write_head
+
+_FILTERS = (
+    Param("policy", "only tokens that link to the policy with this id"),
+    Param("role", "only tokens that link to the role with this id"),
+    Param("servicename", "only tokens with the identity of this service"),
+    Param("authmethod", "only tokens of this auth method; no token matches"),
+)
+
+
+class Tokens(AclEndpoints):
+    """Endpoints of tokens."""
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        self._secrets = RecentSecrets(context.leader, context.clock)
+        self._reset = BootstrapReset(context.settings.data_dir)
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return route_table(
+            {
+                "PUT bootstrap": self.bootstrap,
+                "GET tokens": self.all,
+                "PUT token": self.create,
+                "GET token/self": self.own,
+                "PUT token/{id}/clone": self.clone,
+                "GET token/{id:[^/]*}": self.one,
+                "PUT token/{id:[^/]*}": self.update,
+                "DELETE token/{id:[^/]*}": self.delete,
+            }
+        )
+
+    # -- writes ------------------------------------------------------------------------------
+
+    @operation(
+        "Creates the first management token",
+        tag="acl",
+        needs=PUBLIC,
+        about="It works once. After the loss of all management tokens, `raftreg acl reset` on the "
+        "host of a server allows another bootstrap at that server.",
+        query=(DATACENTER,),
+        body=BootstrapBody,
+        body_required=False,
+        answer=BootstrapJson,
+        also={**OFF, 403: "the cluster is bootstrapped already"},
+    )
+    @while_on
+    async def bootstrap(self, request: web.Request) -> Reply:
+        """Create a management token.
+
+        The request id is ignored: everybody may call this, and a repetition must not return the
+        secret again.
+        """
+        fields = Fields(await self._json_body(request, optional=True))
+        given = fields.text("BootstrapSecret")
+        secret = uuid_of(given, "BootstrapSecret") if given else self._context.new_id()
+        await self._read(request)
+        token = AclToken(
+            accessor=self._context.new_id(),
+            secret_hash=hash_secret(secret),
+            description="Bootstrap Token (Global Management)",
+            grants=Grants(policies=(MANAGEMENT_ID,)),
+            created_ms=self._now_ms(),
+        )
+        settings = self.table.settings
+        reset_index = self._reset.take(settings.bootstrap_index)
+        refused = bootstrap_refusal(settings, reset_index)
+        if refused is not None:  # before it is proposed: everybody can call this
+            raise RefusedByRules(refused)
+        command = AclBootstrap(token=token, reset_index=reset_index)
+        outcome = await self._context.writes.propose(command)
+        token = msgspec.structs.replace(
+            token, create_index=outcome.index, modify_index=outcome.index
+        )
+        shown = {"ID": secret, **token_json(token, self.table, secret)}
+        return Reply(json.dumps(shown), head=write_head(outcome))
+
+    @operation(
+        "Creates a token",
+        tag="acl",
+        needs=WRITE,
+        about="This response is the only one that always has the secret.",
+        query=(DATACENTER,),
+        body=TokenBody,
+        answer=TokenJson,
+        also=OFF,
+    )
+    @while_on
+    async def create(self, request: web.Request) -> Reply:
+        """Create a token."""
+        fields = await self._fields(request)
+        accessor, secret = fields.text("AccessorID"), fields.text("SecretID")
+        accessor = uuid_of(accessor, "AccessorID") if accessor else self._context.new_id()
+        secret = uuid_of(secret, "SecretID") if secret else self._context.new_id()
+        now_ms = self._now_ms()
+        token = msgspec.structs.replace(
+            token_of(fields, self.table, accessor, hash_secret(secret)),
+            created_ms=now_ms,
+            expires_ms=expires_ms_of(fields, now_ms),
+        )
+        return await self._created(request, token, secret)
+
+    @operation(
+        "Creates a token with the permissions of another one",
+        tag="acl",
+        needs=WRITE,
+        query=(DATACENTER,),
+        body=TokenBody,
+        answer=TokenJson,
+        also=MISSING,
+    )
+    @while_on
+    async def clone(self, request: web.Request) -> Reply:
+        """Create a copy of a token. The body may have another description."""
+        fields = await self._fields(request)
+        old = self._existing(request)
+        secret = self._context.new_id()
+        token = msgspec.structs.replace(
+            old,
+            accessor=self._context.new_id(),
+            secret_hash=hash_secret(secret),
+            description=fields.text("Description") or old.description,
+            origin=NO_ORIGIN,
+            created_ms=self._now_ms(),
+        )
+        return await self._created(request, token, secret)
+
+    async def _created(self, request: web.Request, token: AclToken, secret: str) -> Reply:
+        """Create a token and return it with its secret.
+
+        If the request is a repetition, the token of the first one is returned. Its secret was given
+        to the leader before the token was created.
+        """
+        await self._secrets.keep(secret)
+        outcome = await self._context.writes.run(request, AclTokenSet(token=token))
+        row = self._row(str(outcome.result))
+        if row.secret_hash != token.secret_hash:
+            secret = await self._secrets.find(row.secret_hash) or HIDDEN
+        return Reply(json.dumps(token_json(row, self.table, secret)), head=write_head(outcome))
+
+    @operation(
+        "Replaces the permissions and the description of a token",
+        tag="acl",
+        needs=WRITE,
+        about="A `SecretID` of `<hidden>`, as in responses, means that it stays.",
+        query=(DATACENTER,),
+        body=TokenBody,
+        answer=TokenJson,
+        also=MISSING,
+    )
+    @while_on
+    async def update(self, request: web.Request) -> Reply:
+        """Replace a token. Secret, times and `Local` can't change."""
+        if not request.match_info["id"]:
+            return await self.create(request)
+        fields = await self._fields(request)
+        old = self._existing(request)
+        check_id(fields, "AccessorID", old.accessor, "Token")
+        new = token_of(fields, self.table, old.accessor, old.secret_hash)
+        _check_unchanged(fields, old, new)
+        outcome = await self._context.writes.run(request, AclTokenSet(token=new, update=True))
+        row = self._row(old.accessor)
+        shown = token_json(row, self.table, await self._secret(request, row))
+        return Reply(json.dumps(shown), head=write_head(outcome))
+
+    @operation(
+        "Deletes a token; it need not exist",
+        tag="acl",
+        needs=WRITE,
+        query=(DATACENTER,),
+        answer=bool,
+        also=OFF,
+    )
+    @while_on
+    async def delete(self, request: web.Request) -> Reply:
+        """Delete a token, but not the caller's own."""
+        accessor = id_of(request, "token")
+        self._check_datacenter(request)
+        principal = authorization_of(request).principal
+        if principal is not None and principal.accessor == accessor != ANONYMOUS_ID:
+            raise InvalidRequest("Deletion of the request's authorization token is not permitted")
+        outcome = await self._context.writes.run(request, AclTokenDelete(accessors=(accessor,)))
+        return Reply(b"true", head=write_head(outcome))
+
+    # -- reads -------------------------------------------------------------------------------
+
+    @operation(
+        "Lists the tokens, without secrets",
+        tag="acl",
+        needs=READ,
+        query=(DATACENTER, *_FILTERS),
+        answer=list[TokenJson],
+        also=OFF,
+    )
+    @while_on
+    async def all(self, request: web.Request) -> Reply:
+        """Return all tokens that have not expired."""
+        reading, index = await self._read(request)
+        query, now_ms = query_of(request), self._now_ms()
+        found = (
+            row
+            for row in self.table.tokens.values()
+            if not 0 < row.expires_ms <= now_ms
+            and _matches(row, query.get("policy", ""), query.get("role", ""))
+            and _is_of_service(row, query.get("servicename", ""))
+            and not query.get("authmethod")
+        )
+        table = self.table
+        return reading.reply(index, await rendered(found, lambda row: token_stub_json(row, table)))
+
+    @operation(
+        "Shows a token",
+        tag="acl",
+        needs=READ,
+        about="The secret is shown for some minutes after its creation, to callers with "
+        "`acl:write`.",
+        query=(DATACENTER,),
+        answer=TokenJson,
+        also=MISSING,
+    )
+    @while_on
+    async def one(self, request: web.Request) -> Reply:
+        """Return a token."""
+        reading, index = await self._read(request)
+        row = self._existing(request)
+        shown = token_json(row, self.table, await self._secret(request, row))
+        return reading.reply(index, shown)
+
+    @operation(
+        "Shows the token of the request",
+        tag="acl",
+        needs=BY_HANDLER,
+        query=(DATACENTER,),
+        answer=TokenJson,
+        also=OFF,
+    )
+    @while_on
+    async def own(self, request: web.Request) -> Reply:
+        """Return the caller's token. The secret is hidden if it is a default token."""
+        reading, index = await self._read(request)
+        principal = authorization_of(request).principal
+        row = None if principal is None else self.table.tokens.get(principal.accessor)
+        if row is None:
+            raise AclNotFound
+        sent = token_of_request(request)
+        secret = sent.secret if sent.source not in ("none", "default") else HIDDEN
+        if row.accessor == ANONYMOUS_ID:
+            secret = ANONYMOUS_SECRET
+        return reading.reply(index, token_json(row, self.table, secret))
+
+    def _existing(self, request: web.Request) -> AclToken:
+        """Return the token that the path names; see `_row`."""
+        return self._row(id_of(request, "token"))
+
+    def _row(self, accessor: str) -> AclToken:
+        """Return a token.
+
+        Raises:
+            NotFound: It does not exist, or has expired.
+        """
+        row = self.table.tokens.get(accessor)
+        if row is None or 0 < row.expires_ms <= self._now_ms():
+            raise not_found("token", accessor)
+        return row
+
+    async def _secret(self, request: web.Request, row: AclToken) -> str:
+        """Return the secret of a token if the caller may see it; else `HIDDEN`."""
+        if row.accessor == ANONYMOUS_ID:
+            return ANONYMOUS_SECRET
+        principal = authorization_of(request).principal
+        is_new = self._now_ms() - row.created_ms < KEPT_S * 1000
+        if not is_new or principal is None:
+            return HIDDEN
+        if not principal.rights.allows(Resource.ACL, "", Level.WRITE):
+            return HIDDEN
+        return await self._secrets.find(row.secret_hash) or HIDDEN
+
+
+def _check_unchanged(fields: Fields, old: AclToken, new: AclToken) -> None:
+    """Raise InvalidRequest if an update changes what must stay."""
+    secret, time = fields.text("SecretID"), fields.text("ExpirationTime")
+    if secret not in ("", HIDDEN) and hash_secret(secret) != old.secret_hash:
+        raise InvalidRequest("Changing a tokens SecretID is not permitted")
+    if new.local != old.local:
+        raise InvalidRequest(f"cannot toggle local mode of {old.accessor}")
+    if fields.duration_s("ExpirationTTL") or (time and time_ms_of(time) != old.expires_ms):
+        raise InvalidRequest(f"Cannot change expiration time of {old.accessor}")
+
+
+def _matches(row: AclToken, policy: str, role: str) -> bool:
+    """Return whether a token links to a policy and a role; "" matches all tokens."""
+    return (not policy or policy in row.grants.policies) and (not role or role in row.roles)
+
+
+def _is_of_service(row: AclToken, service: str) -> bool:
+    """Return whether a token has the identity of a service; "" matches all tokens."""
+    names = {identity.name.lower() for identity in row.grants.service_identities}
+    return not service or service.lower() in names

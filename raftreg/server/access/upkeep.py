@@ -1,0 +1,160 @@
+"""Duties of the leader for access control.
+
+It creates the configured management token, turns access control on, deletes expired tokens, and
+replaces tokens in prepared queries of earlier versions by their hashes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+import structlog
+
+from raftreg.clock import Clock
+from raftreg.config import AccessSettings
+from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete
+from raftreg.core.access.records import (
+    HASHED,
+    MANAGEMENT_ID,
+    AclToken,
+    Grants,
+    Mode,
+    hash_secret,
+    stored_secret,
+)
+from raftreg.core.access.table import AclTable
+from raftreg.core.commands import Command, QuerySet
+from raftreg.core.compatibility import level_of
+from raftreg.core.identity import identity_of
+from raftreg.errors import ConfigurationError
+from raftreg.server.access.json import is_uuid
+from raftreg.server.machine import RegistryMachine
+
+DELETED_TOGETHER_MAX = 1_000
+_SECRET_CHARS_MIN = 32
+
+_log = structlog.get_logger("raftreg.server.access_upkeep")
+
+
+class AccessUpkeep:
+    """Returns the commands that a leader has to propose for access control.
+
+    Args:
+        settings: Settings of access control of this server.
+        machine: Holds the state.
+        clock: Gives the wall time, by which tokens expire.
+        new_id: Makes a random UUID.
+
+    Raises:
+        ConfigurationError: The file of the initial management token can't be read, or has no UUID.
+    """
+
+    def __init__(
+        self,
+        settings: AccessSettings,
+        machine: RegistryMachine,
+        clock: Clock,
+        new_id: Callable[[], str],
+    ) -> None:
+        self._settings = settings
+        self._machine = machine
+        self._clock = clock
+        self._new_id = new_id
+        self._initial = _initial_token(settings) if settings.enabled else ""
+
+    @property
+    def waits_for_level(self) -> bool:
+        """True while access control has to wait until all servers know its commands."""
+        return self._settings.enabled and self._machine.state.level < level_of(_TURN_OFF)
+
+    def next_command(self) -> Command | None:
+        """Return the next command to propose; None if nothing is to be done."""
+        table = self._machine.state.acl
+        if self.waits_for_level:
+            return None
+        return (
+            self._initial_token(table)  # first, so that it works as soon as tokens are checked
+            or self._mode(table)
+            or self._expired(table)
+            or self._plain_token()
+        )
+
+    def _mode(self, table: AclTable) -> Command | None:
+        """Follow `enabled`. Only an operator ends enforcement."""
+        mode, wanted = table.settings.mode, self._settings
+        if wanted.enabled and mode is Mode.OFF:
+            new = Mode.ENFORCE if wanted.enforce else Mode.AUDIT
+            _log.info("access_control_on", mode=new.value)
+            return AclConfigure(
+                mode=new, expected_mode=mode, allow_by_default=wanted.default_policy == "allow"
+            )
+        if not wanted.enabled and mode is Mode.AUDIT:
+            _log.info("access_control_off")
+            return _TURN_OFF
+        return None
+
+    def _initial_token(self, table: AclTable) -> Command | None:
+        """Create the configured management token, unless an operator has deleted it.
+
+        The token is created again after the restore of a snapshot, which gives the cluster a new
+        id: the operator must not be locked out.
+        """
+        secret_hash, cluster = hash_secret(self._initial), identity_of(self._machine.state)
+        mark = hash_secret(f"{cluster} {self._initial}")
+        known = table.settings.initial_token == mark or table.token_with(secret_hash) is not None
+        if not self._initial or known:
+            return None
+        token = AclToken(
+            accessor=self._new_id(),
+            secret_hash=secret_hash,
+            description="Initial Management Token",
+            grants=Grants(policies=(MANAGEMENT_ID,)),
+            created_ms=self._now_ms(),
+        )
+        _log.info("initial_management_token_created", accessor=token.accessor)
+        index = table.settings.bootstrap_index
+        return AclBootstrap(token=token, reset_index=index, initial_token=mark)
+
+    def _expired(self, table: AclTable) -> Command | None:
+        now_ms = self._now_ms()
+        found = [row.accessor for row in table.tokens.values() if 0 < row.expires_ms <= now_ms]
+        return AclTokenDelete(accessors=tuple(found[:DELETED_TOGETHER_MAX])) if found else None
+
+    def _plain_token(self) -> Command | None:
+        """Store the hash of a token that an earlier version has stored as text in a query."""
+        if not self._settings.enabled:
+            return None
+        for row in self._machine.state.queries.rows.values():
+            if row.token and not row.token.startswith(HASHED):
+                hashed = msgspec.structs.replace(row, token=stored_secret(row.token))
+                return QuerySet(query=hashed, update=True)
+        return None
+
+    def _now_ms(self) -> int:
+        return int(self._clock.wall() * 1000)
+
+
+_TURN_OFF = AclConfigure(mode=Mode.OFF, expected_mode=Mode.AUDIT)
+
+
+def _initial_token(settings: AccessSettings) -> str:
+    """Return the secret of the initial management token; "" for none.
+
+    Agent files of Consul may have any text, such as "root". A short one is logged, since only a
+    random secret is safe to store as a plain hash.
+    """
+    secret = settings.token("initial_management")
+    if not secret or is_uuid(secret):
+        return secret
+    if not settings.tokens.initial_management:
+        raise ConfigurationError(
+            "the initial management token must be a UUID, such as uuidgen prints"
+        )
+    if len(secret) < _SECRET_CHARS_MIN:
+        _log.warning(
+            "initial_management_token_is_short",
+            consequence="it can be guessed, also from its hash on agents and in snapshots",
+            remedy="use a UUID, such as uuidgen prints",
+        )
+    return secret

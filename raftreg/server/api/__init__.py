@@ -1,1 +1,0 @@
-"""The HTTP API of a server, one module per group of endpoints."""

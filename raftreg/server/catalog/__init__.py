@@ -1,0 +1,1 @@
+"""Writes of the catalog, by clients and by agents. The reads are in `raftreg.http.reads`."""

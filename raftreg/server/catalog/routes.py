@@ -1,0 +1,183 @@
+"""Writes of nodes without an agent: /v1/catalog, and heartbeats of their TTL checks.
+
+The reads of /v1/catalog are in `raftreg.http.reads.discovery`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from aiohttp import web
+
+from raftreg.core.access.rights import Level, Resource
+from raftreg.dns.labels import NameWarnings
+from raftreg.errors import NotFound
+from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.early_refusal import refuse_early, writes_on_node
+from raftreg.http.operation import DATACENTER, Param, operation
+from raftreg.http.problems import check_datacenter
+from raftreg.http.reply import TRUE, Reply
+from raftreg.model import Status
+from raftreg.schema.checks import OUTPUT_BYTES_MAX
+from raftreg.schema.fields import Fields
+from raftreg.server.access.catalog_permissions import CatalogPermissions
+from raftreg.server.access.permissions import require_by_state, unwritten_head
+from raftreg.server.catalog.json import (
+    CatalogDeregistrationBody,
+    CatalogRegistrationBody,
+    catalog_deregistration,
+    catalog_registration,
+)
+from raftreg.server.catalog.spelling import as_stored, respelled
+from raftreg.server.expiry.external_ttl import ExternalTtls, Heartbeat
+from raftreg.server.handlers import Context, Endpoints
+from raftreg.server.writes import write_head
+
+REGISTER_PATH = "/v1/catalog/register"
+_STATUSES = {"pass": Status.PASSING, "warn": Status.WARNING, "fail": Status.CRITICAL}
+
+
+class Catalog(Endpoints):
+    """Endpoints for nodes without an agent: they are registered by other programs.
+
+    Args:
+        context: The parts of the server.
+        ttls: Sends heartbeats to the leader.
+    """
+
+    def __init__(self, context: Context, ttls: ExternalTtls) -> None:
+        super().__init__(context)
+        self._ttls = ttls
+        self._name_warnings = NameWarnings()
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [
+            web.put(REGISTER_PATH, self.register),
+            web.put("/v1/catalog/deregister", self.deregister),
+            web.put("/v1/health/external/{verb}/{node}/{check:(?s:.+)}", self.heartbeat),
+        ]
+
+    @operation(
+        "Registers a node, optionally with a service instance and checks",
+        tag="catalog",
+        needs=BY_HANDLER,
+        query=(DATACENTER,),
+        body=CatalogRegistrationBody,
+        answer=bool,
+    )
+    async def register(self, request: web.Request) -> Reply:
+        """Write a node, and the instance and checks in the body."""
+        body, access = await self._json_body(request), authorization_of(request)
+        fields = self._own_fields(request, body)
+        if access is not UNCHECKED:
+            _refuse_early(access, fields)
+        command = catalog_registration(fields, datacenter=self._datacenter)
+        await self._require(
+            request,
+            lambda rows: rows.require_registration(command),
+            is_likely=command.service is not None,
+        )
+        is_bare = command.service is None and not command.checks
+        if is_bare and not access.rights.allows(Resource.NODE, command.node.name, Level.WRITE):
+            # It only repeats the data of the node.
+            return Reply(TRUE, head=unwritten_head(self._context.reads))
+        reads = self._context.reads
+        # New nodes are common, and a certain leader knows all nodes without a confirmation.
+        if access is UNCHECKED and self._context.authorizer.lags():
+            stored = await as_stored(reads, command)
+        else:
+            stored = respelled(reads.catalog(), command)
+        outcome = await self._context.writes.run(request, stored)
+        if command.service is not None:
+            self._name_warnings.look_at(command.service.name)
+        return Reply(TRUE, head=write_head(outcome))
+
+    @operation(
+        "Deregisters an instance, a check, or a node with everything on it",
+        tag="catalog",
+        needs=BY_HANDLER,
+        query=(DATACENTER,),
+        body=CatalogDeregistrationBody,
+        answer=bool,
+    )
+    async def deregister(self, request: web.Request) -> Reply:
+        """Delete an instance, a check, or a node with everything on it. It need not exist."""
+        body = await self._json_body(request)
+        self._own_fields(request, body)
+        command = catalog_deregistration(body)
+        await self._require(request, lambda rows: rows.require_deregistration(command))
+        reads = self._context.reads
+        if authorization_of(request) is UNCHECKED:
+            stored = await as_stored(reads, command)
+        else:
+            stored = respelled(reads.catalog(), command)
+        outcome = await self._context.writes.run(request, stored)
+        return Reply(TRUE, head=write_head(outcome))
+
+    async def _require(
+        self,
+        request: web.Request,
+        require: Callable[[CatalogPermissions], None],
+        *,
+        is_likely: bool = False,
+    ) -> None:
+        """Check permissions by the present catalog; see `require_by_state`."""
+        reads = self._context.reads
+        await require_by_state(
+            reads,
+            request,
+            lambda access: require(CatalogPermissions(access, reads.catalog())),
+            is_likely=is_likely,
+        )
+
+    def _own_fields(self, request: web.Request, body: object) -> Fields:
+        """Return the fields of a write.
+
+        Its datacenter and that of the query string must be this one.
+        """
+        fields = Fields(body)
+        check_datacenter(fields.text("Datacenter"), self._datacenter)
+        self._check_datacenter(request)
+        return fields
+
+    @operation(
+        "Reports the status of a TTL check of a node without an agent",
+        tag="health",
+        needs=BY_HANDLER,
+        about=(
+            "Not in Consul. The check is registered through the catalog with a `Definition` that "
+            "has a `TTL`, on a node with `external-node: true` in its metadata. Without a report "
+            "for that long it becomes critical. Only a change of the status is written."
+        ),
+        query=(
+            DATACENTER,
+            Param("verb", "`pass`, `warn` or `fail`", where="path"),
+            Param("note", "output of the check, written when the status changes"),
+        ),
+        answer=bool,
+        also={404: "no such check"},
+    )
+    async def heartbeat(self, request: web.Request) -> Reply:
+        """Set the status of a TTL check and restart its TTL; 404 for an unknown check or verb."""
+        note = self._params(request).get("note", "")[:OUTPUT_BYTES_MAX]
+        status = _STATUSES.get(request.match_info["verb"])
+        if status is None:
+            raise NotFound("404 page not found")
+        node, check_id = request.match_info["node"], request.match_info["check"]
+        await self._require(request, lambda rows: rows.require_check_change(node, check_id))
+        await self._ttls.beat(Heartbeat(node, check_id, status, note))
+        return Reply(TRUE)
+
+
+def _refuse_early(access: Authorization, body: Fields) -> None:
+    """Refuse a registration by the names in its body; see `refuse_early`."""
+    service = body.fields("Service")
+    if service is not None and (name := service.text("Service")):
+        refuse_early(access, Resource.SERVICE, name)
+        return
+    node, checks = body.text("Node"), body.get("Check") or body.get("Checks")
+    if node and checks and not writes_on_node(access, node):
+        first = Fields(checks[0] if isinstance(checks, list) else checks, "Check")
+        service_id = first.text("ServiceID")
+        refuse_early(access, Resource.SERVICE if service_id else Resource.NODE, service_id or node)

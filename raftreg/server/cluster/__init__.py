@@ -1,0 +1,1 @@
+"""The cluster of servers: its members, their health, and requests to the leader."""

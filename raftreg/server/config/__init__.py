@@ -1,0 +1,1 @@
+"""Routes of configuration entries, their history, discovery chains and intentions."""

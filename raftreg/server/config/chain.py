@@ -1,0 +1,120 @@
+"""/v1/discovery-chain: https://developer.hashicorp.com/consul/api-docs/discovery-chain."""
+
+from __future__ import annotations
+
+from typing import Literal, TypedDict
+
+from aiohttp import web
+
+from raftreg.core import reads
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.config.chain import Overrides, compile_chain
+from raftreg.core.config.chain_graph import Chain, ChainError
+from raftreg.core.config.entries.common import Duration, MeshGateway
+from raftreg.core.reads import Found
+from raftreg.core.state import State
+from raftreg.errors import InvalidRequest
+from raftreg.http.access import Need
+from raftreg.http.operation import Param, operation
+from raftreg.http.params import Consistency
+from raftreg.http.problems import check_datacenter
+from raftreg.http.reply import Reply
+from raftreg.http.request_options import query_of
+from raftreg.schema import json
+from raftreg.schema.config_body import typed
+from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
+from raftreg.server.mesh.certificate_issuer import CertificateIssuer
+
+_COMPILE_DC = Param("compile-dc", "datacenter to compile for; must be that of this cluster")
+
+
+class ChainBody(TypedDict, total=False):
+    """Overrides for the compilation."""
+
+    OverrideConnectTimeout: Duration
+    OverrideProtocol: Literal["", "tcp", "http", "http2", "grpc"]
+    OverrideMeshGateway: MeshGateway
+
+
+class ChainJson(TypedDict):
+    """A compiled discovery chain."""
+
+    Chain: Chain
+
+
+class DiscoveryChains(Endpoints):
+    """Endpoints of compiled discovery chains.
+
+    Args:
+        context: The parts of the server.
+        issuer: Creates the trust domain if there is none.
+    """
+
+    def __init__(self, context: Context, issuer: CertificateIssuer) -> None:
+        super().__init__(context)
+        self._issuer = issuer
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        path = "/v1/discovery-chain/{service:(?s:.+)}"
+        return [web.get(path, self.show), web.post(path, self.compile)]
+
+    @operation(
+        "Compiles the discovery chain of a service",
+        tag="discovery-chain",
+        needs=Need(Resource.SERVICE, Level.READ, "service"),
+        reads=True,
+        query=(_COMPILE_DC,),
+        answer=ChainJson,
+    )
+    async def show(self, request: web.Request) -> Reply:
+        """Return the chain that the configuration entries give."""
+        return await self._answer(request, Overrides())
+
+    @operation(
+        "Compiles the discovery chain of a service with overrides",
+        tag="discovery-chain",
+        needs=Need(Resource.SERVICE, Level.READ, "service"),
+        reads=True,
+        query=(_COMPILE_DC,),
+        body=ChainBody,
+        body_required=False,
+        answer=ChainJson,
+    )
+    async def compile(self, request: web.Request) -> Reply:
+        """Return the chain with the overrides of the body."""
+        data = await read_body(request, self._context.settings.http.body_bytes_max)
+        body = typed(ChainBody, json.loads(data) if data.strip() else {})
+        timeout = body.get("OverrideConnectTimeout", "")
+        if timeout.startswith("-"):
+            raise InvalidRequest(f"OverrideConnectTimeout must not be negative: {timeout}")
+        overrides = Overrides(
+            protocol=body.get("OverrideProtocol", ""),
+            connect_timeout="" if timeout == "0s" else timeout,
+            mesh_gateway=body.get("OverrideMeshGateway", {}).get("Mode", ""),
+        )
+        return await self._answer(request, overrides)
+
+    async def _answer(self, request: web.Request, overrides: Overrides) -> Reply:
+        """Compile the chain. The trust domain in it is created first, unless the read is stale."""
+        service = request.match_info["service"]
+        check_datacenter(query_of(request).get("compile-dc", ""), self._datacenter)
+        reading = ReadRequest(self._context, request)
+        if reading.options.consistency is not Consistency.STALE:
+            await self._issuer.ensure()  # the trust domain is part of the answer
+
+        def compiled(state: State) -> Found[Chain]:
+            chain = compile_chain(
+                state.config,
+                service,
+                datacenter=self._datacenter,
+                trust_domain=state.connect.trust_domain,
+                overrides=overrides,
+            )
+            return Found(reads.chain_index(state), chain)
+
+        try:
+            found = await reading.find(reads.topics_chain(), compiled)
+        except ChainError as error:
+            raise InvalidRequest(str(error)) from error
+        return reading.reply(found.index, ChainJson(Chain=found.value))

@@ -1,0 +1,461 @@
+"""/v1/connect/intentions: https://developer.hashicorp.com/consul/api-docs/connect/intentions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from typing import Annotated, Any, Literal, TypedDict
+from uuid import UUID
+
+from aiohttp import web
+from msgspec import Meta as Limits
+from msgspec.structs import replace
+
+from raftreg.core import reads
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.commands import IntentionDelete, IntentionSet
+from raftreg.core.config import intentions
+from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.core.config.entries.access import Permission
+from raftreg.core.config.entries.common import Pairs
+from raftreg.core.config.entry_table import ConfigTable
+from raftreg.core.config.intentions import Intention
+from raftreg.core.reads import Found
+from raftreg.core.results import Outcome
+from raftreg.core.state import State
+from raftreg.errors import InvalidRequest
+from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.early_refusal import refuse_early
+from raftreg.http.operation import DATACENTER, IdJson, Param, operation
+from raftreg.http.reply import TEXT, TRUE, Reply
+from raftreg.http.request_options import query_of
+from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.schema import json
+from raftreg.schema.config_body import typed
+from raftreg.schema.fields import Fields, meta_of, name_of
+from raftreg.schema.filter import compile_filter, selected
+from raftreg.schema.filter_fields import fields_of
+from raftreg.schema.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
+from raftreg.schema.json import dumps
+from raftreg.server.access.permissions import (
+    require_by_state,
+    require_intention,
+    shows_intention,
+    unwritten_head,
+)
+from raftreg.server.config.json import IntentionJson, intention_json
+from raftreg.server.handlers import Endpoints, ReadRequest, read_body
+from raftreg.server.writes import write_head
+from raftreg.slices import finish, listed
+
+NAMES_MAX = 256  #: in one `match`
+PREFIX = "/v1/connect/intentions"
+_TOPICS = reads.topics_config(SERVICE_INTENTIONS)
+_NAMESPACED = re.compile(r"(?:(?P<partition>[^/]*)/)?(?:(?P<namespace>[^/]*)/)?(?P<name>[^/]+)\Z")
+_FIELDS = fields_of(IntentionJson, Permissions=None, CreatedAt=None, UpdatedAt=None)
+_SOURCE = Param("source", "the calling service, or `*`", required=True)
+_DESTINATION = Param("destination", "the called service, or `*`", required=True)
+
+
+class IntentionBody(TypedDict, total=False):
+    """An intention to write. Fields that only the server sets are accepted and ignored.
+
+    Only an intention that denies may name a namespace or partition other than `default` or `*`.
+    """
+
+    ID: str
+    Description: Annotated[str, Limits(max_length=512)]
+    SourcePartition: str
+    SourceNS: str
+    SourceName: str
+    DestinationPartition: str
+    DestinationNS: str
+    DestinationName: str
+    SourceType: Literal["", "consul"]
+    Action: Literal["", "allow", "deny"]
+    Permissions: Annotated[list[Permission], Limits(max_length=1024)]
+    Meta: Pairs
+    Precedence: int
+    CreatedAt: str
+    UpdatedAt: str
+    DefaultAddr: str
+    DefaultPort: int
+
+
+class IntentionCheckJson(TypedDict):
+    """Result of a check."""
+
+    Allowed: bool
+
+
+class Intentions(Endpoints):
+    """Endpoints of intentions."""
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [
+            web.get(PREFIX, self.all),
+            web.post(PREFIX, self.create),
+            web.get(f"{PREFIX}/match", self.match),
+            web.get(f"{PREFIX}/check", self.check),
+            web.get(f"{PREFIX}/exact", self.read_exact),
+            web.put(f"{PREFIX}/exact", self.write_exact),
+            web.delete(f"{PREFIX}/exact", self.delete_exact),
+            web.get(f"{PREFIX}/{{id}}", self.read),
+            web.put(f"{PREFIX}/{{id}}", self.update),
+            web.delete(f"{PREFIX}/{{id}}", self.delete),
+        ]
+
+    # -- reads ---------------------------------------------------------------------------------
+
+    @operation(
+        "Lists the intentions",
+        tag="connect",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=list[IntentionJson],
+    )
+    async def all(self, request: web.Request) -> Reply:
+        """Return all intentions, in order of precedence."""
+        reading = ReadRequest(self._context, request)
+        matches = compile_filter(reading.options.filter, _FIELDS)
+        found = await self._find(reading, intentions.all_intentions)
+        shown = await finish(
+            listed(
+                row if shows_intention(reading.access, row.source, row.destination) else None
+                for row in found.value
+            )
+        )
+        rows = await finish(listed(selected(shown, intention_json, matches)))
+        return reading.reply(found.index, rows)
+
+    @operation(
+        "Reads an intention by its id",
+        tag="connect",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=IntentionJson,
+        also={404: "there is none with this id"},
+    )
+    async def read(self, request: web.Request) -> Reply:
+        """Return an intention by id."""
+        intention_id = _id_of(request)
+        return await self._read_one(request, lambda table: intentions.by_id(table, intention_id))
+
+    @operation(
+        "Reads the intention of a source and a destination",
+        tag="connect",
+        needs=BY_HANDLER,
+        reads=True,
+        query=(_SOURCE, _DESTINATION),
+        answer=IntentionJson,
+        also={404: "no such intention"},
+    )
+    async def read_exact(self, request: web.Request) -> Reply:
+        """Return the intention with this source and destination; `*` matches only itself."""
+        source, destination = _pair(request)
+        require_intention(authorization_of(request), source, destination)
+        return await self._read_one(
+            request,
+            lambda table: intentions.exact(table, *intentions.spelled(table, source, destination)),
+        )
+
+    @operation(
+        "Lists the intentions for calls from or to services",
+        tag="connect",
+        needs=BY_HANDLER,
+        reads=True,
+        query=(
+            Param(
+                "by",
+                "side of the call that `name` is on",
+                Literal["source", "destination"],
+                required=True,
+            ),
+            Param("name", "a service", required=True, repeats=True),
+        ),
+        answer=dict[str, list[IntentionJson]],
+    )
+    async def match(self, request: web.Request) -> Reply:
+        """Return the intentions for each service, in order of precedence."""
+        reading = ReadRequest(self._context, request)
+        params = query_of(request)
+        matching = _MATCHING.get(params.get("by", ""))
+        if matching is None:
+            raise InvalidRequest("'by' parameter must be one of 'source' or 'destination'")
+        names = params.all("name")
+        if not names:
+            raise InvalidRequest("required query parameter 'name' not set")
+        if len(names) > NAMES_MAX:
+            raise InvalidRequest(f"at most {NAMES_MAX} names per request")
+        plain_names = {name: _plain(name, "name") for name in names}
+        for name in plain_names.values():
+            reading.require(Resource.INTENTION, name)
+        found = await self._find(reading, ConfigTable.fork)
+        lists = await finish(listed(matching(found.value, plain) for plain in plain_names.values()))
+        rows = {
+            name: map(intention_json, each) for name, each in zip(plain_names, lists, strict=True)
+        }
+        return reading.reply(found.index, rows)
+
+    @operation(
+        "Checks whether a service may call another",
+        tag="connect",
+        needs=BY_HANDLER,
+        about="`Allowed` is false if the intention has permissions, which decide for each request. "
+        "Without an intention it is true, whatever the default policy of access control is.",
+        reads=True,
+        query=(
+            _SOURCE,
+            _DESTINATION,
+            Param("source-type", "the only type is `consul`", Literal["consul"]),
+        ),
+        answer=IntentionCheckJson,
+    )
+    async def check(self, request: web.Request) -> Reply:
+        """Report whether a connection is allowed."""
+        reading = ReadRequest(self._context, request)
+        source, destination = _pair(request)
+        reading.require(Resource.SERVICE, destination)
+        found = await self._find(
+            reading, lambda table: intentions.deciding(table, source, destination)
+        )
+        allowed = IntentionCheckJson(Allowed=intentions.is_allowed(found.value))
+        return reading.reply(found.index, allowed)
+
+    # -- writes --------------------------------------------------------------------------------
+
+    @operation(
+        "Creates an intention",
+        tag="connect",
+        needs=BY_HANDLER,
+        query=(DATACENTER, *STAMP),
+        body=IntentionBody,
+        answer=IdJson,
+    )
+    async def create(self, request: web.Request) -> Reply:
+        """Create an intention with a new id."""
+        body = await self._body(request)
+        command = self._command(body, *_names_in(body), id=self._context.new_id())
+        outcome = await self._write(request, command)
+        return Reply(dumps(IdJson(ID=command.id)), head=write_head(outcome))
+
+    @operation(
+        "Changes an intention by its id",
+        tag="connect",
+        needs=BY_HANDLER,
+        query=(DATACENTER, *STAMP),
+        body=IntentionBody,
+        answer=IdJson,
+        also={404: "there is none with this id"},
+    )
+    async def update(self, request: web.Request) -> Reply:
+        """Replace an intention. Its destination can't change."""
+        intention_id = _id_of(request)
+        body = await self._body(request)
+        command = self._command(body, *_names_in(body), id=intention_id, update=True)
+        outcome = await self._write(request, command)
+        return Reply(dumps(IdJson(ID=intention_id)), head=write_head(outcome))
+
+    @operation(
+        "Deletes an intention by its id",
+        tag="connect",
+        needs=BY_HANDLER,
+        query=(DATACENTER, *STAMP),
+        answer=bool,
+    )
+    async def delete(self, request: web.Request) -> Reply:
+        """Delete an intention. It need not exist."""
+        return await self._delete(request, IntentionDelete(id=_id_of(request)))
+
+    @operation(
+        "Writes the intention of a source and a destination",
+        tag="connect",
+        needs=BY_HANDLER,
+        query=(DATACENTER, _SOURCE, _DESTINATION, *STAMP),
+        body=IntentionBody,
+        answer=bool,
+    )
+    async def write_exact(self, request: web.Request) -> Reply:
+        """Create or replace the intention of a source and a destination."""
+        source, destination = _pair(request)
+        body = await self._body(request, destination)
+        if body.get("Meta"):
+            raise InvalidRequest("Meta must not be specified: it belongs to the config entry")
+        outcome = await self._write(request, self._command(body, source, destination))
+        return Reply(TRUE, head=write_head(outcome))
+
+    @operation(
+        "Deletes the intention of a source and a destination",
+        tag="connect",
+        needs=BY_HANDLER,
+        query=(DATACENTER, _SOURCE, _DESTINATION, *STAMP),
+        answer=bool,
+    )
+    async def delete_exact(self, request: web.Request) -> Reply:
+        """Delete the intention of a source and a destination. It need not exist."""
+        source, destination = _pair(request)
+        command = IntentionDelete(source=source, destination=destination)
+        return await self._delete(request, command)
+
+    # -- shared parts --------------------------------------------------------------------------
+
+    async def _find(self, reading: ReadRequest, ask: Callable[[ConfigTable], Any]) -> Found[Any]:
+        """Run a query over the configuration entries; a blocking one if the options ask for it."""
+
+        def query(state: State) -> Found[Any]:
+            index = reads.config_list(state, SERVICE_INTENTIONS).index
+            return Found(index, ask(state.config))
+
+        return await reading.find(_TOPICS, query)
+
+    async def _read_one(
+        self, request: web.Request, ask: Callable[[ConfigTable], Intention | None]
+    ) -> Reply:
+        """Return the intention that a query finds; 404 if it finds None."""
+        reading = ReadRequest(self._context, request)
+        found = await self._find(reading, ask)
+        if found.value is None:
+            return Reply(b"Intention not found", 404, TEXT, reading.head(found.index))
+        named = request.match_info.get("id", "")
+        require_intention(reading.access, found.value.source, found.value.destination, named)
+        return reading.reply(found.index, intention_json(found.value))
+
+    async def _body(self, request: web.Request, destination: str = "") -> dict[str, Any]:
+        """Read the intention for a destination; "" for that in the body."""
+        self._check_datacenter(request)
+        body = json.loads(await read_body(request, self._context.settings.http.body_bytes_max))
+        named = Fields(body).get("DestinationName") if isinstance(body, dict) else ""
+        access = authorization_of(request)
+        if destination or named or not access.rights.allows_any(Resource.INTENTION, Level.WRITE):
+            refuse_early(access, Resource.INTENTION, destination or str(named or ""))
+        found = typed(IntentionBody, body)
+        if found.get("Action") != "deny":
+            refuse_ignored(_ignored_limits(found, query_of(request)))
+        return found
+
+    def _command(
+        self,
+        body: dict[str, Any],
+        source: str,
+        destination: str,
+        *,
+        id: str = "",  # noqa: A002 - the field's name
+        update: bool = False,
+    ) -> IntentionSet:
+        """Build the command that writes an intention."""
+        return IntentionSet(
+            source=source,
+            destination=destination,
+            id=id,
+            update=update,
+            action=body.get("Action", ""),
+            permissions=tuple(body.get("Permissions", ())),
+            description=body.get("Description", ""),
+            meta=meta_of(body.get("Meta", {}), "Intention"),
+            written_ms=int(self._context.clock.wall() * 1000),
+        )
+
+    async def _write(self, request: web.Request, command: IntentionSet) -> Outcome:
+        """Propose a command, if the caller may."""
+        await self._require_write(request, command)
+        return await self._propose(request, command)
+
+    async def _propose(
+        self, request: web.Request, command: IntentionSet | IntentionDelete
+    ) -> Outcome:
+        """Propose a command with the names as they are stored, and the author of the request."""
+        if command.destination:  # otherwise the command has only an id
+            config = self._context.reads.state.config
+            pair = intentions.spelled(config, command.source, command.destination)
+            command = replace(command, source=pair[0], destination=pair[1])
+        stamp = stamp_of(request, self._context.clock.wall())
+        return await self._context.writes.run(request, replace(command, stamp=stamp))
+
+    async def _require_write(
+        self, request: web.Request, command: IntentionSet | IntentionDelete
+    ) -> None:
+        """Check the permission for the destination, also for that of the present intention."""
+
+        def require(access: Authorization) -> None:
+            if command.destination:
+                access.require(Resource.INTENTION, command.destination, Level.WRITE)
+            if (present := self._with_id(command.id)) is not None:
+                told = (Resource.INTENTION, command.id)
+                access.require(Resource.INTENTION, present.destination, Level.WRITE, told)
+
+        await require_by_state(self._context.reads, request, require)
+
+    def _with_id(self, intention_id: str) -> Intention | None:
+        config = self._context.reads.state.config
+        return intentions.by_id(config, intention_id) if intention_id else None
+
+    async def _delete(self, request: web.Request, command: IntentionDelete) -> Reply:
+        self._check_datacenter(request)
+        await self._require_write(request, command)
+        is_checked = authorization_of(request) is not UNCHECKED
+        if is_checked and command.id and self._with_id(command.id) is None:
+            return Reply(TRUE, head=unwritten_head(self._context.reads))
+        return Reply(TRUE, head=write_head(await self._propose(request, command)))
+
+
+_MATCHING: dict[str, Callable[[ConfigTable, str], Any]] = {
+    "source": intentions.matching_source,
+    "destination": intentions.matching_destination,
+}
+
+
+def _ignored_limits(body: dict[str, Any], query: Mapping[str, str]) -> Iterator[str]:
+    """Describe the other namespaces and partitions that a write names, also as in `ops/web`."""
+    yield from in_fields(query, TENANCY_PARAMETERS)
+    for side in ("Source", "Destination"):
+        yield from in_fields(body, (f"{side}NS", f"{side}Partition"))
+        above = query.get(side.lower(), "").split("/")[-2::-1]
+        yield from in_fields(dict(zip(("Namespace", "Partition"), above, strict=False)))
+
+
+def _id_of(request: web.Request) -> str:
+    """Return the intention's id in the path, as a UUID in lower case.
+
+    Other texts are an InvalidRequest.
+    """
+    text = request.match_info["id"]
+    try:
+        return str(UUID(text))
+    except ValueError:
+        raise InvalidRequest(f"failed intention lookup: {text[:64]!r} is no UUID") from None
+
+
+def _pair(request: web.Request) -> tuple[str, str]:
+    """Return `source` and `destination` of the query string.
+
+    Raises:
+        InvalidRequest: One of them is missing or invalid.
+    """
+    params = query_of(request)
+    if params.get("source-type", "consul") != "consul":
+        raise InvalidRequest("the only source-type is 'consul'")
+    names = []
+    for field in ("source", "destination"):
+        if not params.get(field):
+            raise InvalidRequest(f"required query parameter {field!r} not set")
+        names.append(_plain(params[field], field))
+    return names[0], names[1]
+
+
+def _plain(text: str, what: str) -> str:
+    """Return the name in `name`, `namespace/name` or `partition/namespace/name`."""
+    found = _NAMESPACED.match(text)
+    if found is None:
+        raise InvalidRequest(f"{what} {text[:64]!r} is invalid")
+    return name_of(found["name"], what)
+
+
+def _names_in(body: dict[str, Any]) -> tuple[str, str]:
+    """Return source and destination in a body. A missing one is an InvalidRequest."""
+    names = []
+    for field in ("SourceName", "DestinationName"):
+        if not body.get(field):
+            raise InvalidRequest(f"{field} must be set")
+        names.append(name_of(body[field], field))
+    return names[0], names[1]

@@ -1,0 +1,175 @@
+"""/v1/config: https://developer.hashicorp.com/consul/api-docs/config."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import structlog
+from aiohttp import web
+from msgspec.structs import replace
+
+from raftreg.core import reads
+from raftreg.core.access.rights import Level
+from raftreg.core.commands import ConfigDelete, ConfigSet
+from raftreg.core.config.entries import KINDS
+from raftreg.http.access import BY_HANDLER, authorization_of
+from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation
+from raftreg.http.params import parse_uint
+from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
+from raftreg.http.request_options import query_of
+from raftreg.http.request_origin import STAMP, stamp_of
+from raftreg.model import ConfigEntry
+from raftreg.schema import json
+from raftreg.schema.config_body import config_entry, entry_filter, known_kind
+from raftreg.schema.config_warnings import config_warnings
+from raftreg.schema.filter import selected
+from raftreg.schema.ignored_limits import in_entry, refuse_ignored
+from raftreg.server.access.permissions import (
+    entry_permission,
+    refuse_entry_early,
+    require_entry,
+    require_entry_write,
+    shows_entry,
+)
+from raftreg.server.config.json import config_entry_json
+from raftreg.server.handlers import Endpoints, ReadRequest, read_body
+from raftreg.server.writes import write_head
+from raftreg.slices import finish, listed
+
+_log = structlog.get_logger("raftreg.server.api.config_entry")
+_CAS = Param(
+    "cas", "only if the entry has this ModifyIndex; 0: only if it does not exist", Unsigned
+)
+_ENTRY = AnyOf(tuple(KINDS.values()))
+
+
+def log_ineffective(entry: ConfigEntry, datacenter: str) -> None:
+    """Log the settings of an entry that have no effect. `raftreg config write` prints them."""
+    written = {**entry.body, "Kind": entry.kind}
+    for sentence in config_warnings(written, datacenter):
+        _log.warning("config_entry_without_effect", name=entry.name, reason=sentence)
+
+
+def require_entry_read(reading: ReadRequest, kind: str, name: str) -> None:
+    """Check the permission to read an entry, now and after each wait.
+
+    Raises:
+        PermissionDenied: The caller does not have it.
+    """
+    needed = entry_permission(kind, name, Level.READ)
+    if needed is not None:
+        reading.require(*needed)
+
+
+class ConfigEntries(Endpoints):
+    """Endpoints of configuration entries."""
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [
+            web.put("/v1/config", self.write),
+            web.get("/v1/config/{kind}", self.list),
+            web.get("/v1/config/{kind}/{name:(?s:.+)}", self.read),
+            web.delete("/v1/config/{kind}/{name:(?s:.+)}", self.delete),
+        ]
+
+    @operation(
+        "Writes a configuration entry",
+        tag="config",
+        needs=BY_HANDLER,
+        about="Keys may be in CamelCase or snake_case. A change that would make a discovery chain "
+        "incomplete or contradictory is refused.",
+        query=(DATACENTER, _CAS, *STAMP),
+        body=_ENTRY,
+        answer=bool,
+    )
+    async def write(self, request: web.Request) -> Reply:
+        """Validate and write an entry; false if the `cas` condition does not hold."""
+        data = await read_body(request, self._context.settings.http.body_bytes_max)
+        body, access = json.loads(data), authorization_of(request)
+        refuse_entry_early(access, body)
+        entry = config_entry(body)
+        require_entry_write(access, entry)
+        refuse_ignored(in_entry(entry.kind, entry.body, query_of(request)))
+        stamp = stamp_of(request, self._context.clock.wall())
+        entry = replace(entry, name=self._spelling(entry.kind, entry.name))
+        command = ConfigSet(entry=entry, cas=self._cas(request), stamp=stamp)
+        outcome = await self._context.writes.run(request, command)
+        if outcome.result:
+            log_ineffective(entry, self._datacenter)
+        return Reply(TRUE if outcome.result else FALSE, head=write_head(outcome))
+
+    @operation(
+        "Lists the configuration entries of a kind",
+        tag="config",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=list[dict[str, Any]],
+    )
+    async def list(self, request: web.Request) -> Reply:
+        """Return the entries of a kind, by name."""
+        kind = known_kind(request.match_info["kind"])
+        reading = ReadRequest(self._context, request)
+        matches = entry_filter(kind, reading.options.filter)
+        found = await reading.find(
+            reads.topics_config(kind), lambda state: reads.config_list(state, kind)
+        )
+        shown = (entry for entry in found.value if shows_entry(reading.access, kind, entry.name))
+        rows = await finish(listed(selected(shown, config_entry_json, matches)))
+        return reading.reply(found.index, rows)
+
+    @operation(
+        "Reads a configuration entry",
+        tag="config",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=_ENTRY,
+        also={404: "no such entry"},
+    )
+    async def read(self, request: web.Request) -> Reply:
+        """Return an entry; 404 if it does not exist. Its name matches in any letter case."""
+        kind, name = known_kind(request.match_info["kind"]), request.match_info["name"]
+        reading = ReadRequest(self._context, request)
+        require_entry_read(reading, kind, name)
+        found = await reading.find(
+            reads.topics_config(kind),
+            lambda state: reads.config_get(state, kind, state.config.spelling(kind, name)),
+        )
+        if found.value is None:
+            text = f'Config entry not found for "{kind}" / "{name}"'
+            return Reply(text.encode(), 404, TEXT, reading.head(found.index))
+        return reading.reply(found.index, config_entry_json(found.value))
+
+    @operation(
+        "Deletes a configuration entry; it need not exist",
+        tag="config",
+        needs=BY_HANDLER,
+        about="An entry that other entries need is not deleted. With `cas` the response says "
+        "whether the entry was deleted; without `cas` it is an empty object.",
+        query=(DATACENTER, _CAS, *STAMP),
+        answer=bool | dict[str, Any],
+    )
+    async def delete(self, request: web.Request) -> Reply:
+        """Delete an entry, which need not exist. It is an error if another entry needs it.
+
+        The body is `{}`, or with `?cas` whether the condition held.
+        """
+        kind, name = known_kind(request.match_info["kind"]), request.match_info["name"]
+        require_entry(authorization_of(request), kind, name, Level.WRITE)
+        cas = self._cas(request)
+        stamp = stamp_of(request, self._context.clock.wall())
+        named = self._spelling(kind, name)
+        command = ConfigDelete(kind=kind, name=named, cas=cas, stamp=stamp)
+        outcome = await self._context.writes.run(request, command)
+        answer = b"{}" if cas is None else TRUE if outcome.result else FALSE
+        return Reply(answer, head=write_head(outcome))
+
+    def _spelling(self, kind: str, name: str) -> str:
+        """Return the stored name that equals a name in any letter case; else the name itself."""
+        return self._context.reads.state.config.spelling(kind, name)
+
+    def _cas(self, request: web.Request) -> int | None:
+        """Return the index in `?cas`; None without a condition."""
+        params = self._params(request)
+        text = params.get("cas", "")
+        return parse_uint(text, f"Invalid cas value: {text[:64]!r}") if text else None

@@ -1,0 +1,1 @@
+"""Network coordinates at a server."""

@@ -1,0 +1,1 @@
+"""User events at a server."""

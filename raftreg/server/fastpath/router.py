@@ -1,0 +1,224 @@
+"""Fast path of a server: its router, and reads of a key."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+from raftreg.core import reads as core_reads
+from raftreg.core.access.rights import Level, Resource, Rights
+from raftreg.core.changes import ACL, ALL, Topic
+from raftreg.core.migration.shared_keys import ENTRY, KIND
+from raftreg.errors import NotProposed
+from raftreg.http.access import Authorization
+from raftreg.http.admission import Admission
+from raftreg.http.fastpath.access import FastAuthorizer
+from raftreg.http.fastpath.catalog import catalog_endpoints, fast_options
+from raftreg.http.fastpath.gate import ReadGate, Spawn
+from raftreg.http.fastpath.reads import ReadContext, ReadRoute
+from raftreg.http.fastpath.responses import PreparedResponse
+from raftreg.http.fastpath.router import FastEndpoint, FastRoute, FastRouter
+from raftreg.http.middleware import RequestMeter
+from raftreg.http.params import ReadOptions
+from raftreg.http.reads.discovery import ReadHead, source_lines
+from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, JSON, TEXT, gzip_bytes
+from raftreg.model import KVEntry
+from raftreg.schema.json import dumps
+from raftreg.server.catalog.routes import REGISTER_PATH
+from raftreg.server.expiry.early_renewals import EarlyRenewals
+from raftreg.server.expiry.renewals import BATCH_EVERY_S
+from raftreg.server.expiry.routes import PATH as RENEW_PATH
+from raftreg.server.expiry.routes import RenewRoute
+from raftreg.server.fastpath.pings import ping_endpoints
+from raftreg.server.fastpath.writes import RegisterInstance, WriteKey
+from raftreg.server.handlers import Context
+from raftreg.server.kv.json import kv_json
+from raftreg.server.kv.reserved_keys import is_reserved
+from raftreg.server.kv.routes import NOSNIFF, PREFIX, ROUTE, expires_in_header
+
+#: Responses with larger values are not cached.
+KEPT_VALUE_BYTES_MAX: Final = 512
+SHARED_KEYS: Final = core_reads.topics_config(KIND)[0]
+_READ_OPTIONS: Final = frozenset({"stale", "consistent", "raw", "index", "wait", "dc"})
+_WRITE_OPTIONS: Final = frozenset({"dc"})
+#: Keys that need no decoding, and are below the length limit.
+_KEY = re.compile(r"[A-Za-z0-9._~!$&'()*+,;=:@/-]{1,1024}")
+
+# Attributes of an enum are slow in Python 3.11.
+_KEYS: Final = Resource.KEY
+_READ: Final = Level.READ
+
+#: Returns more endpoints for the fast path.
+MoreEndpoints = Callable[[ReadContext, Spawn], Iterable[FastEndpoint]]
+
+
+def server_router(
+    context: Context,
+    meter: RequestMeter,
+    admission: Admission,
+    spawn: Spawn,
+    extra: Sequence[MoreEndpoints] = (),
+) -> FastRouter:
+    """Build the router of the fast path.
+
+    Args:
+        context: The parts of the server.
+        meter: Counts requests.
+        admission: Limits the time for requests.
+        spawn: Starts a task of the server.
+        extra: More endpoints: those of the agent inside the server.
+    """
+    reads = context.reads
+    timeout_s = context.settings.http.read_timeout_s
+
+    def confirm() -> Awaitable[int]:
+        return context.replica.read_index(timeout_s)
+
+    gate = ReadGate(reads.read_index, spawn, steps=admission.steps)
+
+    authorizer = FastAuthorizer(context.authorizer)
+    shared = ReadContext(reads.hub, meter, reads.now, reads.jitter, authorizer, gate)
+    early = EarlyRenewals(context.leader, spawn)
+    renew = RenewRoute(shared, context, ReadGate(confirm, spawn, BATCH_EVERY_S), early)
+    router = FastRouter(
+        (
+            *_data_endpoints(shared, context, spawn, admission),
+            FastEndpoint(b"PUT", RENEW_PATH.encode("ascii"), renew.make),
+            *ping_endpoints(shared, context),
+            *catalog_endpoints(shared, reads, lambda _: True),
+            *(endpoint for more in extra for endpoint in more(shared, spawn)),
+        ),
+        lambda: context.authorizer.awaits_tables() or not reads.has_data(),
+    )
+    context.machine.on_change(partial(_forget, router, authorizer))
+    return router
+
+
+def _data_endpoints(
+    shared: ReadContext, context: Context, spawn: Spawn, admission: Admission
+) -> tuple[FastEndpoint, ...]:
+    """Return the endpoints that read and write a key, and that register an instance."""
+    datacenter = context.settings.datacenter
+
+    def is_fast(key: str) -> bool:
+        return bool(_KEY.fullmatch(key)) and context.shared_keys.shared is None
+
+    def read(key: str, text: str) -> FastRoute | None:
+        options = fast_options(text, _READ_OPTIONS, datacenter)
+        if options is None or not is_fast(key):
+            return None
+        raw = any(pair.partition("=")[0] == "raw" for pair in text.split("&"))
+        return ReadKey(shared, context, key, options, raw=raw)
+
+    def write(key: str, text: str) -> FastRoute | None:
+        options = fast_options(text, _WRITE_OPTIONS, datacenter)
+        if options is None or not is_fast(key) or is_reserved(key):
+            return None
+        return WriteKey(shared, context, key, spawn, admission)
+
+    def register(rest: str, text: str) -> FastRoute | None:
+        if rest or fast_options(text, _WRITE_OPTIONS, datacenter) is None:
+            return None
+        return RegisterInstance(shared, context, spawn, admission)
+
+    return (
+        FastEndpoint(b"GET", PREFIX.encode("ascii"), read),
+        FastEndpoint(b"PUT", PREFIX.encode("ascii"), write),
+        FastEndpoint(b"PUT", REGISTER_PATH.encode("ascii"), register),
+    )
+
+
+def _forget(
+    router: FastRouter, authorizer: FastAuthorizer, topics: tuple[Topic, ...], *_: object
+) -> None:
+    """Forget rights and routes that a change has outdated."""
+    if ACL in topics or ALL in topics:
+        authorizer.forget()
+    if SHARED_KEYS in topics or ALL in topics:
+        router.forget_routes()  # the framework answers requests for keys while they are shared
+
+
+class ReadKey(ReadRoute):
+    """GET /v1/kv/KEY.
+
+    Args:
+        shared: Parts that all reads of the fast path share.
+        context: The parts of the server.
+        key: The key.
+        options: Read options.
+        raw: Return only the value.
+    """
+
+    __slots__ = ("_answer", "_context", "_entry", "_gzip", "_head", "_key", "_raw", "_reader")
+
+    def __init__(
+        self, shared: ReadContext, context: Context, key: str, options: ReadOptions, *, raw: bool
+    ) -> None:
+        super().__init__(shared, ROUTE, options, core_reads.topics_kv(key))
+        self._context = context
+        self._key = key
+        self._raw = raw
+        self._reader: Rights | None = None  # the last ones that allow reading the key
+        # The cached response and its inputs. Rows are never changed in place.
+        self._answer: PreparedResponse | None = None
+        self._entry: KVEntry | None = None
+        self._head: ReadHead | None = None
+        self._gzip = False
+
+    def require(self, access: Authorization) -> None:
+        """Check the permission to read the key; see `ReadRoute.require`."""
+        principal = access.principal
+        if principal is None or principal.rights is self._reader:
+            return
+        if principal.rights.allows(_KEYS, self._key, _READ):
+            self._reader = principal.rights
+        else:
+            access.require(_KEYS, self._key, _READ)  # counts the denial
+
+    def index(self, access: Authorization) -> int:
+        """Return the current index of the data; see `ReadRoute.index`."""
+        return core_reads.kv_get(self._context.machine.state, self._key).index
+
+    def newest(self) -> int:
+        """Return the index of the whole state; see `ReadRoute.newest`."""
+        return self._context.machine.state.index
+
+    def answer(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
+        """Return the current response; see `ReadRoute.answer`."""
+        state = self._context.machine.state
+        if ENTRY in state.config:
+            raise NotProposed("keys are shared with Consul from now on: ask again")
+        found = core_reads.kv_get(state, self._key)
+        head = self._context.reads.head(self._options)
+        if (
+            self._answer is not None
+            and found.value is self._entry
+            and head is self._head
+            and gzip is self._gzip
+        ):
+            return self._answer, found.index
+        answer = self._make(found.value, source_lines(head), gzip=gzip)
+        if found.value is None or _is_cacheable(found.value):
+            self._answer, self._entry = answer, found.value
+            self._head, self._gzip = head, gzip
+        return answer, found.index
+
+    def _make(self, entry: KVEntry | None, head: bytes, *, gzip: bool) -> PreparedResponse:
+        """Encode the response: the value, a list with the key, or 404 for None."""
+        if entry is None:
+            return PreparedResponse(b"", 404, TEXT, head)
+        if entry.ttl_ms:
+            head += expires_in_header(self._context, entry)
+        if self._raw:
+            return PreparedResponse(entry.value, 200, TEXT, head + NOSNIFF)
+        body = dumps([kv_json(entry)])
+        if gzip and len(body) >= GZIP_BYTES_MIN:
+            return PreparedResponse(gzip_bytes(body), 200, JSON, head + GZIP_HEAD)
+        return PreparedResponse(body, 200, JSON, head)
+
+
+def _is_cacheable(entry: KVEntry) -> bool:
+    """Report whether the response is small, and the same until the entry changes."""
+    return not entry.ttl_ms and len(entry.value) <= KEPT_VALUE_BYTES_MAX

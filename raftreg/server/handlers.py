@@ -1,0 +1,263 @@
+"""Shared parts of the API's handlers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import copy
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from aiohttp import web
+
+from raftreg.clock import Clock
+from raftreg.config import ServerSettings
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.catalog.frozen import frozen
+from raftreg.core.changes import Topic
+from raftreg.core.reads import Found
+from raftreg.core.state import State
+from raftreg.errors import TooLarge
+from raftreg.http.access import UNCHECKED, Authorization, authorization_of
+from raftreg.http.authorizer import Authorizer, WaitingCaller
+from raftreg.http.middleware import UNTIMED
+from raftreg.http.overload import OverloadSigns
+from raftreg.http.params import DEFAULT_READ, Query, ReadOptions, uncached
+from raftreg.http.problems import check_datacenter
+from raftreg.http.reads.delta_streams import DeltaStreams
+from raftreg.http.reads.discovery import read_head_bytes
+from raftreg.http.reply import Reply, value_reply
+from raftreg.http.request_options import options_of, query_of
+from raftreg.raft.api import ReplicaAPI
+from raftreg.schema import json
+from raftreg.server.access.reports import AccessReports
+from raftreg.server.cluster.leader_channel import LeaderChannel
+from raftreg.server.expiry.renewals import RenewalQueue
+from raftreg.server.machine import RegistryMachine
+from raftreg.server.migration.shared_keys import SharedKeyRequests
+from raftreg.server.reads import Reads
+from raftreg.server.view import ViewFeed
+from raftreg.server.writes import Writes
+
+_T = TypeVar("_T")
+
+
+@dataclass(frozen=True, slots=True)
+class Context:
+    """The parts of a server that handlers use.
+
+    Attributes:
+        new_id: Makes a random UUID.
+    """
+
+    settings: ServerSettings
+    authorizer: Authorizer
+    access_reports: AccessReports
+    replica: ReplicaAPI
+    machine: RegistryMachine
+    reads: Reads
+    writes: Writes
+    shared_keys: SharedKeyRequests
+    leader: LeaderChannel
+    overload: OverloadSigns
+    renewals: RenewalQueue
+    feed: ViewFeed
+    streams: DeltaStreams
+    clock: Clock
+    new_id: Callable[[], str]
+
+
+class Endpoints:
+    """Base class of a group of endpoints.
+
+    Handlers raise a `RaftregError` instead of returning an error response: the middleware turns it
+    into one, with the error's status and text.
+
+    Args:
+        context: The parts of the server.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._datacenter = context.settings.datacenter
+
+    def _check_datacenter(self, request: web.Request) -> None:
+        """Check the query parameter `dc`.
+
+        Raises:
+            NoPathToDatacenter: It names another datacenter.
+        """
+        check_datacenter(query_of(request).get("dc", ""), self._datacenter)
+
+    def _params(self, request: web.Request) -> Query:
+        """Return the query parameters; see `_check_datacenter` for the error."""
+        self._check_datacenter(request)
+        return query_of(request)
+
+    async def _access(self, request: web.Request) -> Authorization:
+        """Return the caller's rights, for a write whose permission depends on the present rows.
+
+        So this waits until the state is up to date, unless rights do not matter.
+
+        Raises:
+            NoLeader: No majority confirmed the state in time.
+        """
+        if authorization_of(request) is not UNCHECKED:
+            await self._context.reads.ready(DEFAULT_READ)
+        return WaitingCaller(request).check()
+
+    async def _json_body(self, request: web.Request, *, optional: bool = False) -> Any:
+        """Read and parse a JSON body. An empty one is {} if it is optional.
+
+        Raises:
+            InvalidRequest: It is not JSON.
+            TooLarge: It is over the limit of the settings.
+        """
+        data = await read_body(request, self._context.settings.http.body_bytes_max)
+        return {} if optional and not data.strip() else json.loads(data)
+
+
+class ReadRequest:
+    """A read of the replicated state, with its options.
+
+    Args:
+        context: The parts of the server.
+        request: The request.
+        options: Its options; None to read them from the query string.
+        cacheable: The endpoint supports `?cached`; otherwise it is ignored.
+
+    Raises:
+        InvalidRequest: An option is invalid.
+        NoPathToDatacenter: `dc` names another datacenter.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        request: web.Request,
+        options: ReadOptions | None = None,
+        *,
+        cacheable: bool = True,
+    ) -> None:
+        if options is None:
+            options = options_of(request, context.settings.datacenter)
+        self.options: ReadOptions = options if cacheable else uncached(options)
+        self._reads = context.reads
+        self._request = request
+        self._caller = WaitingCaller(request)
+        self._required: list[tuple[Resource, str]] = []
+        if self.options.index:
+            request[UNTIMED] = True
+
+    @property
+    def access(self) -> Authorization:
+        """The present rights of the caller."""
+        return authorization_of(self._request)
+
+    async def find(
+        self, topics: tuple[Topic, ...], query: Callable[[State], Found[_T]]
+    ) -> Found[_T]:
+        """Run a query, as a blocking one if the options ask for it; see `Reads.find`.
+
+        The query gets a state whose catalog has only the rows that the caller may see. It filters
+        all other rows itself.
+
+        Raises:
+            AclNotFound, PermissionDenied: The caller has lost a permission while it waited.
+        """
+        if self.access is UNCHECKED and not self.options.index:
+            return await self._reads.find(self.options, topics, query)
+
+        def allowed(state: State) -> Found[_T]:
+            self._check()
+            found = query(visible_state(state, self.access))
+            index = self._caller.index(found.index, state.index)
+            return found if index == found.index else Found(index, found.value)
+
+        topics = (*topics, *self._caller.topics)
+        return await self._reads.find(self.options, topics, allowed)
+
+    async def frozen_state(
+        self, topics: tuple[Topic, ...], index: Callable[[State], int]
+    ) -> Found[State]:
+        """Wait as `find` does, then return the state for a response that is made in slices.
+
+        Args:
+            topics: Topics that the response depends on.
+            index: Returns its index.
+        """
+        found = await self.find(topics, lambda state: Found(index(state), state))
+        return Found(found.index, frozen_state(found.value))
+
+    def require(self, resource: Resource, name: str) -> None:
+        """Check the permission to read an object, now and when it is read.
+
+        Raises:
+            PermissionDenied: The caller does not have it.
+        """
+        self.access.require(resource, name, Level.READ)
+        self._required.append((resource, name))
+
+    def _check(self) -> None:
+        """Check the permissions again if they have changed during a wait."""
+        before, access = self.access, self._caller.check()
+        if access is not before:
+            for resource, name in self._required:
+                access.require(resource, name, Level.READ)
+
+    async def ready(self) -> int:
+        """Wait until the state is new enough for the options; return its index.
+
+        For reads without an index of their own, which can't block.
+        """
+        await self._reads.ready(self.options)
+        self._check()
+        return self._reads.state.index
+
+    def reply(self, index: int, body: Any) -> Reply:
+        """Return a JSON response with the headers of a read; see `value_reply` for the body."""
+        return value_reply(self._request, body, self.head(index), pretty=self.options.pretty)
+
+    def head(self, index: int) -> bytes:
+        """Return the header lines of the response."""
+        return read_head_bytes(index, self._reads.head(self.options)) + self.access.head()
+
+
+def visible_state(state: State, access: Authorization) -> State:
+    """Return a state for reading, whose catalog has only the rows that a caller may see."""
+    catalog = access.visible(state.catalog)
+    if catalog is state.catalog:
+        return state
+    seen = copy(state)
+    seen.catalog = catalog
+    return seen
+
+
+def frozen_state(state: State) -> State:
+    """Return a state for reading, whose catalog and configuration entries no longer change."""
+    seen = copy(state)
+    seen.catalog, seen.config = frozen(state.catalog), state.config.fork()
+    return seen
+
+
+async def read_body(request: web.Request, bytes_max: int, what: str = "Request body") -> bytes:
+    """Read a body of limited size.
+
+    Args:
+        request: The request.
+        bytes_max: The limit.
+        what: Name of the body in the error.
+
+    Raises:
+        TooLarge: It is over the limit.
+    """
+    announced = request.content_length
+    if announced is not None and announced > bytes_max:
+        raise _too_large(what, announced, bytes_max)
+    body = await request.read()  # limited by the application's client_max_size
+    if len(body) > bytes_max:
+        raise _too_large(what, len(body), bytes_max)
+    return body
+
+
+def _too_large(what: str, size: int, bytes_max: int) -> TooLarge:
+    return TooLarge(f"{what}({size} bytes) too large, max size: {bytes_max} bytes.")

@@ -1,1 +1,0 @@
-"""JSON objects of the HTTP API that only servers use."""

@@ -1,0 +1,1 @@
+"""The mesh at a server: its certificate authority, and the statistics of calls."""

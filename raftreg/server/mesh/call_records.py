@@ -1,0 +1,263 @@
+"""Statistics of the calls between services: any server takes reports, the leader keeps them.
+
+Adding up a report takes milliseconds and planning retries tens of them, so a thread does both: the
+leader's event loop, which handles leases and the log, is not blocked. The statistics are in memory:
+a new leader starts without any.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, Literal, TypeVar
+
+import msgspec
+import structlog
+
+from raftreg.clock import Clock
+from raftreg.core.config.entries.settings import MeshConfigError
+from raftreg.errors import NoLeader, NotProposed, RaftregError
+from raftreg.mesh.settings import DEFAULTS, ServiceSettings
+from raftreg.mesh.settings_reader import service_settings
+from raftreg.mesh.stats.call_statistics import CallStatistics, LegsListener, TrafficListener
+from raftreg.mesh.stats.history import Series
+from raftreg.mesh.stats.report import decode_report
+from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
+from raftreg.server.machine import RegistryMachine
+
+#: Jobs that wait for the thread. More are refused; agents repeat their reports.
+WAITING_MAX: Final = 500
+#: Limit for the size of these reports together.
+WAITING_BYTES_MAX: Final = 32 * 1024 * 1024
+IDLE_S: Final = 1.0
+#: The thread plans retries for at most 1 / (1 + REST_SHARE) of the time.
+REST_SHARE: Final = 9
+
+_T = TypeVar("_T")
+_log = structlog.get_logger("raftreg.server.call_records")
+
+
+class _Request(msgspec.Struct, frozen=True):
+    """A request to the leader.
+
+    Attributes:
+        kind: Kind of the request. Earlier versions do not know "breakers".
+        text: A report, or the name of a service.
+        node: Node of the agent that sent the report.
+        denied: Only the traffic with denied calls. Earlier versions return all.
+    """
+
+    kind: Literal["report", "traffic", "retries", "breakers"]
+    text: bytes = b""
+    node: str = ""
+    denied: bool = False
+
+
+_MESH: Final = LeaderRequest(b"mesh\n", _Request, Refusable)
+_json: Final = msgspec.json.Encoder().encode
+
+
+class CallRecords:
+    """Sends reports and queries to the leader, and holds the statistics while this server leads.
+
+    Args:
+        replica: Reports the role.
+        leader: Sends the requests.
+        machine: Holds the configuration entries.
+        clock: Source of time.
+    """
+
+    def __init__(
+        self, replica: ReplicaAPI, leader: LeaderChannel, machine: RegistryMachine, clock: Clock
+    ) -> None:
+        self._leader = leader
+        self._machine = machine
+        self._clock = clock
+        self._statistics: CallStatistics | None = None
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="call records")
+        self._waiting = 0
+        self._waiting_bytes = 0
+        self._on_legs: LegsListener | None = None
+        self._on_traffic: TrafficListener | None = None
+        replica.on_role_change(self._role_changed)
+        leader.handle(_MESH, lambda request: Refusable.of(self._handle(request)))
+
+    def _role_changed(self, role: Role, term: int) -> None:
+        del term
+        leads = role is Role.LEADER
+        now_s = self._clock.monotonic()
+        self._statistics = CallStatistics(now_s, self._on_legs, self._on_traffic) if leads else None
+
+    def on_legs(self, listener: LegsListener) -> None:
+        """Set the listener for calls to services in a rollout; see `CallStatistics`.
+
+        The listener is called in the thread, while this server leads.
+        """
+        self._on_legs = listener
+
+    def on_traffic(self, listener: TrafficListener) -> None:
+        """Set the listener for each new report, likewise."""
+        self._on_traffic = listener
+
+    # -- on any server ---------------------------------------------------------------------------
+
+    async def report(self, data: bytes, node: str) -> bytes:
+        """Send an agent's report to the leader. Returns the retry plans that it asks for, as JSON.
+
+        Args:
+            data: The report.
+            node: Node of the agent.
+
+        Raises:
+            InvalidRequest: The report is invalid.
+            NoLeader: No leader took it.
+        """
+        return await self._ask(_Request("report", data, node))
+
+    async def traffic(self, service: str = "", *, denied: bool = False) -> bytes:
+        """Return the recent traffic as JSON (`TrafficJson`).
+
+        Args:
+            service: Only calls from and to this service; "": all. A leader of an earlier version
+                returns all calls.
+            denied: Only `Edges` with denied calls, of all services.
+
+        Raises:
+            NoLeader: No leader answered.
+        """
+        return await self._ask(_Request("traffic", service.encode(), denied=denied))
+
+    async def breakers(self) -> bytes:
+        """Return the states of breakers and bulkheads as JSON (`BreakersJson`).
+
+        Raises:
+            NoLeader: No leader answered.
+            NotProposed: The leader runs an earlier version.
+        """
+        try:
+            return await self._ask(_Request("breakers"))
+        except NoLeader:
+            raise
+        except RaftregError as error:
+            raise NotProposed(
+                "the leader runs an earlier version, which does not know breakers"
+            ) from error
+
+    async def retries(self, service: str) -> bytes:
+        """Return the learned retry delays of a service as JSON (`LearnedJson`).
+
+        Raises:
+            NoLeader: No leader answered.
+        """
+        return await self._ask(_Request("retries", service.encode()))
+
+    async def _ask(self, request: _Request) -> bytes:
+        return (await self._leader.send(_MESH, request)).unwrap()
+
+    # -- on the leader ---------------------------------------------------------------------------
+
+    async def _handle(self, request: _Request) -> bytes:
+        """Handle a request on the leader, and return the JSON for its response."""
+        statistics, now_s = self._leading(), self._clock.monotonic()
+        match request.kind:
+            case "report":
+                return await self.in_thread(
+                    lambda: statistics.take(
+                        decode_report(request.text), now_s, request.node
+                    ).encode(),
+                    len(request.text),
+                )
+            case "traffic" if request.denied:
+                return await self.in_thread(lambda: _json(statistics.denied(now_s)))
+            case "traffic":
+                service = request.text.decode(errors="replace")
+                return await self.in_thread(lambda: _json(statistics.traffic(now_s, service)))
+            case "breakers":
+                unix_s = self._clock.wall()
+                return await self.in_thread(lambda: _json(statistics.breakers(now_s, unix_s)))
+            case "retries":
+                service = request.text.decode(errors="replace")
+                settings = self._settings(service)
+                return await self.in_thread(lambda: _json(statistics.retries(service, settings)))
+
+    async def history(self, service: str, now_s: float) -> Series:
+        """Return the calls to a service in the last minutes.
+
+        Raises:
+            NoLeader: This server does not lead.
+        """
+        statistics = self._leading()
+        return await self.in_thread(lambda: statistics.history.series(service, now_s))
+
+    async def instance_rates(self, service: str) -> dict[str, float]:
+        """Return the present calls a second to a service, by key of the instance.
+
+        Raises:
+            NoLeader: This server does not lead.
+        """
+        statistics, now_s = self._leading(), self._clock.monotonic()
+        rates: dict[str, float] = {}
+        traffic = await self.in_thread(lambda: statistics.traffic(now_s, service))
+        for row in traffic.get("Instances", []):
+            rates[row["Instance"]] = rates.get(row["Instance"], 0.0) + row["PerSecond"]
+        return rates
+
+    def _leading(self) -> CallStatistics:
+        if self._statistics is None:
+            raise NoLeader
+        return self._statistics
+
+    async def in_thread(self, job: Callable[[], _T], size_bytes: int = 0) -> _T:
+        """Run a job in the thread. Nothing else may use the statistics.
+
+        Args:
+            job: The job.
+            size_bytes: Size of its input.
+
+        Raises:
+            NoLeader: Too many jobs wait, or too large ones.
+        """
+        if self._waiting >= WAITING_MAX or self._waiting_bytes + size_bytes > WAITING_BYTES_MAX:
+            raise NoLeader("too many reports wait")
+        self._waiting += 1
+        self._waiting_bytes += size_bytes
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._thread, job)
+        finally:
+            self._waiting -= 1
+            self._waiting_bytes -= size_bytes
+
+    def _settings(self, service: str) -> ServiceSettings:
+        """Return the mesh settings of a service; the defaults if its entries can't be read."""
+        config = self._machine.state.config
+        shared, own = config.proxy_defaults(), config.defaults(service)
+        try:
+            return service_settings(shared.get("Raftreg"), own.get("Raftreg"))
+        except MeshConfigError as error:  # possible after the restore of an old snapshot
+            _log.info("settings_not_read", service=service, reason=error.message)
+            return DEFAULTS
+
+    async def run(self) -> None:
+        """Plan retries from the reports, until cancelled."""
+        while True:
+            spent_s = await self._plan_retries()
+            await asyncio.sleep(IDLE_S if spent_s is None else spent_s * REST_SHARE)
+
+    def close(self) -> None:
+        """Drop the statistics, and end their thread."""
+        self._statistics = None
+        self._thread.shutdown(wait=False, cancel_futures=True)
+
+    async def _plan_retries(self) -> float | None:
+        """Plan the retries of one service; return the seconds spent, None when none was due."""
+        statistics, now_s = self._statistics, self._clock.monotonic()
+        service = None
+        if statistics is not None:
+            service = await self.in_thread(lambda: statistics.due(now_s))
+        if statistics is None or service is None:
+            return None
+        learn = self._settings(service).learn
+        await self.in_thread(lambda: statistics.learn(service, learn, now_s))
+        return self._clock.monotonic() - now_s

@@ -1,0 +1,226 @@
+"""/v1/mesh: traffic between services, breakers, and learned retry delays. Not in Consul."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+import msgspec
+from aiohttp import web
+
+from raftreg import slices
+from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
+from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, Need, authorization_of
+from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
+from raftreg.http.params import ReadOptions
+from raftreg.http.reply import Reply, json_reply
+from raftreg.http.request_options import options_of, query_of
+from raftreg.http.request_origin import agent_of
+from raftreg.mesh.stats.breaker_view import BreakerCountJson, BreakerJson, BreakersJson
+from raftreg.mesh.stats.history import HistoryJson
+from raftreg.mesh.stats.own_rows import of_agent, own_rows
+from raftreg.mesh.stats.report import REPORT_BYTES_MAX, decode_unchecked
+from raftreg.mesh.stats.traffic import OTHERS
+from raftreg.mesh.stats.traffic_json import (
+    InstanceCallsJson,
+    LearnedJson,
+    LegJson,
+    TrafficJson,
+    TrafficRowJson,
+)
+from raftreg.schema import json
+from raftreg.schema.fields import name_of
+from raftreg.server.handlers import Context, Endpoints, read_body
+from raftreg.server.mesh.call_records import CallRecords
+from raftreg.server.mesh.service_history import ServiceHistory
+
+_PRETTY = Param("pretty", "indent the JSON", Flag)
+_Row = TypeVar("_Row", TrafficRowJson, LegJson, BreakerCountJson, BreakerJson)
+
+
+class CallRecordRoutes(Endpoints):
+    """Endpoints of call statistics.
+
+    Args:
+        context: The parts of the server.
+        records: Sends reports and queries to the leader.
+        history: Gets the history of services from the leader.
+    """
+
+    def __init__(self, context: Context, records: CallRecords, history: ServiceHistory) -> None:
+        super().__init__(context)
+        self._records = records
+        self._history = history
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes."""
+        return [
+            web.get("/v1/mesh/traffic", self.traffic),
+            web.get("/v1/mesh/breakers", self.breakers),
+            web.get("/v1/mesh/retries/{service:(?s:.+)}", self.retries),
+            web.get("/v1/mesh/history/{service:(?s:.+)}", self.history),
+            web.put("/v1/internal/mesh/report", self.report),
+        ]
+
+    @operation(
+        "Shows the traffic between services: calls, errors and latency",
+        tag="mesh",
+        needs=BY_HANDLER,
+        about="Not in Consul. Totals of the last 20 seconds from the reports of proxies, the "
+        "largest first. They are in the leader's memory, so a new leader starts without any.",
+        query=(
+            DATACENTER,
+            _PRETTY,
+            Param("service", "only calls from and to this service"),
+            Param("denied", "only `Edges` with denied calls, of all services", Flag),
+        ),
+        answer=TrafficJson,
+    )
+    async def traffic(self, request: web.Request) -> Reply:
+        """Return the recent traffic."""
+        options = options_of(request, self._datacenter)
+        service = query_of(request).get("service", "")
+        if service:
+            name_of(service, "service name")
+        body = await self._records.traffic(service, denied="denied" in query_of(request))
+        access = authorization_of(request)
+        if access is not UNCHECKED:
+            body = _readable_traffic(access, body)
+        return _reply(request, body, options)
+
+    @operation(
+        "Shows the circuit breakers and bulkheads of all proxies, the open ones first",
+        tag="mesh",
+        needs=BY_HANDLER,
+        about="Not in Consul. Proxies report the state of each service that they call every two "
+        "seconds. The leader has the reports in memory, so a new leader starts without any.",
+        query=(DATACENTER, _PRETTY),
+        answer=BreakersJson,
+    )
+    async def breakers(self, request: web.Request) -> Reply:
+        """Return the present states."""
+        options = options_of(request, self._datacenter)
+        body, access = await self._records.breakers(), authorization_of(request)
+        if access is not UNCHECKED:
+            body = _readable_breakers(access, body)
+        return _reply(request, body, options)
+
+    @operation(
+        "Shows the learned retry backoff of a service, with the data behind it",
+        tag="mesh",
+        needs=Need(Resource.SERVICE, Level.READ, "service"),
+        about="Not in Consul. Proxies measure how long failures last. From their reports the "
+        "leader computes the delays that recover the most calls with the least load.",
+        query=(DATACENTER, _PRETTY),
+        answer=LearnedJson,
+    )
+    async def retries(self, request: web.Request) -> Reply:
+        """Return the learned retry delays of a service."""
+        options = options_of(request, self._datacenter)
+        service = request.match_info["service"]
+        name_of(service, "service name")
+        return _reply(request, await self._records.retries(service), options)
+
+    @operation(
+        "Shows the last 15 minutes of a service: calls, errors and healthy instances",
+        tag="mesh",
+        needs=Need(Resource.SERVICE, Level.READ, "service"),
+        about="Not in Consul. The leader has them in memory, so the time before its election is "
+        "null. The numbers of instances need the permission to read all nodes.",
+        query=(DATACENTER, _PRETTY),
+        answer=HistoryJson,
+    )
+    async def history(self, request: web.Request) -> Reply:
+        """Return the history of a service."""
+        options = options_of(request, self._datacenter)
+        service = request.match_info["service"]
+        name_of(service, "service name")
+        found = await self._history.of(service)
+        if not authorization_of(request).rights.reads_nodes:
+            for point in found["Points"]:
+                point["Healthy"] = point["Instances"] = None
+        return _reply(request, json.dumps(found), options)
+
+    @undocumented(BY_HANDLER)
+    async def report(self, request: web.Request) -> Reply:
+        """Take the report of an agent's proxies.
+
+        The response holds the retry plans that it asks for.
+        """
+        node, access = agent_of(request), authorization_of(request)
+        access.require(Resource.NODE, node, Level.WRITE)
+        data = await read_body(request, REPORT_BYTES_MAX, "report")
+        # The agent inside a server sends no name.
+        node = name_of(node, "node name") if node else self._context.settings.node
+        if access.rights is not EVERYTHING:
+            data = await self._own_part(data, node, access.rights)
+        return Reply(await self._records.report(data, node))
+
+    async def _own_part(self, data: bytes, node: str, rights: Rights) -> bytes:
+        """Return an agent's report without the rows of callers on other hosts."""
+        state = self._context.machine.state
+        speaks_for = of_agent(
+            state.catalog, node, lambda name: rights.allows(Resource.SERVICE, name, Level.WRITE)
+        )
+        steps = own_rows(decode_unchecked(data), speaks_for, state.catalog, state.config)
+        return (await slices.finish(steps)).encode()
+
+
+def _readable(access: Authorization, rows: list[_Row]) -> list[_Row]:
+    """Return the rows of services that the caller may read both.
+
+    Sums of small rows have the name `*`, so they need the permission for it.
+    """
+    return [
+        row
+        for row in rows
+        if access.shows(Resource.SERVICE, row["Source"])
+        and access.shows(Resource.SERVICE, row["Destination"])
+    ]
+
+
+def _readable_traffic(access: Authorization, body: bytes) -> bytes:
+    traffic = msgspec.json.decode(body, type=TrafficJson)
+    return json.dumps(
+        TrafficJson(
+            Edges=_readable(access, traffic["Edges"]),
+            Rows=_readable(access, traffic["Rows"]),
+            Legs=_readable(access, traffic.get("Legs", [])),
+            Instances=_readable_instances(access, traffic.get("Instances", [])),
+        )
+    )
+
+
+def _readable_instances(
+    access: Authorization, rows: list[InstanceCallsJson]
+) -> list[InstanceCallsJson]:
+    """Return the calls to readable services, without names of instances on other nodes."""
+    shown = [row for row in rows if access.shows(Resource.SERVICE, row["Destination"])]
+    for row in shown:
+        if not _shows_node_of(access, row["Instance"]):
+            row["Instance"] = OTHERS
+    return shown
+
+
+def _shows_node_of(access: Authorization, instance: str) -> bool:
+    """Return whether the caller may read the node of an instance, "node/id"."""
+    node, slash, _ = instance.partition("/")
+    return not slash or access.shows(Resource.NODE, node)
+
+
+def _readable_breakers(access: Authorization, body: bytes) -> bytes:
+    """Return the breakers of readable services, without names of nodes that are not readable."""
+    found = msgspec.json.decode(body, type=BreakersJson)
+    rows = _readable(access, found["Rows"])
+    for row in rows:
+        if row["Node"] and not access.shows(Resource.NODE, row["Node"]):
+            row["Node"] = row["SourceInstance"] = ""
+        row["EjectedInstances"] = [
+            key for key in row["EjectedInstances"] if _shows_node_of(access, key)
+        ]
+    return json.dumps(BreakersJson(Edges=_readable(access, found["Edges"]), Rows=rows))
+
+
+def _reply(request: web.Request, body: bytes, options: ReadOptions) -> Reply:
+    """Return a response with JSON from the leader, which is indented with `?pretty`."""
+    body = json.prettified(body) if options.pretty else body
+    return json_reply(request, body, authorization_of(request).head())

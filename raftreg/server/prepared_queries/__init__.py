@@ -1,0 +1,1 @@
+"""Prepared queries at a server."""

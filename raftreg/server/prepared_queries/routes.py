@@ -1,0 +1,333 @@
+"""/v1/query: https://developer.hashicorp.com/consul/api-docs/query."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from raftreg.core.access.rights import Level, Resource
+from raftreg.core.changes import Changes
+from raftreg.core.commands import QueryDelete, QuerySet
+from raftreg.core.prepared_queries import operations as prepared_queries
+from raftreg.core.results import Outcome, Refused
+from raftreg.core.state import State
+from raftreg.errors import InvalidRequest
+from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.early_refusal import refuse_early
+from raftreg.http.operation import Flag, IdJson, Param, Unsigned, operation
+from raftreg.http.problems import check_datacenter
+from raftreg.http.reads.catalog_queries import health_json
+from raftreg.http.reply import TEXT, Reply
+from raftreg.http.request_options import query_of
+from raftreg.http.request_origin import address_of, agent_of
+from raftreg.model import PreparedQuery
+from raftreg.schema import json
+from raftreg.schema.fields import Fields
+from raftreg.schema.json import dumps
+from raftreg.server.access.base import CREATES, creates
+from raftreg.server.access.permissions import require_by_state
+from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
+from raftreg.server.prepared_queries.execution import Executed, QueryClient, QueryRunner
+from raftreg.server.prepared_queries.json import (
+    BODY_BYTES_MAX,
+    ExecuteJson,
+    ExplainJson,
+    QueryBody,
+    QueryJson,
+    query_json,
+)
+from raftreg.server.prepared_queries.json import query_of as prepared_query_of
+from raftreg.server.writes import REQUEST_ID_HEADER, RefusedByRules, write_head
+
+LIMIT_MAX = 1 << 31
+_NOT_FOUND = b"Query not found"
+_DC = Param("dc", "datacenter; must be that of this cluster")
+_LIMIT = Param("limit", "largest number of instances; 0 for all", Unsigned)
+_NEAR = Param("near", "sort by distance from this node, `_agent` or `_ip`")
+_UNKNOWN = {404: "no such query"}
+_OWNERS = (Resource.QUERY, Resource.SESSION)
+
+
+class PreparedQueries(Endpoints):
+    """Endpoints of prepared queries.
+
+    Args:
+        context: The parts of the server.
+        runner: Executes queries.
+    """
+
+    def __init__(self, context: Context, runner: QueryRunner) -> None:
+        super().__init__(context)
+        self._runner = runner
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes. Names may contain slashes, so paths with a known end come first."""
+        return [
+            web.post("/v1/query", self.create),
+            web.get("/v1/query", self.all),
+            web.get("/v1/query/{id:(?s:.+)}/execute", self.execute),
+            web.get("/v1/query/{id:(?s:.+)}/explain", self.explain),
+            web.get("/v1/query/{id:[^/]*}", self.one),
+            web.put("/v1/query/{id:[^/]*}", self.update),
+            web.delete("/v1/query/{id:[^/]*}", self.delete),
+        ]
+
+    # -- writes ------------------------------------------------------------------------------
+
+    @operation(
+        "Creates a prepared query",
+        tag="query",
+        needs=BY_HANDLER,
+        query=(_DC,),
+        body=QueryBody,
+        answer=IdJson,
+    )
+    async def create(self, request: web.Request) -> Reply:
+        """Create a query and return its id."""
+        fields = await self._body(request)
+        if fields.text("ID"):
+            raise InvalidRequest("ID must be empty when creating a new prepared query")
+        command = QuerySet(query=prepared_query_of(fields, self._context.new_id()))
+        outcome = await self._write(request, command)
+        return Reply(dumps({"ID": outcome.result}), head=write_head(outcome))
+
+    @operation(
+        "Replaces a prepared query",
+        tag="query",
+        needs=BY_HANDLER,
+        about="Without `Name` in the body the query keeps its name.",
+        query=(_DC, CREATES),
+        body=QueryBody,
+        also=_UNKNOWN,
+    )
+    async def update(self, request: web.Request) -> Reply:
+        """Replace a query, or create it with this id. Without `Name` an old one keeps its own."""
+        query_id = _id_of(request)
+        fields = await self._body(request)
+        query = prepared_query_of(fields, query_id)
+        update = not creates(request, query_id)
+        command = QuerySet(query=query, update=update, keep_name="Name" not in fields)
+        outcome = await self._write(request, command)
+        return Reply(b"", kind=TEXT, head=write_head(outcome))
+
+    @operation(
+        "Deletes a prepared query", tag="query", needs=BY_HANDLER, query=(_DC,), also=_UNKNOWN
+    )
+    async def delete(self, request: web.Request) -> Reply:
+        """Delete a query."""
+        self._check_datacenter(request)
+        outcome = await self._write(request, QueryDelete(id=_id_of(request)))
+        return Reply(b"", kind=TEXT, head=write_head(outcome))
+
+    async def _write(self, request: web.Request, command: QuerySet | QueryDelete) -> Outcome:
+        """Propose a command, if the caller may write the present query and the new one."""
+        reads = self._context.reads
+        await require_by_state(
+            reads, request, lambda access: _require(access, reads.state, command)
+        )
+        access = authorization_of(request)
+        # Only the log knows the outcome of a writer's first attempt.
+        is_repeatable = REQUEST_ID_HEADER in request.headers and any(
+            access.rights.allows_any(owner, Level.WRITE) for owner in _OWNERS
+        )
+        if access is not UNCHECKED and not is_repeatable:
+            _refuse_missing(reads.state, command)
+        return await self._context.writes.run(request, command)
+
+    async def _body(self, request: web.Request) -> Fields:
+        """Read the body of a write.
+
+        Its datacenter and that of the query string must be this one, and the caller must be allowed
+        to write its name.
+        """
+        self._check_datacenter(request)
+        fields = Fields(json.loads(await read_body(request, BODY_BYTES_MAX)))
+        check_datacenter(fields.text("Datacenter"), self._datacenter)
+        template = fields.fields("Template")
+        if fields.text("Name") or (template is not None and template.text("Type")):
+            refuse_early(authorization_of(request), Resource.QUERY, fields.text("Name"))
+        return fields
+
+    # -- reads -------------------------------------------------------------------------------
+
+    @operation(
+        "Lists the prepared queries",
+        tag="query",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=list[QueryJson],
+    )
+    async def all(self, request: web.Request) -> Reply:
+        """Return all queries."""
+        reading = ReadRequest(self._context, request)
+        found = await reading.find(prepared_queries.topics_queries(), prepared_queries.query_list)
+        rows = [row for row in found.value if _is_listed(reading.access, row)]
+        return reading.reply(found.index, map(query_json, rows))
+
+    @operation(
+        "Shows a prepared query",
+        tag="query",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=list[QueryJson],
+        also=_UNKNOWN,
+    )
+    async def one(self, request: web.Request) -> Reply:
+        """Return a query, in a list."""
+        query_id = _id_of(request)
+        reading = ReadRequest(self._context, request)
+        found = await reading.find(
+            prepared_queries.topics_query(query_id),
+            lambda state: prepared_queries.query_get(state, query_id),
+        )
+        if found.value is None:
+            return Reply(_NOT_FOUND, 404, TEXT, reading.head(found.index))
+        if _has_name(found.value):
+            told = (Resource.QUERY, query_id)
+            reading.access.require(Resource.QUERY, found.value.name, Level.READ, told)
+        return reading.reply(found.index, [query_json(found.value)])
+
+    @operation(
+        "Executes a prepared query, by id or name",
+        tag="query",
+        needs=BY_HANDLER,
+        reads=True,
+        query=(_NEAR, _LIMIT, Param("connect", "only Connect-capable instances", Flag)),
+        answer=ExecuteJson,
+        also=_UNKNOWN,
+    )
+    async def execute(self, request: web.Request) -> Reply:
+        """Return the instances that a query finds.
+
+        The index is that of the whole registry: as in Consul, an execution can't block.
+        """
+        reading = ReadRequest(self._context, request)
+        limit = _limit_of(request)
+        index = await reading.ready()
+        done = self._runner.execute(
+            request.match_info["id"],
+            reading.access,
+            QueryClient(agent_of(request), address_of(request)),
+            near=reading.options.near,
+            limit=limit,
+            connect=_wants(request, "connect"),
+        )
+        if done is None:
+            return Reply(_NOT_FOUND, 404, TEXT, reading.head(index))
+        return reading.reply(index, self._executed(done))
+
+    @operation(
+        "Shows the query that a name matches, with its template filled in",
+        tag="query",
+        needs=BY_HANDLER,
+        reads=True,
+        answer=ExplainJson,
+        also=_UNKNOWN,
+    )
+    async def explain(self, request: web.Request) -> Reply:
+        """Return the query that would be executed."""
+        reading = ReadRequest(self._context, request)
+        index = await reading.ready()
+        name = request.match_info["id"]
+        query = self._runner.resolve(name)
+        # A template has its own name, such as `geo-`. A missing query needs the same permission.
+        if query is None or _has_name(query):
+            of = name if query is None or query.name == "" else query.name
+            reading.access.require(Resource.QUERY, of, Level.READ, (Resource.QUERY, name))
+        if query is None:
+            return Reply(_NOT_FOUND, 404, TEXT, reading.head(index))
+        return reading.reply(index, ExplainJson(Query=query_json(query)))
+
+    def _executed(self, done: Executed) -> dict[str, object]:
+        """Return an `ExecuteJson` whose entries are made on demand."""
+        return {
+            "Service": done.service,
+            "Nodes": map(health_json, done.entries),
+            "DNS": {"TTL": done.query.dns_ttl},
+            "Datacenter": self._datacenter,
+            "Failovers": done.failovers,
+        }
+
+
+def _has_name(query: PreparedQuery) -> bool:
+    """Return whether rules for queries apply. The id of any other query is enough to read it."""
+    return bool(query.name or query.template.type)
+
+
+def _require(access: Authorization, state: State, command: QuerySet | QueryDelete) -> None:
+    """Check the permissions for the present query with the id of a command, and the new one."""
+    query_id = command.id if isinstance(command, QueryDelete) else command.query.id
+    present = state.queries.rows.get(query_id)
+    if present is not None:
+        _require_write(access, state, present, (Resource.QUERY, query_id))
+    if isinstance(command, QuerySet):
+        keeps_name = command.keep_name and present is not None and bool(present.name)
+        if _has_name(command.query) or not keeps_name:
+            _require_write(access, state, command.query)
+
+
+def _require_write(
+    access: Authorization,
+    state: State,
+    query: PreparedQuery,
+    told: tuple[Resource, str] | None = None,
+) -> None:
+    """Check `query:write`; for a query without a name, the permission for its session.
+
+    A missing session needs none: see `_refuse_missing`.
+    """
+    if _has_name(query):
+        access.require(Resource.QUERY, query.name, Level.WRITE, told)
+    elif (session := state.sessions.get(query.session)) is not None:
+        told = told or (Resource.SESSION, session.id)
+        access.require(Resource.SESSION, session.node, Level.WRITE, told)
+
+
+def _refuse_missing(state: State, command: QuerySet | QueryDelete) -> None:
+    """Refuse a command that needed no permission, since its query or session is missing.
+
+    Raises:
+        RefusedByRules: The state machine would refuse it.
+    """
+    query_id = command.id if isinstance(command, QueryDelete) else command.query.id
+    present = state.queries.rows.get(query_id)
+    if present is not None:
+        return
+    if isinstance(command, QueryDelete) or command.update:
+        raise RefusedByRules(prepared_queries.missing_query(query_id))
+    if not _has_name(command.query) and command.query.session not in state.sessions:
+        refused = prepared_queries.write(State(), command, Changes())  # has no session either
+        assert isinstance(refused, Refused)
+        raise RefusedByRules(refused)
+
+
+def _is_listed(access: Authorization, query: PreparedQuery) -> bool:
+    """Return whether a list shows a query: one without a name only to who manages tokens."""
+    if _has_name(query):
+        return access.shows(Resource.QUERY, query.name)
+    return access.rights.allows(Resource.ACL, "", Level.WRITE)
+
+
+def _id_of(request: web.Request) -> str:
+    query_id = request.match_info["id"]
+    if not query_id:
+        raise InvalidRequest("Missing Query ID")
+    return query_id
+
+
+def _limit_of(request: web.Request) -> int:
+    """Return `?limit`; 0 without it. Zero and negative numbers mean no limit, as in Consul."""
+    text = query_of(request).get("limit", "")
+    if not text:
+        return 0
+    try:
+        limit = int(text)
+    except ValueError:
+        raise InvalidRequest(f"Bad limit: {text[:32]!r} is not a number") from None
+    if not -LIMIT_MAX < limit < LIMIT_MAX:
+        raise InvalidRequest(f"Bad limit: {text[:32]!r} is out of range")
+    return limit
+
+
+def _wants(request: web.Request, name: str) -> bool:
+    """Report whether a flag is set: it is present, and not false or 0."""
+    return query_of(request).get(name, "false") not in {"false", "0"}

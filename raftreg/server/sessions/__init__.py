@@ -1,0 +1,1 @@
+"""Sessions at a server. Their leases are in `server.expiry`."""

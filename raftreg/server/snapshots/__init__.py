@@ -1,0 +1,1 @@
+"""Snapshot archives for users: saved on request or by schedule, and restored."""

@@ -1,0 +1,102 @@
+"""JSON objects of transactions (/v1/txn)."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal, Required, TypedDict
+
+from msgspec import Meta as Limit
+
+from raftreg.core.txn import OPERATIONS_MAX
+from raftreg.http.operation import Unsigned
+from raftreg.schema.catalog_json import CheckJson, NodeJson, NodeServiceJson
+from raftreg.schema.fields import Base64, Duration, Name
+from raftreg.server.kv.json import KVJson
+
+
+class KVOperationBody(TypedDict, total=False):
+    """Operation on a key. `TTL` and the verb `renew` are not in Consul."""
+
+    Verb: Required[
+        Literal[
+            "set",
+            "cas",
+            "lock",
+            "unlock",
+            "get",
+            "get-tree",
+            "check-index",
+            "check-session",
+            "check-not-exists",
+            "delete",
+            "delete-tree",
+            "delete-cas",
+            "renew",
+        ]
+    ]
+    Key: Required[Annotated[str, Limit(min_length=1, max_length=1024)]]
+    Value: Base64
+    Flags: Unsigned
+    Index: Unsigned
+    Session: str
+    TTL: Duration
+
+
+CatalogVerbName = Literal["set", "cas", "get", "delete", "delete-cas"]
+
+
+class NodeOperationBody(TypedDict):
+    """Operation on a node."""
+
+    Verb: CatalogVerbName
+    Node: dict[str, Any]
+
+
+class ServiceOperationBody(TypedDict):
+    """Operation on an instance."""
+
+    Verb: CatalogVerbName
+    Node: Name
+    Service: dict[str, Any]
+
+
+class CheckOperationBody(TypedDict):
+    """Operation on a check."""
+
+    Verb: CatalogVerbName
+    Check: dict[str, Any]
+
+
+class TxnOperationBody(TypedDict, total=False):
+    """An operation. It has exactly one of these fields."""
+
+    KV: KVOperationBody
+    Node: NodeOperationBody
+    Service: ServiceOperationBody
+    Check: CheckOperationBody
+
+
+#: The limit is that of a cluster whose servers all run this version.
+TxnBody = Annotated[list[TxnOperationBody], Limit(max_length=OPERATIONS_MAX)]
+
+
+class TxnErrorJson(TypedDict):
+    """Error of an operation."""
+
+    OpIndex: int
+    What: str
+
+
+class TxnItemJson(TypedDict, total=False):
+    """Result of an operation."""
+
+    KV: KVJson
+    Node: NodeJson
+    Service: NodeServiceJson
+    Check: CheckJson | None
+
+
+class TxnJson(TypedDict):
+    """Result of a transaction."""
+
+    Results: list[TxnItemJson] | None
+    Errors: list[TxnErrorJson] | None

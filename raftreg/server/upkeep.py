@@ -1,0 +1,277 @@
+"""Maintenance of the registry by its leader.
+
+It writes the cluster id and the first entries, deletes old tombstones, turns access control on, and
+deregisters the hosts of removed servers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import structlog
+
+from raftreg.background import keep_running, logged_errors
+from raftreg.clock import Clock
+from raftreg.core import reads
+from raftreg.core.changes import ALL, Topic, fold
+from raftreg.core.commands import Command, ConfigBatch, ConfigSet, Deregister, ReapTombstones
+from raftreg.core.config.entry_history import Stamp
+from raftreg.core.config.entry_writes import entry_form_refusal
+from raftreg.core.identity import identity_entry, identity_of
+from raftreg.core.results import Outcome, Refused
+from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE, ConfigEntry, Status
+from raftreg.raft.api import ReplicaAPI, Role
+from raftreg.schema.config_body import config_entry
+from raftreg.schema.config_files import FiledEntry, read_entries
+from raftreg.schema.ignored_limits import in_entry, refuse_ignored
+from raftreg.schema.servers import HTTP_META
+from raftreg.server.access.upkeep import AccessUpkeep
+from raftreg.server.machine import RegistryMachine
+from raftreg.server.writes import propose_in_term
+
+TOMBSTONE_AGE_S = 15 * 60.0  #: longer than any blocking query
+MARK_EVERY_S = 60.0
+RETRY_S = 1.0
+BOOTSTRAP_AUTHOR = "first entries"  #: shown in the history of the entries
+
+_log = structlog.get_logger("raftreg.server.maintenance")
+
+
+class Maintenance:
+    """Creates the cluster's id and bootstrap entries, and deletes old tombstones, as the leader.
+
+    On other servers it does nothing.
+
+    Args:
+        replica: Reports the role, takes proposals.
+        machine: Holds the state.
+        clock: Source of time.
+        new_id: Makes a random UUID.
+        bootstrap: Configuration entries of a new cluster.
+        access: Duties for access control.
+    """
+
+    def __init__(
+        self,
+        replica: ReplicaAPI,
+        machine: RegistryMachine,
+        clock: Clock,
+        new_id: Callable[[], str],
+        bootstrap: BootstrapEntries,
+        access: AccessUpkeep,
+    ) -> None:
+        self._replica = replica
+        self._machine = machine
+        self._clock = clock
+        self._new_id = new_id
+        self._bootstrap = bootstrap
+        self._access = access
+        self._bootstrapped_in: int | None = None
+        self._term: int | None = None
+        self._wake = asyncio.Event()
+        #: (time, registry index at that time), the oldest first.
+        self._marks: deque[tuple[float, int]] = deque()
+        self._reaped_index = 0
+        replica.on_role_change(self._role_changed)
+        machine.on_change(self._changed)
+
+    def epoch(self) -> str:
+        """Return the id of the history that indexes belong to; "" before the cluster has one."""
+        return identity_of(self._machine.state)
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(keep_running("removed servers", self._forget_removed_servers))
+            await self._run_steps()
+
+    async def _forget_removed_servers(self) -> None:
+        """Deregister the host of each removed server once its lease has ended, until cancelled.
+
+        The server can't do it itself. A host that goes on as an agent keeps its lease, and stays.
+        """
+        while True:
+            await asyncio.sleep(RETRY_S)
+            if (term := self._term) is not None and (node := self._dead_former_server()):
+                with suppress(RaftregError):  # tried again, by this leader or the next
+                    await self._propose(Deregister(node=node), term)
+                    _log.info("removed_server_deregistered", node=node)
+
+    def _dead_former_server(self) -> str | None:
+        """Return a node without a lease that is registered as a server but is no member."""
+        catalog = self._machine.state.catalog
+        for row in catalog.instances(SERVER_SERVICE):
+            lease = catalog.check(row.node, SERF_HEALTH)
+            if HTTP_META not in row.meta or lease is None or lease.status is not Status.CRITICAL:
+                continue
+            if fold(row.node) not in {fold(each.name) for each in self._replica.status().servers}:
+                return row.node
+        return None
+
+    async def _run_steps(self) -> None:
+        while True:
+            self._wake.clear()
+            try:
+                await self._step()
+                wait_s = RETRY_S if self._access.waits_for_level else MARK_EVERY_S
+            except RaftregError as error:
+                _log.info("upkeep_later", reason=error.message)
+                wait_s = RETRY_S
+            try:
+                async with asyncio.timeout(wait_s):
+                    await self._wake.wait()
+            except TimeoutError:
+                continue
+
+    async def _step(self) -> None:
+        """Do all work that is due, if this server leads. After an error `run` calls it again."""
+        term = self._term
+        if term is None:
+            self._marks.clear()
+            return
+        for name, part in (
+            ("cluster id", self._write_identity),
+            ("first entries", self._write_first_entries),
+            ("access control", self._keep_access_control),
+            ("tombstones", self._reap_tombstones),
+        ):
+            with logged_errors(name, RaftregError):
+                await part(term)
+
+    async def _write_identity(self, term: int) -> None:
+        if not self.epoch():
+            entry = identity_entry(self._new_id())
+            await self._propose(ConfigSet(entry=entry, cas=0), term)
+
+    async def _write_first_entries(self, term: int) -> None:
+        if self._bootstrapped_in != term:
+            await self._bootstrap.write(term)
+            self._bootstrapped_in = term
+
+    async def _keep_access_control(self, term: int) -> None:
+        """Propose the changes of access control that are due. Log a refusal, and stop at it."""
+        while (command := self._access.next_command()) is not None:
+            outcome = await self._propose(command, term)
+            if isinstance(outcome.result, Refused):
+                _log.error("access_control_refused", reason=outcome.result.message)
+                return
+
+    async def _reap_tombstones(self, term: int) -> None:
+        """Delete the tombstones of keys that are older than any blocking query."""
+        now = self._clock.monotonic()
+        if not self._marks or now - self._marks[-1][0] >= MARK_EVERY_S:
+            self._marks.append((now, self._machine.state.index))
+        up_to = 0
+        while self._marks and self._marks[0][0] <= now - TOMBSTONE_AGE_S:
+            up_to = self._marks.popleft()[1]
+        if up_to > self._reaped_index and self._machine.state.kv.tombstones:
+            self._reaped_index = up_to
+            await self._propose(ReapTombstones(up_to_index=up_to), term)
+
+    async def _propose(self, command: Command, term: int) -> Outcome:
+        return await propose_in_term(self._replica, command, term)
+
+    def _role_changed(self, role: Role, term: int) -> None:
+        self._term = term if role is Role.LEADER else None
+        self._wake.set()
+
+    def _changed(self, topics: tuple[Topic, ...], *_: object) -> None:
+        """Start again after a restored snapshot.
+
+        The snapshot may hold other tombstones, and no cluster id.
+        """
+        if ALL in topics:
+            self._reaped_index = 0
+            self._wake.set()
+
+
+class BootstrapEntries:
+    """Configuration entries in a directory, like Consul's `config_entries.bootstrap`.
+
+    A new leader writes those that are missing, and never replaces one. A deleted entry is not
+    written again as long as the history holds its deletion.
+
+    Args:
+        folder: Path of the directory; "" for none.
+        replica: Takes proposals.
+        machine: Holds the present entries.
+        clock: Dates the entries.
+
+    Raises:
+        ConfigurationError: A file is invalid; the text names the file and the field.
+    """
+
+    def __init__(
+        self, folder: str, replica: ReplicaAPI, machine: RegistryMachine, clock: Clock
+    ) -> None:
+        self._folder = folder
+        self._replica = replica
+        self._machine = machine
+        self._clock = clock
+        self._entries = _read(folder) if folder else ()
+
+    async def write(self, term: int) -> None:
+        """Write the missing entries in one batch.
+
+        Args:
+            term: Term of this leader; in another term nothing is written.
+
+        Raises:
+            RaftregError: The batch may not have been written; repeat it.
+        """
+        state = self._machine.state
+        missing = [
+            ConfigSet(entry=entry, cas=0)
+            for entry in self._entries
+            if not reads.config_versions(state, entry.kind, entry.name).value
+        ]
+        if not missing:
+            return
+        try:
+            for each in missing:
+                refuse_ignored(in_entry(each.entry.kind, each.entry.body))
+        except InvalidRequest as error:
+            _log.error("first_entries_refused", reason=error.message)
+            return
+        written_ms = int(self._clock.wall() * 1000)
+        stamp = Stamp(
+            author=BOOTSTRAP_AUTHOR, message=f"from {self._folder}", written_ms=written_ms
+        )
+        batch = ConfigBatch(operations=tuple(missing), stamp=stamp)
+        outcome = await propose_in_term(self._replica, batch, term)
+        if isinstance(outcome.result, Refused):
+            # They contradict the present entries, which an operator has to resolve.
+            _log.error("first_entries_refused", reason=outcome.result.message)
+        else:
+            _log.info("first_entries_written", count=len(missing), folder=self._folder)
+
+
+def _read(folder: str) -> tuple[ConfigEntry, ...]:
+    """Read the entries in a directory; see `BootstrapEntries` for the error."""
+    if not Path(folder).is_dir():
+        raise ConfigurationError(f"config_entries_dir: {folder} is not a directory")
+    found: dict[tuple[str, str], ConfigEntry] = {}
+    for filed in read_entries([Path(folder)]):
+        entry = _parse(filed)
+        if found.setdefault((entry.kind, entry.name), entry) is not entry:
+            raise ConfigurationError(
+                f"{filed.place}: {entry.kind} {entry.name!r} is defined more than once"
+            )
+    return tuple(found.values())
+
+
+def _parse(filed: FiledEntry) -> ConfigEntry:
+    """Parse and validate an entry by itself. Errors name its place in the file."""
+    try:
+        entry = config_entry(filed.body, is_new=False)  # it may be stored already
+    except RaftregError as error:
+        raise ConfigurationError(f"{filed.place}: {error.message}") from error
+    refused = entry_form_refusal(entry)
+    if refused is not None:
+        raise ConfigurationError(f"{filed.place}: {refused.message}")
+    return entry

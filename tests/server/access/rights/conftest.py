@@ -1,0 +1,28 @@
+"""Fixtures for the properties of permissions."""
+
+import asyncio
+
+import pytest
+
+from raftreg.server.chaos.leader import ChaosLeader
+from raftreg.server.coordinates.updates import CoordinateQueue
+from raftreg.server.rollout.leader import RolloutLeader
+from raftreg_agent.api import envoy
+from raftreg_agent.coordinates import CoordinateKeeper
+
+
+@pytest.fixture(autouse=True)
+def only_requests_write(monkeypatch):
+    """Stop the loops that write rows by themselves. Coordinates stay in their queue."""
+
+    async def idle(_self):
+        await asyncio.Event().wait()
+
+    for part in (ChaosLeader, CoordinateKeeper, CoordinateQueue, RolloutLeader):
+        monkeypatch.setattr(part, "run", idle)
+
+
+@pytest.fixture(autouse=True)
+def envoy_does_not_wait(monkeypatch):
+    """Answer 304 at once if Envoy's resources are not ready."""
+    monkeypatch.setattr(envoy, "WAIT_S", 0.0)

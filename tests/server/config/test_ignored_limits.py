@@ -1,0 +1,117 @@
+"""Rules that would allow more than they name."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from structlog.testing import capture_logs
+
+from raftreg.client import RegistryClient
+from raftreg.clock import SystemClock
+from raftreg.core.commands import ConfigSet
+from raftreg.core.state import State
+from raftreg.errors import InvalidRequest
+from raftreg.model import ConfigEntry
+from raftreg.schema.ignored_limits import in_rules
+from raftreg_cli.bridge.importing.objects import Kind, record_of
+from raftreg_cli.doctor.wide_rules import wide_rules
+from tests.server.access_rig import MANAGEMENT, by, put_policy, turn_on
+from tests.server.config.test_intentions import PATH, allow, allowed
+from tests.server.conftest import running
+from tests.support.waiting import eventually
+
+ALLOW = {"Action": "allow"}
+DENIES = 'namespace "default" { key_prefix "secret/" { policy = "deny" } }'
+
+
+def entry(**source):
+    return {"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "*", **source}]}
+
+
+async def test_an_intention_for_another_namespace_lets_nobody_in(api):
+    await allow(api, "*", "*", "deny")
+    index = api.machine.state.index
+    pair = {"SourceName": "*", "DestinationName": "db", **ALLOW}
+    fields = "SourceNS", "SourcePartition", "SourcePeer", "DestinationNS", "DestinationPartition"
+    some = {"Action": "deny", "HTTP": {"PathPrefix": "/a"}}
+    for method, path, body in (
+        *(("POST", PATH, {**pair, field: "ops"}) for field in fields),
+        ("POST", PATH, {**pair, "JWT": {"Providers": [{"Name": "x"}]}}),
+        ("POST", f"{PATH}?ns=ops", pair),
+        ("PUT", f"{PATH}/exact?source=ops/*&destination=db", ALLOW),
+        ("PUT", f"{PATH}/exact?source=*&destination=ops/default/db", ALLOW),
+        ("PUT", "/v1/config", entry(**ALLOW, Namespace="ops")),
+        ("PUT", "/v1/config", entry(**ALLOW, Partition="ops")),
+        ("PUT", "/v1/config?partition=ops", entry(**ALLOW)),
+        ("PUT", "/v1/config", entry(Permissions=[some], Namespace="ops")),
+        ("PUT", "/v1/config", entry(Permissions=[{**ALLOW, "HTTP": {"Query": "a"}}])),
+    ):
+        assert (await api.ask(method, path, json=body))[0] == 400, (path, body)
+    assert api.machine.state.index == index
+    for field in ("Peer", "SamenessGroup"):
+        _, text, _ = await api.ask("PUT", "/v1/config", json=entry(**ALLOW, **{field: "x"}))
+        assert "not supported" in text
+    assert not await allowed(api, "web", "db")
+    await api.json("POST", PATH, json={**pair, "SourceNS": "*", "DestinationNS": "default"})
+    assert await allowed(api, "web", "db")
+
+
+async def test_access_control_refuses_objects_of_other_namespaces(api):
+    await turn_on(api)
+    for path, body in (
+        ("token", {"Namespace": "ops"}),
+        ("token?ns=ops", {}),
+        ("role", {"Name": "r", "Partition": "ops"}),
+        ("policy", {"Name": "p", "Namespace": "ops"}),
+        ("policy", {"Name": "p", "Rules": DENIES}),
+    ):
+        status, text, _ = await api.ask("PUT", f"/v1/acl/{path}", json=body, **by(MANAGEMENT))
+        assert (status, "more than it names" in text) == (400, True), path
+    await api.json("PUT", "/v1/acl/token", json={"Namespace": "default"}, **by(MANAGEMENT))
+
+
+def test_the_import_refuses_such_an_intention():
+    with pytest.raises(InvalidRequest, match="more than it names"):
+        record_of(Kind.ENTRY, entry(**ALLOW, Namespace="ops"), State())
+
+
+@pytest.mark.parametrize(
+    ("rules", "count"),
+    [
+        (DENIES, 1),
+        ('{"Partition_prefix": {"": {"service": {"db": {"policy": "DENY"}}}}}', 1),
+        ('key "a" { policy = "write" sentinel { code = "main = false" } }', 1),
+        ('namespace_prefix "" { node_prefix "" { policy = "read" } }', 0),
+        ('key "namespace" { policy = "deny" }\nkey "sentinel" { policy = "read" }', 0),
+    ],
+)
+def test_limits_in_policies_are_found(rules, count):
+    assert len(list(in_rules(rules))) == count
+
+
+async def test_a_server_starts_with_such_a_first_entry_and_does_not_write_it(tmp_path):
+    (tmp_path / "db.json").write_text(json.dumps(entry(**ALLOW, Namespace="ops")))
+    with capture_logs() as logged:
+        async with running(SystemClock(), config_entries_dir=str(tmp_path)) as api:
+            await eventually(lambda: "first_entries_refused" in str(logged))
+            assert await api.json("GET", PATH) == []
+
+
+async def test_stored_rules_apply_and_doctor_lists_them(api):
+    body = {"Sources": entry(**ALLOW, Namespace="ops")["Sources"]}
+    await allow(api, "*", "*", "deny")
+    await api.server.write(
+        ConfigSet(entry=ConfigEntry(kind="service-intentions", name="db", body=body))
+    )
+    assert await allowed(api, "web", "db")
+    await turn_on(api)
+    await put_policy(api, DENIES)
+    async with RegistryClient(api.url, token=MANAGEMENT) as client:
+        assert await wide_rules(client) == (
+            'service-intentions db: Namespace "ops" of the source "*"',
+            'policy test: "deny" within a namespace block',
+        )
+        await api.json("PUT", "/v1/config", json=entry(**ALLOW), **by(MANAGEMENT))
+        await put_policy(api, "")
+        assert await wide_rules(client) == ()
