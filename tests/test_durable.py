@@ -10,7 +10,7 @@ import pytest
 
 from raftreg import durable
 from raftreg.raft.storage.disk import RealDisk
-from raftreg_agent import saved_view
+from raftreg.remote.view import saved_view
 from raftreg_agent.registration.record_log import RecordLog
 
 F_FULLFSYNC = 51

@@ -34,32 +34,36 @@ from raftreg.http.problems import path_not_found
 from raftreg.http.readiness import Readiness
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.ui.routes import page_routes
+from raftreg.remote.forwarding.current_server import CurrentServer
+from raftreg.remote.forwarding.first_attempts import ForwardingClient
+from raftreg.remote.forwarding.forwarder import WATCH_BACKOFF, WATCHES_MAX, ServerProxy
+from raftreg.remote.links import Links
+from raftreg.remote.servers import ServerFinder
+from raftreg.remote.view.catalog_view import CatalogView
+from raftreg.remote.view.saved_view import SavedView
 from raftreg.tls.reloading import CertificateCollector
-from raftreg_agent.access import AgentAuthorizer, DnsIdentity
+from raftreg_agent.access.decisions import AgentAuthorizer, DnsIdentity
+from raftreg_agent.access.host_rights import HostRights
 from raftreg_agent.api.routes import agent_routes
-from raftreg_agent.discovery import ViewSource, agent_discovery_routes
-from raftreg_agent.dns_backends import IngressGatewayClient, PreparedQueryClient, ViewFreshness
-from raftreg_agent.fastpath import agent_router
-from raftreg_agent.forwarding.current_server import CurrentServer
-from raftreg_agent.forwarding.first_attempts import ForwardingClient
-from raftreg_agent.forwarding.proxy import WATCH_BACKOFF, WATCHES_MAX, ServerProxy
+from raftreg_agent.catalog.discovery import ViewSource, agent_discovery_routes
+from raftreg_agent.catalog.dns_backends import (
+    IngressGatewayClient,
+    PreparedQueryClient,
+    ViewFreshness,
+)
+from raftreg_agent.cluster.joining import check_server, http_address
+from raftreg_agent.cluster.server_tls import server_tls
+from raftreg_agent.cluster.trust import Trust
+from raftreg_agent.expiry.lease import ATTEMPT_SHARE, HEDGES
+from raftreg_agent.fastpath.router import agent_router
 from raftreg_agent.host_problems import host_problems, why_not_ready
-from raftreg_agent.host_rights import HostRights
-from raftreg_agent.joining import check_server, http_address
-from raftreg_agent.lease import ATTEMPT_SHARE, HEDGES
-from raftreg_agent.links import Links
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService, Registry
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
-from raftreg_agent.metrics import AgentCollector
-from raftreg_agent.metrics_listener import MetricsListener
-from raftreg_agent.reloading import DNS, SettingsReloader, reloaded_dns
-from raftreg_agent.replace_consul import ConsulAgent
-from raftreg_agent.saved_view import SavedView
-from raftreg_agent.server_tls import server_tls
-from raftreg_agent.servers import ServerFinder
-from raftreg_agent.trust import Trust
-from raftreg_agent.view import CatalogView
+from raftreg_agent.metrics.collector import AgentCollector
+from raftreg_agent.metrics.listener import MetricsListener
+from raftreg_agent.migration import ConsulAgent
+from raftreg_agent.process.reloading import DNS, SettingsReloader, reloaded_dns
 
 #: Time for one server to answer a sync; then the next server is asked, too.
 ATTEMPT_S = 1.0

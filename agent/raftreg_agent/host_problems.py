@@ -11,10 +11,14 @@ from raftreg.client.failures import DENIALS
 from raftreg.config import is_loopback
 from raftreg.errors import NoLeader
 from raftreg.model import SERVER_SERVICE
-from raftreg_agent.host_rights import agent_token_remedy, program_remedy, service_token_remedy
+from raftreg.problems import Problem
+from raftreg.remote.view.catalog_view import CatalogView
+from raftreg_agent.access.host_rights import (
+    agent_token_remedy,
+    program_remedy,
+    service_token_remedy,
+)
 from raftreg_agent.local import LocalAgent
-from raftreg_agent.problems import Problem
-from raftreg_agent.view import CatalogView
 
 #: Age from which a view counts as frozen, and changes as not sent. An election is over sooner.
 LASTING_S: Final = 5.0

@@ -35,14 +35,14 @@ from raftreg.model import (
     ServiceInstance,
     Status,
 )
+from raftreg.problems import Problems
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.node_sync import check_key, service_key
 from raftreg.schema.service_definition import ServiceDefinition
 from raftreg.tls.reloading import certificate_files
-from raftreg_agent.alias_checks import AliasChecks
-from raftreg_agent.background_tasks import BackgroundTasks
-from raftreg_agent.certificates import MeshCertificates
+from raftreg_agent.access.tokens import ProcessTokens
 from raftreg_agent.chaos import HostChaos
+from raftreg_agent.checks.alias import AliasChecks
 from raftreg_agent.checks.change_log import ChangeLog
 from raftreg_agent.checks.docker import DockerRunner
 from raftreg_agent.checks.grpc import GrpcRunner
@@ -54,27 +54,27 @@ from raftreg_agent.checks.runners import Runner
 from raftreg_agent.checks.scheduler import CheckScheduler
 from raftreg_agent.checks.script import ScriptRunner
 from raftreg_agent.checks.tcp import TcpRunner, UdpRunner
+from raftreg_agent.cluster.server_tls import server_tls
 from raftreg_agent.coordinates import (
     CoordinateKeeper,
     HttpProber,
     servers_of,
 )
-from raftreg_agent.lease import LeaseKeeper
+from raftreg_agent.expiry.lease import LeaseKeeper
+from raftreg_agent.mesh.certificates import MeshCertificates
 from raftreg_agent.mesh.reports import ReportForwarder
-from raftreg_agent.own_rows import maintenance_check, node_row, server_meta
-from raftreg_agent.problems import Problems
+from raftreg_agent.process.background_tasks import BackgroundTasks
+from raftreg_agent.process.reloading import TOKENS, SettingsReloader
+from raftreg_agent.process.stopping import begin_stop
 from raftreg_agent.registration.denied import DeniedRegistrations
 from raftreg_agent.registration.ledger import SyncLedger
+from raftreg_agent.registration.own_rows import maintenance_check, node_row, server_meta
 from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.registrar import Registrar
 from raftreg_agent.registration.registrations import Registrations
 from raftreg_agent.registration.row_tokens import RowTokens
 from raftreg_agent.registration.state import LocalState, Source
 from raftreg_agent.registration.store import Store, StoredRegistrations
-from raftreg_agent.reloading import TOKENS, SettingsReloader
-from raftreg_agent.server_tls import server_tls
-from raftreg_agent.stopping import begin_stop
-from raftreg_agent.tokens import ProcessTokens
 
 REAP_EVERY_S = 30.0
 #: Longest time that a registration request waits until the catalog has it. Then it succeeds anyway.

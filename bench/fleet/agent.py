@@ -24,15 +24,15 @@ from raftreg.http.authorizer import TOKEN_FROM_HEADER
 from raftreg.http.denials import LASTING_EVERY_S
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import Node
-from raftreg_agent import trust
+from raftreg.remote.links import spread_s
+from raftreg.remote.servers import LINKS_KEPT, Member
+from raftreg_agent.access.host_rights import REPORT_EVERY_S, send_report
 from raftreg_agent.app import ATTEMPT_S
+from raftreg_agent.cluster import trust
 from raftreg_agent.coordinates import YOUNG_ROUNDS, CoordinateKeeper, HttpProber, pace_s, scale_of
-from raftreg_agent.host_rights import REPORT_EVERY_S, send_report
-from raftreg_agent.lease import HEDGES, LeaseKeeper
-from raftreg_agent.links import spread_s
+from raftreg_agent.expiry.lease import HEDGES, LeaseKeeper
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.registrar import Registrar
-from raftreg_agent.servers import LINKS_KEPT, Member
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ import msgspec
 
 from bench.fleet.hosts import CHANGED_AT
 from bench.fleet.orders import DELAY_STEP_S
-from raftreg_agent.view import Frame
+from raftreg.remote.view.catalog_view import Frame
 
 _KEPT_BYTES_MAX: Final = 128 * 1024 * 1024
 _ENTRY_BYTES: Final = 512  #: memory of an entry without its key, about

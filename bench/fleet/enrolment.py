@@ -15,7 +15,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.errors import RaftregError
 from raftreg.model import Node
 from raftreg.server.expiry.renewals import BATCH_MAX
-from raftreg_agent.lease import RENEW_PATH
+from raftreg_agent.expiry.lease import RENEW_PATH
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.registrar import MSGPACK, SYNC_PATH
 

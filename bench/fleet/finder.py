@@ -10,8 +10,8 @@ from bench.fleet.network import CLOCK
 from bench.fleet.transport import WireClient
 from raftreg.errors import RaftregError
 from raftreg.http.link import ALIVE_EVERY_S
+from raftreg.remote.servers import ASK_S, LOOK_EVERY_S, Member, ServerFinder
 from raftreg.schema.servers import IDENTITY_PATH, Identity
-from raftreg_agent.servers import ASK_S, LOOK_EVERY_S, Member, ServerFinder
 
 _REST_S_MAX = ALIVE_EVERY_S / 2
 

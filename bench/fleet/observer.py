@@ -9,7 +9,7 @@ from bench.fleet.network import CLOCK
 from raftreg.client.api import RegistryClient
 from raftreg.core.view.delta import decode_deltas
 from raftreg.model import SERF_HEALTH, Check, Status
-from raftreg_agent.view import CatalogView, Frame
+from raftreg.remote.view.catalog_view import CatalogView, Frame
 
 
 class Observer(CatalogView):

@@ -19,7 +19,7 @@ from bench.fleet.transport import WireClient
 from bench.fleet.wire import Wire, encode
 from raftreg.client.http import Response
 from raftreg.config import AgentSettings
-from raftreg_agent.lease import ATTEMPT_SHARE, RENEW_PATH
+from raftreg_agent.expiry.lease import ATTEMPT_SHARE, RENEW_PATH
 
 _DEFAULTS = {field.name: field.default for field in msgspec.structs.fields(AgentSettings)}
 RENEW_S: float = _DEFAULTS["renew_s"]

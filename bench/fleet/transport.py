@@ -14,7 +14,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.http import IDLE_S, HttpTransport, Request, Response
 from raftreg.client.tls import ClientTls
 from raftreg.errors import ConnectionLost, Unreachable
-from raftreg_agent.links import CONNECT_S
+from raftreg.remote.links import CONNECT_S
 
 
 class _Reply:

@@ -18,8 +18,8 @@ from raftreg.client.http import Request
 from raftreg.client.stream import Stream
 from raftreg.errors import ConnectionLost
 from raftreg.model import Node
+from raftreg.remote.view.catalog_view import SILENCE_S, CatalogView
 from raftreg.schema.view_frames import DECIDES
-from raftreg_agent.view import SILENCE_S, CatalogView
 
 _GZIP_HEAD_BYTES = 10  #: RFC 1952, section 2.3
 

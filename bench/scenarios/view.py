@@ -16,7 +16,7 @@ from bench.generator.jobs import Job
 from bench.generator.requests import instance
 from bench.measurement import Figures, Line, Measurement, RunSettings, side_by_side
 from bench.report import Goal, Row
-from raftreg_agent.saved_view import FILE_NAME
+from raftreg.remote.view.saved_view import FILE_NAME
 
 INSTANCES = 15_000
 LINES = tuple(

@@ -12,8 +12,8 @@ from raftreg.core.expiry.clones import TwinWatch
 from raftreg.core.expiry.lease import LeaseTable
 from raftreg.raft.copies import Copies
 from raftreg.raft.network import names
-from raftreg_agent.lease import LeaseKeeper
-from raftreg_agent.servers import ServerFinder
+from raftreg.remote.servers import ServerFinder
+from raftreg_agent.expiry.lease import LeaseKeeper
 
 
 def forgotten_servers() -> None:

@@ -19,8 +19,8 @@ from raftreg.core.state import State
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.errors import RaftregError
+from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.server.view import ViewFeed
-from raftreg_agent.view import CatalogView
 
 #: One change in this many is affected.
 _EVERY = 7

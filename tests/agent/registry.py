@@ -19,7 +19,7 @@ from raftreg.server.machine import RegistryMachine
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
-from raftreg_agent.metrics import AgentCollector
+from raftreg_agent.metrics.collector import AgentCollector
 from raftreg_cli.processes.adapters import mesh_registry
 from tests.support.ports import free_port
 from tests.support.waiting import eventually

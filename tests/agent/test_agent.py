@@ -18,7 +18,7 @@ from raftreg.model import SERF_HEALTH, ServiceInstance, Status
 from raftreg.schema.service_definition import ServiceDefinition, service_definition
 from raftreg_agent.registration.record_log import RecordLog
 from raftreg_agent.registration.state import Source
-from tests.agent.mesh import Mood, running, servers, settings_for
+from tests.agent.servers_rig import Mood, running, servers, settings_for
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

@@ -15,8 +15,8 @@ from raftreg.mesh.chaos.orders import Order
 from raftreg.model import Status
 from raftreg_agent.api.chaos import is_local
 from raftreg_agent.chaos import ABLE_S
-from tests.agent.mesh import running
 from tests.agent.registry import Registry, agent_of, registry
+from tests.agent.servers_rig import running
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

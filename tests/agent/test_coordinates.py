@@ -28,8 +28,8 @@ from raftreg_agent.coordinates import (
     pace_s,
     scale_of,
 )
-from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
+from tests.agent.servers_rig import running
 from tests.client.rigs import running as listening
 from tests.client.rigs import says
 

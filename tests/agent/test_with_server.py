@@ -13,8 +13,8 @@ import pytest
 from raftreg.errors import NotProposed
 from raftreg.model import Status
 from raftreg.schema.service_definition import service_definition
-from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
+from tests.agent.servers_rig import running
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

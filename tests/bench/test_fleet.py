@@ -27,15 +27,15 @@ from raftreg.config.acl import AccessSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.http.link import LinkStream
 from raftreg.http.reply import AGENT_HEADER
+from raftreg.remote.view.catalog_view import VIEW_PATH
 from raftreg.schema.authority import HISTORY_PATH
 from raftreg.schema.node_sync import FAILURE
 from raftreg.schema.servers import IDENTITY_PATH
-from raftreg_agent import host_rights
+from raftreg_agent.access import host_rights
 from raftreg_agent.coordinates import PING_PATH, UPDATE_PATH
-from raftreg_agent.lease import RENEW_PATH
+from raftreg_agent.expiry.lease import RENEW_PATH
 from raftreg_agent.registration.registrar import SYNC_PATH
-from raftreg_agent.view import VIEW_PATH
-from tests.agent.mesh import running
+from tests.agent.servers_rig import running
 from tests.support.waiting import eventually
 
 #: What an agent sends after a restart and one change.

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftreg.errors import ConfigurationError
-from raftreg_agent import definitions
+from raftreg_agent.registration import definitions
 from raftreg_cli.demo import cluster
 from raftreg_cli.demo import plan as plans
 from raftreg_cli.supervise.chaos_orders import holds_raftreg

@@ -32,18 +32,18 @@ imports.load_server_libraries()
 import aiohttp.connector, raftreg_cli.processes.run_dev
 assert os.environ == before
 assert aiohttp.connector._SSL_CONTEXT_VERIFIED.cert_store_stats()["x509"] == 0
-assert {"cryptography.x509", "re2", "raftreg_agent.xds.session"} <= sys.modules.keys()
+assert {"cryptography.x509", "re2", "raftreg_agent.mesh.xds.session"} <= sys.modules.keys()
 """
 _AGENT = """
 from raftreg_cli import imports
 imports.load_server_libraries()
-import raftreg_agent.main, raftreg_cli.processes.serve, raftreg_cli.setup.join
+import raftreg_agent.process.main, raftreg_cli.processes.serve, raftreg_cli.setup.join
 """
 _RUN = "from raftreg_cli.main import cli; cli.get_command(None, 'run')"
 _SIDECAR = """
 from raftreg_cli.main import cli
 cli.get_command(None, "proxy")
-import raftreg.dataplane.sidecar.app, raftreg_agent.stopping, raftreg_cli.supervise.chaos_orders
+import raftreg.dataplane.sidecar.app, raftreg_agent.process.stopping, raftreg_cli.supervise.chaos_orders
 """
 _RARE = ("cryptography", "greenlet", "psutil", "pygments", "rich.console")
 
@@ -88,7 +88,7 @@ def test_the_client_loads_nothing_heavy(program: str) -> None:
     [
         (_SERVER, ("pygments", "rich.console")),
         ("import raftreg.dataplane.client", ("psutil", "pygments", "rich", "structlog")),
-        (_AGENT, (*_RARE, "frozenlist._frozenlist", "re2", "raftreg_agent.xds")),
+        (_AGENT, (*_RARE, "frozenlist._frozenlist", "re2", "raftreg_agent.mesh.xds")),
         (_RUN, (*_RARE, "aiohttp", "re2")),
         (_SIDECAR, (*_RARE, "aiohttp")),
     ],

@@ -11,7 +11,7 @@ from raftreg.core.patterns import check_pattern
 from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.late_imports import NotLoaded
 from raftreg_agent.api.host_info import host_json
-from raftreg_agent.leaf_keys import new_key
+from raftreg_agent.mesh.leaf_keys import new_key
 
 limits = resource.getrlimit(resource.RLIMIT_NOFILE)
 web = ServiceIdentity("a.consul", "dc1", "web")

@@ -11,7 +11,7 @@ import pytest
 
 from raftreg.client import RegistryClient, registration, sync
 from raftreg.model import Status
-from tests.agent.mesh import running, servers, settings_for
+from tests.agent.servers_rig import running, servers, settings_for
 from tests.support.waiting import until
 
 WEB = {"Name": "web", "Port": 80}

@@ -16,7 +16,7 @@ from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.schema import json
 from raftreg.server.mesh.ca_routes import roots_json
 from raftreg.server.mesh.certificates import new_root, sign_leaf
-from raftreg_agent.leaf_keys import new_key
+from raftreg_agent.mesh.leaf_keys import new_key
 from tests.dataplane.agent_stand import AgentStand
 
 CLUSTER = "01234567-aaaa-bbbb-cccc-0123456789ab"

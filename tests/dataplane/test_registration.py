@@ -17,7 +17,7 @@ from raftreg.dataplane.sidecar import registration as registrations
 from raftreg.dataplane.sidecar.registration import Registration
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg_agent import local
-from tests.agent.mesh import Mood, Server, running, servers, settings_for
+from tests.agent.servers_rig import Mood, Server, running, servers, settings_for
 from tests.support.waiting import until
 
 WEB = {"Name": "web", "ID": "web-1", "Port": 8080}

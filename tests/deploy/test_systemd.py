@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg_agent.ending import RESTART_SIGNAL
+from raftreg_agent.process.ending import RESTART_SIGNAL
 from tests.support.tools import find
 
 DEPLOY = Path(__file__).parents[2] / "deploy"

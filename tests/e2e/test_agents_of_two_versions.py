@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg_agent.links import WITHOUT_LINK_S
+from raftreg.remote.links import WITHOUT_LINK_S
 from tests.released.versions import LATEST, V0_2
 from tests.support.waiting import until
 

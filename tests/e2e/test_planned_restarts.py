@@ -19,7 +19,7 @@ from click.testing import CliRunner
 
 from raftreg.client import RegistryClient
 from raftreg.client.lock import LockOptions
-from raftreg_agent.ending import RESTART_SIGNAL
+from raftreg_agent.process.ending import RESTART_SIGNAL
 from raftreg_cli.main import cli
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member, clean_environment, raftreg

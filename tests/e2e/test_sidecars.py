@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg_agent.ending import RESTART_SIGNAL
+from raftreg_agent.process.ending import RESTART_SIGNAL
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
 from tests.e2e.sidecars import (

@@ -14,7 +14,7 @@ import dns.asyncquery
 import dns.message
 import pytest
 
-from raftreg_agent.ending import RESTART_SIGNAL
+from raftreg_agent.process.ending import RESTART_SIGNAL
 from tests.e2e.api import Api
 from tests.e2e.cluster import DNS_PORT, HTTP_PORT, clean_environment, raftreg
 from tests.e2e.conftest import NewCluster

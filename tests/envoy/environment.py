@@ -22,8 +22,8 @@ from raftreg.listening import AppRunner
 from raftreg_agent.app import AgentApp
 from raftreg_cli.envoy.bootstrap import Identity, arguments, bootstrap
 from raftreg_cli.envoy.sidecar import written
-from tests.agent.mesh import running
 from tests.agent.registry import Registry, agent_of, registry
+from tests.agent.servers_rig import running
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from raftreg_agent.xds.resources.build import Kind, Resources
+from raftreg_agent.mesh.xds.resources.build import Kind, Resources
 
 
 def static(resources: Resources) -> dict[str, Any]:

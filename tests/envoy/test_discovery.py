@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftreg_agent.xds.refusal import is_local
-from raftreg_agent.xds.resources.messages import is_loopback
+from raftreg_agent.mesh.xds.refusal import is_local
+from raftreg_agent.mesh.xds.resources.messages import is_loopback
 from tests.envoy.environment import Sidecar
 
 NODE: dict[str, Any] = {"id": "caller-envoy-sidecar-proxy", "cluster": "caller-envoy"}

@@ -14,8 +14,8 @@ from raftreg.core.config.entries.access import Permission
 from raftreg.core.config.intentions import Intention
 from raftreg.mesh.proxy_config import Health, InboundBody, ProxyConfig, SettingsBody
 from raftreg.slices import at_once
-from raftreg_agent.xds.resources.build import Kind, Resources, resources
-from raftreg_agent.xds.resources.secrets import Certificates
+from raftreg_agent.mesh.xds.resources.build import Kind, Resources, resources
+from raftreg_agent.mesh.xds.resources.secrets import Certificates
 from tests.envoy.configs import at, config, entry
 from tests.envoy.environment import ENVOY
 from tests.envoy.static import static

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.slices import at_once
-from raftreg_agent.xds.resources.build import Kind, Resources
-from raftreg_agent.xds.update_order import (
+from raftreg_agent.mesh.xds.resources.build import Kind, Resources
+from raftreg_agent.mesh.xds.update_order import (
     CLUSTER_WAIT_S,
     KEEP_S,
     REPEAT_S,

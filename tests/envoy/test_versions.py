@@ -11,8 +11,8 @@ from raftreg.mesh.events import VersionCalled
 from raftreg.mesh.rollout.legs import Leg
 from raftreg.mesh.types import Outcome
 from raftreg.slices import at_once
-from raftreg_agent.xds.resources.build import Kind, resources
-from raftreg_agent.xds.resources.version_log import NAME
+from raftreg_agent.mesh.xds.resources.build import Kind, resources
+from raftreg_agent.mesh.xds.resources.version_log import NAME
 from raftreg_cli.envoy.version_log import VersionLog, events
 from tests.envoy.configs import at, config, entry
 from tests.envoy.environment import Environment, Sidecar, connected

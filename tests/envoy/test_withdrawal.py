@@ -21,8 +21,8 @@ from raftreg.dataplane.client import MeshClient, MeshRefused, sync
 from raftreg.service.httpx import MeshTransport
 from raftreg.service.requests import MeshAdapter
 from raftreg_cli.kubernetes.import_plan import answer_of, plan
-from tests.agent.mesh import running
 from tests.agent.registry import agent_of
+from tests.agent.servers_rig import running
 from tests.cli.kubernetes.objects import cluster, service
 from tests.envoy.environment import Environment, Instance
 from tests.support.waiting import eventually

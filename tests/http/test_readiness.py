@@ -16,8 +16,8 @@ from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg_cli.processes import server_process as process
-from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
+from tests.agent.servers_rig import running
 from tests.server.access_rig import MANAGEMENT, turn_on
 from tests.server.process_rig import server_process
 from tests.support.ports import free_port

@@ -9,7 +9,7 @@ import yaml
 
 from raftreg.config import AgentSettings, load
 from raftreg.dataplane.sidecar.settings import SidecarSettings
-from raftreg_agent.definitions import load as load_definitions
+from raftreg_agent.registration.definitions import load as load_definitions
 from tests.support.wheel import ROOT
 
 EXAMPLE = ROOT / "deploy/examples/pod"

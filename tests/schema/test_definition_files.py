@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 from raftreg.config import hcl
 from raftreg.errors import InvalidRequest
 from raftreg.schema.definition_files import definitions_in
-from raftreg_agent.definitions import load
+from raftreg_agent.registration.definitions import load
 
 BLOCKS = """
 node_name = "a"

@@ -13,7 +13,7 @@ from raftreg.errors import RaftregError
 from raftreg.schema import json
 from raftreg.schema.config_body import config_entry
 from raftreg.server.config.json import config_entry_json
-from tests.agent.entry_values import body
+from tests.agent.mesh.entry_values import body
 
 #: Keys of certificates are not shown.
 SHOWN = sorted(KINDS.keys() - {"inline-certificate"})

@@ -18,9 +18,9 @@ from raftreg.core import commands
 from raftreg.core.commands import KVOp, KVVerb, Register
 from raftreg.model import Node
 from raftreg.server.machine import RegistryMachine
-from raftreg_agent import external
-from tests.agent.mesh import running as agent_running
+from raftreg_agent.checks import external
 from tests.agent.registry import agent_of, registry
+from tests.agent.servers_rig import running as agent_running
 from tests.server.conftest import running
 from tests.server.process_rig import server_process
 from tests.support.waiting import eventually
@@ -36,28 +36,28 @@ OF_SERVERS = (
     "raftreg.server.upkeep:Maintenance.run",
     "raftreg.server.rollout.leader:RolloutLeader.run",
     "raftreg.server.mesh.service_history:ServiceHistory.run",
-    "raftreg_agent.external:ExternalChecks.run",
+    "raftreg_agent.checks.external:ExternalChecks.run",
     "raftreg_cli.processes:server_process._reload_on",
 )
 OF_BOTH = (
-    "raftreg_agent.access:DnsIdentity.keep_fresh",
-    "raftreg_agent.alias_checks:AliasChecks.run",
-    "raftreg_agent.certificates:MeshCertificates.run",
+    "raftreg_agent.access.decisions:DnsIdentity.keep_fresh",
+    "raftreg_agent.checks.alias:AliasChecks.run",
+    "raftreg_agent.mesh.certificates:MeshCertificates.run",
     "raftreg_agent.chaos:HostChaos.run",
     "raftreg_agent.checks.scheduler:CheckScheduler.run",
     "raftreg_agent.coordinates:CoordinateKeeper.run",
-    "raftreg_agent.lease:LeaseKeeper.run",
+    "raftreg_agent.expiry.lease:LeaseKeeper.run",
     "raftreg_agent.local:LocalAgent._clean_up",
     "raftreg_agent.mesh.reports:ReportForwarder.run",
     "raftreg_agent.registration.persistence:RegistrationPersistence.run",
     "raftreg_agent.registration.registrar:Registrar.run",
-    "raftreg_agent.tokens:ProcessTokens.run",
+    "raftreg_agent.access.tokens:ProcessTokens.run",
 )
 OF_AGENTS = (
-    "raftreg_agent.host_rights:HostRights.report",
-    "raftreg_agent.saved_view:SavedView.run",
-    "raftreg_agent.servers:ServerFinder.run",
-    "raftreg_agent.view:CatalogView.run",
+    "raftreg_agent.access.host_rights:HostRights.report",
+    "raftreg.remote.view.saved_view:SavedView.run",
+    "raftreg.remote.servers:ServerFinder.run",
+    "raftreg.remote.view.catalog_view:CatalogView.run",
 )
 EXTERNAL = ExternalCheckSettings(enabled=True)
 
@@ -101,7 +101,7 @@ async def test_a_failing_loop_of_a_server_starts_again(loop, monkeypatch, tmp_pa
 
 
 @pytest.mark.parametrize(
-    "place", [*OF_AGENTS, *OF_BOTH, "raftreg_agent.view:CatalogView._take_deltas"]
+    "place", [*OF_AGENTS, *OF_BOTH, "raftreg.remote.view.catalog_view:CatalogView._take_deltas"]
 )
 async def test_a_failing_loop_of_an_agent_starts_again(place, monkeypatch, tmp_path, whole_log):
     async with registry() as found:
@@ -126,7 +126,7 @@ async def test_an_agent_loses_no_change_to_a_bug(monkeypatch):
         await eventually(lambda: "n1" in app.view.catalog.nodes and app.local.ledger.settled)
         resets = app.view.resets_total
         Bug(monkeypatch, "raftreg_agent.registration.registrar:Registrar._encode")
-        Bug(monkeypatch, "raftreg_agent.view:CatalogView._take_deltas")
+        Bug(monkeypatch, "raftreg.remote.view.catalog_view:CatalogView._take_deltas")
         await put(http, "agent/service/register", json={"Name": "web"})
         await eventually(lambda: app.view.catalog.instances("web"))
         assert app.view.resets_total > resets
@@ -146,7 +146,7 @@ async def test_a_check_goes_on_after_a_bug_with_its_result(monkeypatch, tmp_path
 @pytest.mark.parametrize("part", ["_assign", "_write"])
 async def test_external_checks_go_on_after_a_bug(part, monkeypatch, tmp_path):
     monkeypatch.setattr(external, "TICK_S", 0.01)
-    bug = Bug(monkeypatch, f"raftreg_agent.external:ExternalChecks.{part}")
+    bug = Bug(monkeypatch, f"raftreg_agent.checks.external:ExternalChecks.{part}")
     async with server_process(tmp_path, external_checks=EXTERNAL) as (parts, http):
         definition = {"TCP": parts.settings.local_http, "Interval": "1s"}
         body = {

@@ -28,7 +28,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.model import Status
 from raftreg.service import register, registrar
 from raftreg.service.listeners import Listener
-from tests.agent.mesh import running, servers, settings_for
+from tests.agent.servers_rig import running, servers, settings_for
 from tests.support.tools import unable
 from tests.support.waiting import until
 

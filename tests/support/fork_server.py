@@ -22,7 +22,7 @@ _REQUEST_BYTES_MAX = 128 * 1024
 _MODULES = (
     *(found_at.partition(":")[0] for found_at in COMMANDS.values()),
     *(f"raftreg_cli.processes.{name}" for name in ("logs", "run_dev", "run_server")),
-    *("raftreg_agent.main", "raftreg.dataplane.sidecar.app", "uvloop"),
+    *("raftreg_agent.process.main", "raftreg.dataplane.sidecar.app", "uvloop"),
 )
 
 

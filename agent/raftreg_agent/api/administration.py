@@ -23,15 +23,15 @@ from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.version import CONSUL_API_VERSION
+from raftreg_agent.access.permissions import READ_AGENT, WRITE_AGENT
+from raftreg_agent.access.tokens import KINDS
 from raftreg_agent.api.common import HandlerTable, json_response
 from raftreg_agent.api.host_info import HostJson, host_json
 from raftreg_agent.api.identity_json import BUILD_DATE
 from raftreg_agent.api.monitor import LogStreams, as_json, as_text, level_of
-from raftreg_agent.api.permissions import READ_AGENT, WRITE_AGENT
-from raftreg_agent.joining import is_member
+from raftreg_agent.cluster.joining import is_member
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.proxy_caller import server_token
-from raftreg_agent.tokens import KINDS
 
 FORCE_LEAVE_DEADLINE_S = 5.0
 

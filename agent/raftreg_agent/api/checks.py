@@ -22,13 +22,13 @@ from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import CHECK
 from raftreg.schema.registration_warnings import check_warnings
 from raftreg.slices import finish, listed
-from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
-from raftreg_agent.api.permissions import (
+from raftreg_agent.access.permissions import (
     require_check_change,
     require_check_content,
     require_check_owner,
     shows_check,
 )
+from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
 from raftreg_agent.api.services import FILTER
 from raftreg_agent.local import LocalAgent
 

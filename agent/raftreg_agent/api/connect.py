@@ -26,7 +26,7 @@ from raftreg.schema.certificate_json import AuthorizeJson, LeafJson, RootsJson
 from raftreg.schema.config_body import typed
 from raftreg.schema.fields import name_of
 from raftreg_agent.api.common import HandlerTable
-from raftreg_agent.certificates import DEADLINE_S, MeshCertificates
+from raftreg_agent.mesh.certificates import DEADLINE_S, MeshCertificates
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
 
 MATCH_PATH = "/v1/connect/intentions/match"

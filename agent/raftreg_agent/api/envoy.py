@@ -21,10 +21,10 @@ from raftreg_agent.api.common import Handler
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
-from raftreg_agent.xds.resources.build import Kind
-from raftreg_agent.xds.resources.messages import is_loopback, typed
-from raftreg_agent.xds.session import EnvoyNode, EnvoySessions
-from raftreg_agent.xds.update_order import DiscoveryRequest, DiscoveryResponse
+from raftreg_agent.mesh.xds.resources.build import Kind
+from raftreg_agent.mesh.xds.resources.messages import is_loopback, typed
+from raftreg_agent.mesh.xds.session import EnvoyNode, EnvoySessions
+from raftreg_agent.mesh.xds.update_order import DiscoveryRequest, DiscoveryResponse
 
 #: Longest wait for newer resources.
 WAIT_S: Final = 60.0

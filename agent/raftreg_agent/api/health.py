@@ -15,8 +15,8 @@ from raftreg.http.reply import header_value
 from raftreg.model import ServiceInstance
 from raftreg.schema import catalog_json
 from raftreg.schema.catalog_json import AgentHealthJson
+from raftreg_agent.access.permissions import readable_service
 from raftreg_agent.api.common import HandlerTable, id_in_path, json_response
-from raftreg_agent.api.permissions import readable_service
 from raftreg_agent.api.services import visible_services
 from raftreg_agent.local import LocalAgent
 

@@ -17,6 +17,7 @@ from raftreg.http.operation import Flag, Param, operation
 from raftreg.http.request_options import query_of
 from raftreg.schema.coordinate_json import coord_json
 from raftreg.version import CONSUL_API_VERSION, build
+from raftreg_agent.access.permissions import READ_AGENT
 from raftreg_agent.api.common import HandlerTable, json_response
 from raftreg_agent.api.identity_json import (
     BUILD_DATE,
@@ -30,7 +31,6 @@ from raftreg_agent.api.identity_json import (
     members,
     program_stats,
 )
-from raftreg_agent.api.permissions import READ_AGENT
 from raftreg_agent.local import LocalAgent
 
 

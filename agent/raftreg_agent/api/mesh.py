@@ -29,8 +29,8 @@ from raftreg.mesh.stats.report import (
     decode_unchecked,
 )
 from raftreg.schema.fields import Duration, name_of
+from raftreg_agent.access.permissions import READ_AGENT
 from raftreg_agent.api.common import HandlerTable, json_response
-from raftreg_agent.api.permissions import READ_AGENT
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.endpoints import CoverageJson
 from raftreg_agent.mesh.proxy_caller import ProxyCaller

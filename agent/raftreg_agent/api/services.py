@@ -30,13 +30,13 @@ from raftreg.schema.filter_fields import SERVICE
 from raftreg.schema.registration_warnings import service_warnings
 from raftreg.schema.service_definition import ServiceBody, service_definition, with_own_checks
 from raftreg.slices import finish, listed
-from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
-from raftreg_agent.api.permissions import (
+from raftreg_agent.access.permissions import (
     WRITE_NODE,
     readable_service,
     require_registration,
     require_service_change,
 )
+from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.state import LocalState, Source
 

@@ -17,10 +17,10 @@ import msgspec
 
 from raftreg.model import Status
 from raftreg.schema.checks import CheckDefinition
+from raftreg_agent.checks.docker_api import BODY_BYTES_MAX, connector_for, docker_host, read_body
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import critical, output_bytes_max, reason, timeout_s
 from raftreg_agent.checks.script import STATUS, Tail, timed_out
-from raftreg_agent.docker_api import BODY_BYTES_MAX, connector_for, docker_host, read_body
 
 
 class DockerRunner:

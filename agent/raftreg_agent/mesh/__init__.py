@@ -1,1 +1,1 @@
-"""Configuration of the proxies on this host, and their reports and metrics."""
+"""The proxies on this host: their configuration, certificates, reports and metrics."""

@@ -24,7 +24,7 @@ from raftreg.core.limits.sizes import without_tags
 from raftreg.errors import Forbidden, RaftregError
 from raftreg.model import SERF_HEALTH, Check, Node, ServiceInstance
 from raftreg.schema.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest, RefusedRow
-from raftreg_agent.outage import Outage
+from raftreg_agent.expiry.outage import Outage
 from raftreg_agent.registration.ledger import SYNC_BYTES_MAX, Batch, HostRegistrations, SyncLedger
 
 SYNC_PATH = "/v1/internal/node-sync"

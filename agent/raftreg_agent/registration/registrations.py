@@ -20,10 +20,10 @@ from raftreg.model import ServiceInstance
 from raftreg.schema.checks import CheckDefinition, CheckKind
 from raftreg.schema.proxies import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN
 from raftreg.schema.service_definition import ServiceDefinition, with_port
-from raftreg_agent import definitions
-from raftreg_agent.alias_checks import AliasChecks
+from raftreg_agent.checks.alias import AliasChecks
 from raftreg_agent.checks.grpc import require_grpc
 from raftreg_agent.checks.scheduler import CheckScheduler
+from raftreg_agent.registration import definitions
 from raftreg_agent.registration.local_limits import refuse_large_check, refuse_large_service
 from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.state import LocalState, Source

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from raftreg.model import Check, ServiceInstance
 from raftreg.schema.node_sync import check_key, service_key
+from raftreg_agent.access.tokens import ProcessTokens
 from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.state import LocalState, Source
-from raftreg_agent.tokens import ProcessTokens
 
 
 class RowTokens:

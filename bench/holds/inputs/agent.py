@@ -14,7 +14,7 @@ from raftreg.core.limits.rules import OWN_CHECKS_MAX
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX
 from raftreg.mesh.stats.report import PROXY_REPORT_BYTES_MAX
 from raftreg_agent.api.envoy import NAMES_MAX
-from raftreg_agent.xds.resources.messages import LEAF, outbound
+from raftreg_agent.mesh.xds.resources.messages import LEAF, outbound
 
 _READS = (
     *("self", "host", "version", "members", "metrics", "metrics?format=prometheus"),

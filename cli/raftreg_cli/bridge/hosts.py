@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.schema.fields import Fields, service_port_of
-from raftreg_agent.own_rows import REPLACES_META
+from raftreg_agent.registration.own_rows import REPLACES_META
 
 Row = dict[str, Any]
 #: An instance's ID and the name of its service.

@@ -13,7 +13,7 @@ from itertools import count
 
 import msgspec
 
-from raftreg_agent.own_rows import REPLACES_META
+from raftreg_agent.registration.own_rows import REPLACES_META
 from raftreg_cli.bridge.held import Endpoint, Gaps, held, joined, unreadable
 from raftreg_cli.bridge.hosts import (
     Host,

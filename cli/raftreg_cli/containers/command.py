@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, aclosing
 import click
 
 from raftreg.errors import ConfigurationError
-from raftreg_agent.docker_api import docker_host
+from raftreg_agent.checks.docker_api import docker_host
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.containers.engine import ENGINE_ERRORS, Engine, explain
 from raftreg_cli.containers.instances import Rules

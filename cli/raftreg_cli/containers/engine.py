@@ -11,8 +11,8 @@ from urllib.parse import quote
 import aiohttp
 import msgspec
 
+from raftreg_agent.checks.docker_api import connector_for, read_body
 from raftreg_agent.checks.runners import reason
-from raftreg_agent.docker_api import connector_for, read_body
 from raftreg_cli.containers.container import Container
 
 #: Errors that each request may raise.

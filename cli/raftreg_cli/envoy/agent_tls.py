@@ -10,7 +10,7 @@ from typing import Any
 from raftreg.client.tls import TlsOptions
 from raftreg.config.text_files import PEM_BYTES_MAX, plain_pem, read_bytes
 from raftreg.errors import ConfigurationError
-from raftreg_agent.xds.resources.messages import is_ip, typed
+from raftreg_agent.mesh.xds.resources.messages import is_ip, typed
 
 
 def agent_tls(host: str, options: TlsOptions) -> dict[str, Any]:

@@ -13,8 +13,8 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.config import join_host_port
-from raftreg_agent.xds.resources.clusters import BY_NAME
-from raftreg_agent.xds.resources.messages import AGENT, SOURCE, is_ip, socket, span
+from raftreg_agent.mesh.xds.resources.clusters import BY_NAME
+from raftreg_agent.mesh.xds.resources.messages import AGENT, SOURCE, is_ip, socket, span
 
 #: Limit of concurrent requests to the agent: Envoy keeps one open per upstream service.
 _WAITING_MAX: Final = 10_000

@@ -23,7 +23,7 @@ from raftreg.mesh.resilience.retry_planner import Plan
 from raftreg.mesh.rollout.leg_counts import LegCounts
 from raftreg.mesh.stats.traffic import CodeClass, Key, Sums, Traffic
 from raftreg.mesh.types import BLOCKING
-from raftreg_agent.xds.resources.messages import STRANGERS
+from raftreg_agent.mesh.xds.resources.messages import STRANGERS
 from raftreg_cli.envoy.version_log import Blocked
 
 _HTTP: Final = rf"http\.(?:outbound/(.+)|{STRANGERS})\.downstream_rq_(time|[2-5]xx)"

@@ -9,7 +9,7 @@ import msgspec
 
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.schema.proxies import sidecar_id
-from raftreg_agent.notify import READY, STOPPING, sd_notify
+from raftreg_agent.process.notify import READY, STOPPING, sd_notify
 from raftreg_cli.envoy.binary import find_envoy
 from raftreg_cli.envoy.sidecar import EnvoySidecar, admin_address, bootstrap_of, target_of
 from raftreg_cli.processes import logs, process

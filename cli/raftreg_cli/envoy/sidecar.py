@@ -30,7 +30,7 @@ from raftreg.dataplane.sidecar.settings import ADMIN_PORT_FIRST, SidecarSettings
 from raftreg.dataplane.sockets import bound, bound_from, reserve, system_error
 from raftreg.dataplane.tcp.proxy import REST_S
 from raftreg.errors import ConfigurationError, Forbidden, RaftregError
-from raftreg_agent.xds.resources.messages import INBOUND
+from raftreg_agent.mesh.xds.resources.messages import INBOUND
 from raftreg_cli.envoy.agent_tls import agent_tls
 from raftreg_cli.envoy.bootstrap import FLUSH_S, Address, Identity, arguments, bootstrap
 from raftreg_cli.envoy.call_statistics import QUERY, EnvoyCallStatistics, Stats

@@ -26,11 +26,11 @@ from raftreg.raft.api import ReplicaAPI
 from raftreg.schema.checks import CheckKind
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
-from raftreg_agent.access import DnsIdentity
-from raftreg_agent.external import ExternalChecks
+from raftreg_agent.access.decisions import DnsIdentity
+from raftreg_agent.access.tokens import ProcessTokens
+from raftreg_agent.checks.external import ExternalChecks
 from raftreg_agent.local import default_runners
 from raftreg_agent.mesh.config_service import Registry
-from raftreg_agent.tokens import ProcessTokens
 
 #: Time without a leader after which a server runs no external checks. The other servers then run
 #: them: they see this server's lease end after about the same time.
@@ -130,7 +130,7 @@ class StateFreshness:
 
 
 class ServerRegistry:
-    """Access of external checks to this server (a `raftreg_agent.external.ExternalRegistry`).
+    """Access of external checks to this server (a `raftreg_agent.checks.external.ExternalRegistry`).
 
     Args:
         name: Name of this server.

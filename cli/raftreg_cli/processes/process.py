@@ -43,7 +43,7 @@ def run(main: Coroutine[Any, Any, _T], *, stays: bool = False, stop_s: float | N
     if stop_s is None:
         with runner:
             return runner.run(main)
-    from raftreg_agent.stopping import StopDeadline  # noqa: PLC0415  # heavy; not for commands
+    from raftreg_agent.process.stopping import StopDeadline  # noqa: PLC0415  # heavy; not for commands
 
     deadline = StopDeadline(stop_s, runner.get_loop())
 
@@ -101,7 +101,7 @@ def stop_on_signals(
     The signals in `also` act like SIGTERM. A second such signal ends the process at once, because
     an orderly stop may hang when the network is down.
     """
-    from raftreg_agent.stopping import remove_signal_handlers  # noqa: PLC0415  # heavy; not for commands
+    from raftreg_agent.process.stopping import remove_signal_handlers  # noqa: PLC0415  # heavy; not for commands
 
     loop = asyncio.get_running_loop()
     stop = Stop()

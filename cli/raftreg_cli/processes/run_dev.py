@@ -20,7 +20,7 @@ from raftreg.config.processes import local_host
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
 from raftreg.server.machine import RegistryMachine
-from raftreg_agent.reloading import SettingsReloader
+from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 
 _log = structlog.get_logger(__name__)

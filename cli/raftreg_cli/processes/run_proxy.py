@@ -14,7 +14,7 @@ import structlog
 from raftreg.clock import SystemClock
 from raftreg.config.descriptors import raise_descriptor_limit
 from raftreg.dataplane.sidecar.settings import SidecarSettings
-from raftreg_agent.notify import READY, RELOADING, STOPPING, sd_notify
+from raftreg_agent.process.notify import READY, RELOADING, STOPPING, sd_notify
 from raftreg_cli.processes import logs, process
 from raftreg_cli.processes.hosts_option import echo_hosts, hosts_option
 from raftreg_cli.processes.settings_options import settings_options

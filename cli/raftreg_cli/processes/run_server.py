@@ -11,12 +11,12 @@ from raftreg.config import ServerSettings, is_loopback
 from raftreg.config.processes import ProcessSettings
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.durable import for_this_process
+from raftreg.problems import Problem
 from raftreg.raft.api import Role
 from raftreg.raft.replica import open_replica
 from raftreg.server.machine import RegistryMachine
 from raftreg.tls.own_certificates import OwnCertificates
-from raftreg_agent.problems import Problem
-from raftreg_agent.reloading import SettingsReloader
+from raftreg_agent.process.reloading import SettingsReloader
 from raftreg_cli.processes.collector import ShortCollections
 from raftreg_cli.processes.recovery import restore_once
 from raftreg_cli.processes.replica_settings import replica_settings

@@ -16,7 +16,7 @@ from raftreg_cli.processes import process
 from raftreg_cli.processes.settings_options import settings_options
 
 if TYPE_CHECKING:
-    from raftreg_agent.reloading import SettingsReloader
+    from raftreg_agent.process.reloading import SettingsReloader
 
 
 @click.command()
@@ -44,7 +44,7 @@ def agent(settings: AgentSettings, read_settings: Callable[[], AgentSettings]) -
     """
     raise_descriptor_limit()
     imports.load_server_libraries()
-    from raftreg_agent.main import run_agent  # noqa: PLC0415  # heavy; not for --help
+    from raftreg_agent.process.main import run_agent  # noqa: PLC0415  # heavy; not for --help
 
     beside = None
     if settings.invitation_file:
@@ -73,7 +73,7 @@ def dev(settings: DevSettings, read_settings: Callable[[], DevSettings]) -> None
 
 def _prepare(settings: ProcessSettings, read: Callable[[], ProcessSettings]) -> SettingsReloader:
     """Configure heap and log, and return a reloader that applies a new level of the log."""
-    from raftreg_agent.reloading import SettingsReloader  # noqa: PLC0415  # heavy; not for --help
+    from raftreg_agent.process.reloading import SettingsReloader  # noqa: PLC0415  # heavy; not for --help
     from raftreg_cli.processes import logs  # noqa: PLC0415
 
     process.share_one_heap()

@@ -25,25 +25,25 @@ from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.http.exposure import warn_if_open
 from raftreg.http.metrics.metrics_page import MetricsPage
+from raftreg.problems import Problem
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
-from raftreg_agent.access import DnsIdentity
+from raftreg_agent.access.decisions import DnsIdentity
 from raftreg_agent.api.routes import agent_routes
 from raftreg_agent.checks.written_statuses import WrittenStatuses
-from raftreg_agent.ending import RESTART_SIGNAL, Ending, ending_of
-from raftreg_agent.fastpath import local_endpoints
+from raftreg_agent.expiry.lease import ATTEMPT_SHARE, HEDGES
+from raftreg_agent.fastpath.router import local_endpoints
 from raftreg_agent.host_problems import host_problems
-from raftreg_agent.lease import ATTEMPT_SHARE, HEDGES
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
-from raftreg_agent.metrics import AgentCollector, ExternalCollector
-from raftreg_agent.metrics_listener import MetricsListener
-from raftreg_agent.notify import READY, RELOADING, STOPPING, keep_sockets, sd_notify
-from raftreg_agent.problems import Problem
-from raftreg_agent.reloading import DNS, SettingsReloader, reloaded_dns
-from raftreg_agent.stopping import begin_stop
+from raftreg_agent.metrics.collector import AgentCollector, ExternalCollector
+from raftreg_agent.metrics.listener import MetricsListener
+from raftreg_agent.process.ending import RESTART_SIGNAL, Ending, ending_of
+from raftreg_agent.process.notify import READY, RELOADING, STOPPING, keep_sockets, sd_notify
+from raftreg_agent.process.reloading import DNS, SettingsReloader, reloaded_dns
+from raftreg_agent.process.stopping import begin_stop
 from raftreg_cli.processes.adapters import (
     ServerRegistry,
     StateFreshness,

@@ -10,7 +10,7 @@ from typing import Final
 
 from raftreg.client.api import RegistryClient
 from raftreg.config.processes import ProcessSettings
-from raftreg_agent.admission import registered_as, valid_lease
+from raftreg_agent.registration.node_claim import registered_as, valid_lease
 from raftreg_cli.setup.layout import MACHINE, Layout
 
 _MACHINE_ID: Final = Path("/etc/machine-id")

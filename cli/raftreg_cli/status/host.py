@@ -16,7 +16,7 @@ _ANSWER_S: Final = 3.0
 
 
 class HostProblem(msgspec.Struct, frozen=True, rename="pascal"):
-    """A lasting fault of a host; see `raftreg_agent.problems.Problem`."""
+    """A lasting fault of a host; see `raftreg.problems.Problem`."""
 
     code: str
     fact: str

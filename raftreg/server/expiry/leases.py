@@ -59,7 +59,7 @@ from raftreg.server.writes import propose_in_term
 
 NODE_TTL_MIN_S, NODE_TTL_MAX_S = 0.5, 3600.0
 SESSION_GRACE_S = 0.5  #: minimum: clients count the TTL from the response, not from their request
-#: Longest time from one search of an agent for servers (`raftreg_agent.servers`) to its renewal
+#: Longest time from one search of an agent for servers (`raftreg.remote.servers`) to its renewal
 #: after the next one.
 SEARCH_S = 15.0
 REAP_RETRY_S = 30.0

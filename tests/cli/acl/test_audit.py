@@ -12,8 +12,8 @@ from raftreg.config import AccessSettings
 from raftreg.core.access.records import Mode
 from raftreg.model import Status
 from raftreg.server.access import reports
-from raftreg_agent import host_rights
-from raftreg_agent.tokens import TokenKind
+from raftreg_agent.access import host_rights
+from raftreg_agent.access.tokens import TokenKind
 from tests.agent.registry import Registry, registry
 from tests.cli.acl.test_commands import Shell
 from tests.cli.status.test_hosts import LEASE, NODE_N1, host, no_log, shell_at, until_codes  # noqa: F401 (a fixture)

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftreg_agent.own_rows import REPLACES_META
+from raftreg_agent.registration.own_rows import REPLACES_META
 from raftreg_cli.bridge.held import HOLD_S, Endpoint, Gaps, returning
 from raftreg_cli.bridge.hosts import BRIDGE_META, SOURCE_META, hosts_of, own_nodes
 from raftreg_cli.bridge.plan import Plan, Side, compare

@@ -12,8 +12,8 @@ from raftreg.core.commands import Register
 from raftreg.model import Node
 from raftreg_cli.doctor import host
 from raftreg_cli.doctor.facts import Answer
-from tests.agent.mesh import running
 from tests.agent.registry import agent_of, registry
+from tests.agent.servers_rig import running
 from tests.cli.status.test_hosts import no_log, only_the_process, shell_at  # noqa: F401 (fixtures)
 from tests.http.tls_rig import Authority
 from tests.support.ports import free_port

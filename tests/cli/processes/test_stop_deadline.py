@@ -12,7 +12,7 @@ from tests.support.waiting import LIMIT_S
 
 _PROGRAM = """
 import asyncio, atexit, ctypes, os, signal, threading
-from raftreg_agent.stopping import begin_stop
+from raftreg_agent.process.stopping import begin_stop
 from raftreg_cli.processes import logs, process
 
 def terminate():

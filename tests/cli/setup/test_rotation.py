@@ -18,6 +18,7 @@ from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.config.authority import current_ca, read_authority, read_pem
 from raftreg.errors import Conflict, Forbidden, InvalidRequest, Unreachable
+from raftreg.problems import Problems
 from raftreg.raft.probe import Found
 from raftreg.schema.authority import AUTHORITY_PATH, HISTORY_PATH
 from raftreg.server import app
@@ -27,9 +28,8 @@ from raftreg.tls.fingerprints import fingerprints
 from raftreg.tls.own_certificates import OwnCertificates, new_authority
 from raftreg.tls.rotation import FORMER_MAX, STEPS, advanced, pairs, rotation_of
 from raftreg.tls.succession import followed
-from raftreg_agent.problems import Problems
-from raftreg_agent.server_tls import server_tls
-from raftreg_agent.trust import Trust
+from raftreg_agent.cluster.server_tls import server_tls
+from raftreg_agent.cluster.trust import Trust
 from raftreg_cli.call import Call
 from raftreg_cli.output import Output
 from raftreg_cli.processes.recovery import restore_once

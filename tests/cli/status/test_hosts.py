@@ -24,14 +24,16 @@ from raftreg.errors import NotProposed
 from raftreg.http.overload import OverloadSigns
 from raftreg.model import Node, ServiceInstance, Status
 from raftreg.server.expiry import silence
-from raftreg_agent import access, admission, host_problems
+from raftreg_agent import host_problems
+from raftreg_agent.access import decisions
+from raftreg_agent.access.tokens import TokenKind
 from raftreg_agent.app import AgentApp
-from raftreg_agent.tokens import TokenKind
+from raftreg_agent.registration import node_claim
 from raftreg_cli.doctor import collect
 from raftreg_cli.doctor.facts import Unknown
 from raftreg_cli.status import command
-from tests.agent.mesh import running
 from tests.agent.registry import Registry, agent_of, registry
+from tests.agent.servers_rig import running
 from tests.cli.acl.test_commands import Shell
 from tests.server.access_rig import MANAGEMENT, put_token, token, turn_on
 from tests.server.process_rig import server_process
@@ -166,8 +168,8 @@ async def test_an_agent_without_servers_is_shown(
     found: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also if it has a token, so that it answers nothing else."""
-    monkeypatch.setattr(admission, "_DEADLINE_S", 0.1)
-    monkeypatch.setattr(access, "CONFIRM_S", 0.01)
+    monkeypatch.setattr(node_claim, "_DEADLINE_S", 0.1)
+    monkeypatch.setattr(decisions, "CONFIRM_S", 0.01)
     nowhere = {"join": (f"127.0.0.1:{free_port()}",)}
     async with host(found, MANAGEMENT, **nowhere) as (app, shell):
         await until_codes(app, "no_server", "view_empty")
@@ -209,7 +211,7 @@ async def test_a_loopback_address_is_a_problem_beside_a_server_on_the_network(
 async def test_dns_without_a_token_is_a_warning_until_it_is_asked(
     found: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(access, "REFRESH_S", 0.01)
+    monkeypatch.setattr(decisions, "REFRESH_S", 0.01)
     async with host(found, MANAGEMENT, dns_port=0) as (app, shell):
         await until_codes(app, "dns_token_insufficient")
         ran = await shell.run("status")

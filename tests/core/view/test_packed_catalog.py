@@ -16,8 +16,8 @@ from raftreg.core.view import packed_catalog, packed_table
 from raftreg.core.view.delta import decode_deltas, encode_deltas
 from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.model import Check, Node, ServiceInstance, Status
-from raftreg_agent.packed_frames import packed_frames, restore_frame
-from raftreg_agent.view import Frame
+from raftreg.remote.view.catalog_view import Frame
+from raftreg.remote.view.packed_frames import packed_frames, restore_frame
 
 NODES = ("n1", "N1", "n2")
 NODE_IDS = ("", "id-1", "ID-2")

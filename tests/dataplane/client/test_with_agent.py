@@ -8,8 +8,8 @@ from typing import Any
 from raftreg.core.commands import ConfigSet, Register
 from raftreg.dataplane.client import MeshClient, Response
 from raftreg.model import ConfigEntry, Node, ServiceInstance
-from tests.agent.mesh import Server, servers, settings_for
-from tests.agent.mesh import running as agent_running
+from tests.agent.servers_rig import Server, servers, settings_for
+from tests.agent.servers_rig import running as agent_running
 from tests.client.rigs import running, says
 from tests.support.waiting import until
 

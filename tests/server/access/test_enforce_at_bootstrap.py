@@ -11,8 +11,8 @@ from raftreg.config.acl import AclTokens
 from raftreg.core.access.records import Mode, hash_secret
 from raftreg.server import upkeep as server_upkeep
 from raftreg.server.access.upkeep import AccessUpkeep
-from raftreg_agent import access
-from tests.agent.mesh import running as agent_running
+from raftreg_agent.access import decisions
+from tests.agent.servers_rig import running as agent_running
 from tests.server.access_rig import MANAGEMENT, by, turn_on
 from tests.server.conftest import running
 from tests.server.process_rig import server_process
@@ -83,7 +83,7 @@ async def test_no_request_gets_through_at_the_first_start(monkeypatch, tmp_path,
 async def test_an_agent_answers_nobody_meanwhile(monkeypatch, tmp_path, acl):
     """It gets no view in which access control is off."""
     SlowLeader(monkeypatch)
-    monkeypatch.setattr(access, "CONFIRM_S", 0.05)
+    monkeypatch.setattr(decisions, "CONFIRM_S", 0.05)
     async with server_process(tmp_path, acl=ENFORCE) as (parts, _):
         join = (parts.settings.local_http,)
         settings = AgentSettings(node="n1", http_port=0, dns_port=-1, join=join, acl=acl)

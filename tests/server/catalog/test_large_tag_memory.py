@@ -22,11 +22,11 @@ from raftreg.core.snapshots import encoding as snapshot
 from raftreg.core.snapshots.encoding import SnapshotError, Table
 from raftreg.core.view.delta import COPY_CHARS_MAX, decode_deltas
 from raftreg.model import Check, Node, Status
+from raftreg.remote.view.catalog_view import CatalogView, Frame
 from raftreg.schema import view_frames
 from raftreg.schema.view_frames import content_frames, reset_frame
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.view import feed
-from raftreg_agent.view import CatalogView, Frame
 from tests.core.registry_rig import web
 from tests.support.views import whole_content
 

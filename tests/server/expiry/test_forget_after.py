@@ -11,7 +11,7 @@ from raftreg.core.commands import encode
 from raftreg.core.expiry.lease import forget_after_s
 from raftreg.core.snapshots.encoding import snapshot
 from raftreg.model import FORGET_AFTER_META, SERF_HEALTH, Node
-from raftreg_agent.own_rows import node_row
+from raftreg_agent.registration.own_rows import node_row
 from tests.server.conftest import Running
 
 

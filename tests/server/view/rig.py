@@ -21,6 +21,7 @@ from raftreg.http.authorizer import Authorizer
 from raftreg.model import Node
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
+from raftreg.remote.view.catalog_view import CatalogView, Frame
 from raftreg.schema.view_frames import acl_rows
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.view import ViewFeed
@@ -28,7 +29,6 @@ from raftreg.server.view.budget import TURN_S
 from raftreg.server.view.pieces import Coding
 from raftreg.server.view.stream import ViewStream
 from raftreg.server.view.writer import ViewWriter
-from raftreg_agent.view import CatalogView, Frame
 
 GZIP = Coding(gzip=True, chunked=True)
 PLAIN = Coding(gzip=False, chunked=True)

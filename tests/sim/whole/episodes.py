@@ -7,7 +7,7 @@ from collections.abc import Callable
 from itertools import combinations
 from unittest import mock
 
-from raftreg_agent.ending import RESTART_SIGNAL
+from raftreg_agent.process.ending import RESTART_SIGNAL
 from raftreg_cli.processes.survivor import Survivor
 from tests.sim.scheduler import Violation
 from tests.sim.states import Rare

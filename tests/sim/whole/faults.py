@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from raftreg.errors import RaftregError
-from raftreg_agent.ending import RESTART_SIGNAL
+from raftreg_agent.process.ending import RESTART_SIGNAL
 from tests.sim.states import Rare
 from tests.sim.whole.process import Process, ServerProcess
 from tests.sim.whole.world import WholeWorld

@@ -20,6 +20,7 @@ from raftreg.core.snapshots.encoding import Table
 from raftreg.http.reads.source_age import LossDetector
 from raftreg.http.reads.watch import WatchHub
 from raftreg.raft.detours import Detours
+from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.server.expiry import leases
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import Renewal
@@ -28,7 +29,6 @@ from raftreg.server.reads import Reads
 from raftreg.server.view import ViewFeed
 from raftreg_agent.registration import ledger
 from raftreg_agent.registration.groups import Group
-from raftreg_agent.view import CatalogView
 from tests.sim.chunks import LASTING_DIGIT
 from tests.sim.hunt import Bug
 from tests.sim.planted import reads_without_echo, requests_repeated

@@ -22,7 +22,7 @@ from raftreg.errors import RaftregError
 from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.replica import Replica
 from raftreg_agent.app import AgentApp
-from raftreg_agent.main import _run_agent
+from raftreg_agent.process.main import _run_agent
 from raftreg_cli.processes.run_server import replica_settings
 from raftreg_cli.processes.server_process import ServerParts, run_server_process
 from tests.sim.sim_disk import SimDisk

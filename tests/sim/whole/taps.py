@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 from raftreg.core.changes import Topic
 from raftreg.http.reads.watch import WatchHub
+from raftreg.remote.view.catalog_view import CatalogView, Frame
 from raftreg.server.expiry.leases import Leases
 from raftreg.server.expiry.renewals import Batch, RenewalResponse
-from raftreg_agent.lease import LeaseKeeper
-from raftreg_agent.view import CatalogView, Frame
+from raftreg_agent.expiry.lease import LeaseKeeper
 from tests.sim.states import Rare
 
 if TYPE_CHECKING:

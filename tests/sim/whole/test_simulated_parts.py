@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg_agent.ending import RESTART_SIGNAL
+from raftreg_agent.process.ending import RESTART_SIGNAL
 
 
 def test_a_line_delivers_at_its_bandwidth(make_world):

@@ -8,7 +8,7 @@ from raftreg.core.access.feed import all_rows
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.config.entries import OF_THE_MESH
 from raftreg.core.state import State
-from raftreg_agent.view import CatalogView
+from raftreg.remote.view.catalog_view import CatalogView
 from tests.sim.scheduler import Violation
 
 Tables = dict[tuple[str, ...], Any]

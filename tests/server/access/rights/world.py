@@ -25,8 +25,8 @@ from raftreg.model import Coordinate, NodeCoordinate, Session
 from raftreg.server.chaos.leader import write_experiment
 from raftreg_agent.app import AgentApp
 from raftreg_agent.local import LocalAgent
-from tests.agent.mesh import running
 from tests.agent.registry import Registry, agent_of, registry
+from tests.agent.servers_rig import running
 from tests.server.access_rig import MANAGEMENT, token, turn_on
 from tests.support.waiting import eventually
 

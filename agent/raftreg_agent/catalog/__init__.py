@@ -1,0 +1,1 @@
+"""Reads of the catalog at an agent, by HTTP and DNS."""

@@ -1,0 +1,175 @@
+"""Lookups of the agent's DNS server that its view of the catalog can't answer: it asks a server.
+
+They implement the protocols of `raftreg.dns.backends`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from urllib.parse import quote
+
+import msgspec
+import structlog
+
+from raftreg.client import records
+from raftreg.client.api import RegistryClient
+from raftreg.client.http import TOKEN_HEADER
+from raftreg.client.options import Consistency, Read, segment
+from raftreg.core.changes import ACL
+from raftreg.dns.backends import QueryAnswer, QueryRow
+from raftreg.durations import parse_duration
+from raftreg.errors import Forbidden, InvalidRequest, RaftregError
+from raftreg.http.reply import AGENT_HEADER
+from raftreg.http.request_origin import FORWARDED_HEADER
+from raftreg.remote.view.catalog_view import CATALOG, CatalogView
+
+DEADLINE_S = 2.0
+KEPT_MAX = 1024
+TTL_MAX_S = (1 << 31) - 1
+INDEX_PATH = "/v1/internal/view-index"
+#: Longest wait for one wake-up of the view's hub: a missed one delays `confirm` by no more.
+WAIT_S = 1.0
+_READ = Read(consistency=Consistency.STALE)
+
+log = structlog.get_logger("raftreg_agent.dns_backends")
+
+
+class PreparedQueryClient:
+    """Execute prepared queries at a server (a `raftreg.dns.backends.QueryLookup`).
+
+    The server answers from its own state (`?stale`), like all DNS lookups. While no server can be
+    reached, the last answer for the same name is returned.
+
+    Args:
+        client: Client for the servers.
+        node: Name of this host; `_agent` in a query's `Near` refers to it.
+        token: Returns the secret of the DNS identity; "" for none.
+    """
+
+    def __init__(
+        self, client: RegistryClient, node: str, token: Callable[[], str] = lambda: ""
+    ) -> None:
+        self._client = client
+        self._node = node
+        self._token = token
+        #: By the identity that got the answer, and the name.
+        self._kept: OrderedDict[tuple[str, str], QueryAnswer | None] = OrderedDict()
+
+    async def __call__(self, name: str, source_address: str) -> QueryAnswer | None:
+        """Execute the query with this name or id.
+
+        Returns:
+            None if there is no such query, or none that the DNS identity may execute.
+
+        Raises:
+            RaftregError: No server answers, and there is no earlier answer for this name.
+        """
+        key = (self._token(), name)
+        try:
+            answer = await self._execute(name, source_address)
+        except (InvalidRequest, Forbidden):
+            answer = None  # InvalidRequest: the id of a template, which only names can match
+        except RaftregError as error:
+            if key not in self._kept:
+                raise
+            log.info("dns_lookup_from_cache", name=name, reason=error.message)
+            self._kept.move_to_end(key)
+            return self._kept[key]
+        self._keep(key, answer)
+        return answer
+
+    async def _execute(self, name: str, source_address: str) -> QueryAnswer | None:
+        """Ask a server; None if it has no such query.
+
+        Raises:
+            InvalidRequest: The name is the id of a template.
+            RaftregError: No server answers.
+        """
+        headers = {AGENT_HEADER: quote(self._node), FORWARDED_HEADER: source_address}
+        found = await self._client.query.execute(
+            name, read=_READ, headers=headers | self._identity(), deadline_s=DEADLINE_S
+        )
+        return None if found is None else answer_of(found)
+
+    def _identity(self) -> dict[str, str]:
+        token = self._token()
+        return {TOKEN_HEADER: token} if token else {}
+
+    def _keep(self, key: tuple[str, str], answer: QueryAnswer | None) -> None:
+        self._kept[key] = answer
+        self._kept.move_to_end(key)
+        if len(self._kept) > KEPT_MAX:
+            self._kept.popitem(last=False)
+
+
+def answer_of(found: records.QueryResult) -> QueryAnswer:
+    """Convert the result of a query for the DNS server. The TTL has at most 31 bits (RFC 2181)."""
+    seconds = parse_duration(found.dns_ttl) if found.dns_ttl else None
+    return QueryAnswer(
+        service=found.service,
+        rows=_rows(found.entries),
+        ttl_s=None if seconds is None else min(int(seconds), TTL_MAX_S),
+        datacenter=found.datacenter,
+    )
+
+
+class IngressGatewayClient(PreparedQueryClient):
+    """Find the ingress gateways of a service at a server. Answers are kept as for queries."""
+
+    async def _execute(self, name: str, source_address: str) -> QueryAnswer | None:
+        del source_address
+        response = await self._client.request(
+            "GET",
+            f"/v1/health/ingress/{segment(name)}",
+            params=_READ.params(),
+            headers=self._identity(),
+            deadline_s=DEADLINE_S,
+        )
+        rows = _rows(records.health_entries(response))
+        return QueryAnswer(service=name, rows=rows) if rows else None
+
+
+def _rows(entries: Iterable[records.HealthEntry]) -> tuple[QueryRow, ...]:
+    return tuple(
+        QueryRow(node=entry.node, instance=entry.service, status=entry.status) for entry in entries
+    )
+
+
+class _NewestIndex(msgspec.Struct):
+    """Response of `INDEX_PATH`."""
+
+    index: int
+
+
+class ViewFreshness:
+    """Age of the agent's view, and its confirmation by a server (`raftreg.dns.backends.Freshness`).
+
+    Args:
+        view: The view.
+        client: Client for the servers.
+        timeout_s: Time limit of `confirm`, in seconds.
+    """
+
+    def __init__(self, view: CatalogView, client: RegistryClient, timeout_s: float) -> None:
+        self._view = view
+        self._client = client
+        self._timeout_s = timeout_s
+
+    def age_s(self) -> float | None:
+        """Return the seconds since the view was known to be current; None while it is empty."""
+        return self._view.age_s
+
+    async def confirm(self) -> None:
+        """Ask a server for the newest index of the catalog and wait until the view has it.
+
+        Raises:
+            RaftregError: No server answered.
+            TimeoutError: The view did not reach the index in time.
+        """
+        async with asyncio.timeout(self._timeout_s):
+            answer = await self._client.request("GET", INDEX_PATH, deadline_s=self._timeout_s)
+            newest: int = answer.json(_NewestIndex).index
+            while self._view.catalog.index < newest:
+                await self._view.hub.wait((*CATALOG, ACL), WAIT_S)

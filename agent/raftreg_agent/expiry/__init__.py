@@ -1,0 +1,1 @@
+"""The lease of this host, without which its instances leave discovery."""

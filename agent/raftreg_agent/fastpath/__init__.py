@@ -1,0 +1,1 @@
+"""The most frequent requests of an agent, answered in front of aiohttp (ADR 11)."""

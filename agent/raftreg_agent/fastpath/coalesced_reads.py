@@ -1,0 +1,393 @@
+"""Catalog reads that a server must answer, sent once for all clients that want the same.
+
+A default read must contain every write that was acknowledged before the read arrived, so a server
+has to confirm it. Identical reads that arrive while a request to the server is in flight share the
+next request. A blocking query is answered by a server in the same way; if the response is not newer
+than the client's index, the query waits until the agent's *view* of the catalog changes, and then
+reads from the server again. The view only decides when to ask the server, never what the response
+contains. So waiting clients cost the servers nothing. While the view is not current, they read
+from a server every `POLL_S`, and fail if none is current.
+
+Clients share a read only if they send the same token: the server answers by the rights of that
+token, and tokens with equal rights today may differ tomorrow.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final, Protocol
+
+import structlog
+
+from raftreg.client.options import Params, encode_params
+from raftreg.errors import RaftregError
+from raftreg.http.access import Authorization
+from raftreg.http.fastpath.gate import ReadGate, Spawn
+from raftreg.http.fastpath.reads import ReadContext, send_error, send_response
+from raftreg.http.fastpath.responses import PreparedResponse
+from raftreg.http.fastpath.router import Caller, FastRoute
+from raftreg.http.params import ReadOptions, query_from
+from raftreg.http.reads.catalog_queries import CatalogQuery
+from raftreg.http.reads.discovery import CatalogSource
+from raftreg.http.reads.watch import NEEDS_CURRENT
+from raftreg.remote.forwarding.responses import ServerResponse
+
+READS_MAX: Final = 4096
+POLL_S: Final = 2.0
+_LOOK_S: Final = 0.5
+#: Parameters that say how long to wait, not what to read.
+_WAITING: Final = frozenset({"index", "wait"})
+
+_log = structlog.get_logger("raftreg_agent.shared_reads")
+
+#: Returns a value that changes whenever the view's content for a read may have changed.
+ViewVersion = Callable[[], object]
+
+
+class ServerReader(Protocol):
+    """Sends reads to servers; `raftreg.remote.forwarding.forwarder.ServerProxy` implements it."""
+
+    async def read(self, target: str, secret: str) -> ServerResponse:
+        """Send a read to a server, and to the next one if it fails; return any status.
+
+        Args:
+            target: Path and query of the request.
+            secret: See `SentToken.forwarded`.
+
+        Raises:
+            RaftregError: No server could answer; the text is meant for clients.
+        """
+        ...
+
+    async def watch(self, path: str, params: Params, secret: str, wait_s: float) -> ServerResponse:
+        """Do the same for a blocking query that waits for at most `wait_s`.
+
+        Raises:
+            TooManyWatches: Too many blocking queries wait already.
+        """
+        ...
+
+
+class SharedRead:
+    """A read of the servers, for all clients that want it.
+
+    Args:
+        servers: Sends the read.
+        target: Path and query of the request, without `index` and `wait`.
+        secret: The token of these clients; "" for none.
+        view_version: Version of the view's content for this read.
+        spawn: Runs a coroutine in the agent's task group.
+
+    Attributes:
+        gate: Clients that join it are called back with the next response.
+        response: That response while the clients are called back, else None.
+        index: Its index; 0 if it has none.
+        version_before: The view's version when the last request was sent. If the view still has it,
+            the response is current.
+    """
+
+    def __init__(
+        self,
+        servers: ServerReader,
+        target: str,
+        secret: str,
+        view_version: ViewVersion,
+        spawn: Spawn,
+    ) -> None:
+        self.gate = ReadGate(self._send, spawn)
+        self.response: ServerResponse | None = None
+        self.index = 0
+        self.view_version = view_version
+        self.version_before: object = None
+        self._servers = servers
+        self._target = target
+        self._secret = secret
+        self._answers: dict[bool, PreparedResponse] = {}
+
+    def answer(self, *, gzip: bool) -> PreparedResponse:
+        """Return the response as bytes, which all clients share."""
+        assert self.response is not None
+        answer = self._answers.get(gzip)
+        if answer is None:
+            answer = self._answers[gzip] = self.response.prepared(gzip=gzip)
+        return answer
+
+    async def _send(self) -> None:
+        self.version_before = self.view_version()
+        response = await self._servers.read(self._target, self._secret)
+        self.response, self.index = response.without_index()
+        # The gate calls all clients back before the event loop runs this callback. A later client
+        # must not get this response, so there is no use in keeping it.
+        asyncio.get_running_loop().call_soon(self._forget)
+
+    def _forget(self) -> None:
+        self.response = None
+        self._answers.clear()
+
+
+class SharedReads:
+    """Creates routes for reads that a server must answer, and shares their requests.
+
+    Args:
+        context: Clock, metrics, and the hub of the view.
+        source: The view.
+        servers: Sends reads.
+        spawn: Runs a coroutine in the agent's task group.
+        ready: Tells whether the view learns of changes at once. While it does not, requests are
+            left to the ordinary routes.
+    """
+
+    def __init__(
+        self,
+        context: ReadContext,
+        source: CatalogSource,
+        servers: ServerReader,
+        spawn: Spawn,
+        ready: Callable[[], bool],
+    ) -> None:
+        self.context = context
+        self.source = source
+        self.servers = servers
+        self.spawn = spawn
+        self.ready = ready
+        self._reads: OrderedDict[tuple[str, str], SharedRead] = OrderedDict()
+        self._polls = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def watch_view(self, delay_s: float = _LOOK_S) -> None:
+        """Look at the view's age for as long as queries wait for its changes."""
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._look)
+
+    def _look(self) -> None:
+        self._timer = None
+        if not self.context.hub.waiters(NEEDS_CURRENT, 1):
+            return
+        if self.ready():
+            self.watch_view()
+        else:
+            self._polls += 1
+            self.context.hub.publish((NEEDS_CURRENT,))
+            self.watch_view(POLL_S)
+
+    def route(
+        self, label: str, path: str, query_string: str, options: ReadOptions, query: CatalogQuery
+    ) -> FastRoute:
+        """Create the route of a request line (a `fastpath.catalog.MakeRemoteRoute`)."""
+        params = query_from(query_string)
+        all_params = {name: list(params.all(name)) for name in params}
+        return SharedReadRoute(self, label, options, query, (path, all_params))
+
+    def read(self, route: SharedReadRoute, secret: str) -> SharedRead:
+        """Return the read for a route and a token.
+
+        Request lines that differ only in `index` and `wait` share one. At `READS_MAX` the oldest
+        one is dropped; clients that wait for it still get its response.
+        """
+        found = self._reads.get((route.key, secret))
+        if found is None:
+            version = self._view_version(route.query)
+            found = SharedRead(self.servers, route.key, secret, version, self.spawn)
+            self._reads[route.key, secret] = found
+            if len(self._reads) > READS_MAX:
+                self._reads.popitem(last=False)
+        return found
+
+    def _view_version(self, query: CatalogQuery) -> ViewVersion:
+        source, topics = self.source, query.topics
+        return lambda: (
+            source.catalog().last_change(topics),
+            source.rendered.clearings,
+            self._polls,
+        )
+
+
+class SharedReadRoute:
+    """The route of one request line.
+
+    Args:
+        shared: Creator of the route.
+        label: Path pattern, for metrics.
+        options: Options of the request.
+        query: The same read of the view.
+        target: Path and parameters of the request.
+    """
+
+    def __init__(
+        self,
+        shared: SharedReads,
+        label: str,
+        options: ReadOptions,
+        query: CatalogQuery,
+        target: tuple[str, Params],
+    ) -> None:
+        self.shared = shared
+        self.label = label
+        self.options = options
+        self.query = query
+        self.topics = (*query.topics, NEEDS_CURRENT)
+        self.target = target
+        path, params = target
+        content = encode_params({name: params[name] for name in params if name not in _WAITING})
+        self.key = f"{path}?{content}" if content else path
+
+    def serve(self, caller: Caller) -> bool:
+        """See `FastRoute.serve`."""
+        context, wait_s = self.shared.context, 0.0
+        access = context.authorizer.find(caller.token)
+        if access is None or not self.shared.ready():
+            return False
+        if self.options.index:
+            wait_s = self.options.wait_s * (1 + context.jitter() / 16)
+        read = self.shared.read(self, caller.token.forwarded)
+        read.gate.join(_PendingRead(self, read, access, context.now() + wait_s), caller)
+        return True
+
+
+class _PendingRead:
+    """A request that waits for a server (as `Confirmed` of the gate) or for a change of the view.
+
+    In the second state it is a `Waiter` of the hub.
+    """
+
+    __slots__ = (
+        "_caller",
+        "_is_over",
+        "_is_woken",
+        "_read",
+        "_rights",
+        "_route",
+        "_timer",
+        "_until_s",
+        "_version_before",
+        "topics",
+    )
+
+    def __init__(
+        self, route: SharedReadRoute, read: SharedRead, access: Authorization, until_s: float
+    ) -> None:
+        self._route = route
+        self._read = read
+        self._rights = access.rights
+        self._until_s = until_s
+        self._version_before: object = None
+        self._caller: Caller | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_woken = False
+        self._is_over = True
+        self.topics = route.topics
+        if access.principal is not None:
+            self.topics += access.principal.topics
+
+    # -- a server has answered
+
+    def confirmed(self, caller: Caller, error: RaftregError | None) -> None:
+        """See `Confirmed.confirmed`."""
+        route, context = self._route, self._route.shared.context
+        if error is not None:
+            send_error(context, route.label, caller, error, timed=not route.options.index)
+            return
+        known, found = route.options.index, self._read.index
+        left_s = self._until_s - context.now()
+        if known and found and self._has_other_rights(caller):
+            found = max(found, route.shared.source.catalog().index)  # see `index_min`
+            left_s = 0.0
+        if not known or not found or found > known or left_s <= 0:
+            answer = self._read.answer(gzip=caller.gzip)
+            send_response(context, route.label, caller, answer, found or None, timed=not known)
+        elif found < known:
+            # The client's index is of another read, or from before a restore: a server decides.
+            route.shared.spawn(self._read_alone(caller, left_s))
+        else:
+            self._wait(caller, left_s)
+
+    def _has_other_rights(self, caller: Caller) -> bool:
+        """Return whether the rights of the client have changed since its request."""
+        access = self._route.shared.context.authorizer.find(caller.token)
+        return access is None or access.rights is not self._rights
+
+    async def _read_alone(self, caller: Caller, wait_s: float) -> None:
+        """Send the client's blocking query to a server as it is."""
+        route, context = self._route, self._route.shared.context
+        path, params = route.target
+        task = asyncio.current_task()
+        assert task is not None
+        if not caller.wait(task.cancel):
+            return
+        try:
+            secret = caller.token.forwarded
+            response = await route.shared.servers.watch(path, params, secret, wait_s)
+        except RaftregError as error:
+            send_error(context, route.label, caller, error, timed=False)
+        except asyncio.CancelledError:
+            context.meter.observe(route.label, "GET", 499, 0.0)
+            raise
+        except Exception:  # noqa: BLE001 - a fault must not end the agent; it is logged in full
+            _log.exception("request_failed", method="GET", path=path)
+            caller.abort()
+        else:
+            answer = response.prepared(gzip=caller.gzip)
+            send_response(context, route.label, caller, answer, None, timed=False)
+
+    # -- the response was not newer: wait for a change of the view
+
+    def _wait(self, caller: Caller, wait_s: float) -> None:
+        """Wait for a change of the view or the end of the wait, then read from the server again."""
+        route, context = self._route, self._route.shared.context
+        try:
+            context.hub.join(self)
+        except RaftregError as error:
+            send_error(context, route.label, caller, error, timed=False)
+            return
+        route.shared.watch_view()
+        self._is_over = False
+        self._caller = caller
+        self._timer = asyncio.get_running_loop().call_later(wait_s, self._read_again)
+        if not caller.wait(self._gone):
+            self._gone()
+            return
+        self._version_before = self._read.version_before
+        self.look()  # the view may have changed while the response was on its way
+
+    def wake(self) -> None:
+        """See `Waiter.wake`."""
+        if not self._is_woken:
+            self._is_woken = True
+            self._route.shared.context.wake(self)
+
+    def look(self) -> None:
+        """See `Woken.look`."""
+        self._is_woken = False
+        if self._is_over:
+            return
+        assert self._caller is not None
+        changed = self._read.view_version() != self._version_before
+        if changed or self._has_other_rights(self._caller):
+            self._read_again()
+
+    def fail(self, reason: RaftregError) -> None:
+        """See `Waiter.fail`."""
+        if not self._is_over:
+            caller = self._leave()
+            send_error(self._route.shared.context, self._route.label, caller, reason, timed=False)
+
+    def _read_again(self) -> None:
+        self._read.gate.join(self, self._leave())
+
+    def _gone(self) -> None:
+        """Stop waiting: the client has closed the connection."""
+        self._leave()
+        self._route.shared.context.meter.observe(self._route.label, "GET", 499, 0.0)
+
+    def _leave(self) -> Caller:
+        """Leave the hub and stop the timer; return the client."""
+        caller, self._caller = self._caller, None
+        assert caller is not None
+        self._is_over = True
+        caller.on_gone = None
+        self._route.shared.context.hub.leave(self)
+        if self._timer is not None:
+            self._timer.cancel()
+        return caller

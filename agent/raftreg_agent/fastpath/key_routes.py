@@ -1,0 +1,127 @@
+"""Fast routes that forward the reads and writes of single keys. A server checks the permission."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Final
+
+import structlog
+
+from raftreg.errors import RaftregError
+from raftreg.http.fastpath.catalog import fast_options
+from raftreg.http.fastpath.gate import Spawn
+from raftreg.http.fastpath.head import request_id_in
+from raftreg.http.fastpath.reads import ReadContext
+from raftreg.http.fastpath.responses import INTERNAL_ERROR, PreparedResponse, prepared_error
+from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
+from raftreg.http.params import Consistency
+from raftreg.remote.forwarding.first_attempts import FirstAttempt, ShortRequest
+from raftreg.remote.forwarding.forwarder import KV_PREFIX, ServerProxy
+
+_LABEL: Final = "/v1/{tail}"  #: in metrics, as for the ordinary route
+#: Requests with other options may wait, or have a long response. They are left to aiohttp.
+_OPTIONS: Final = {
+    "GET": frozenset({"dc", "stale", "consistent", "raw"}),
+    "PUT": frozenset({"dc", "cas", "flags", "acquire", "release", "ttl", "renew"}),
+    "DELETE": frozenset({"dc", "cas"}),
+}
+
+_log = structlog.get_logger("raftreg_agent.key_routes")
+
+
+class KeyRoutes:
+    """Creates the routes, and forwards their requests.
+
+    Args:
+        proxy: Sends the requests.
+        context: Clock and metrics.
+        spawn: Runs a coroutine in the agent's task group.
+        datacenter: Name of this datacenter.
+    """
+
+    def __init__(
+        self, proxy: ServerProxy, context: ReadContext, spawn: Spawn, datacenter: str
+    ) -> None:
+        self._proxy = proxy
+        self._context = context
+        self._spawn = spawn
+        self._datacenter = datacenter
+
+    def endpoints(self) -> list[FastEndpoint]:
+        """Return the endpoints for the router."""
+        return [
+            FastEndpoint(method.encode(), KV_PREFIX.encode(), partial(self._route, method))
+            for method in _OPTIONS
+        ]
+
+    def _route(self, method: str, key: str, query: str) -> FastRoute | None:
+        options = fast_options(query, _OPTIONS[method], self._datacenter)
+        if options is None:
+            return None
+        target = f"{KV_PREFIX}{key}?{query}" if query else KV_PREFIX + key
+        return _KeyRoute(self, method, target, is_stale=options.consistency is Consistency.STALE)
+
+    def forward(self, route: _KeyRoute, caller: Caller) -> bool:
+        """Begin to forward a request; see `FastRoute.serve`."""
+        proxy, fields, body = self._proxy, caller.fields, caller.body
+        request_id = request_id_in(caller.block) if fields.has_request_id else ""
+        body_bytes_max = 0 if route.method == "GET" else proxy.limits.body_bytes_max
+        if request_id is None or len(body) > body_bytes_max:
+            return False
+        token, address = fields.token, fields.forwarded_for or caller.client
+        headers = proxy.headers_for(token.token, address, is_local=token.is_local)
+        request = ShortRequest(route.method, route.target, headers, body, request_id)
+        proxy.begin(request, partial(self._attempt_ended, route, caller))
+        return True
+
+    def _attempt_ended(self, route: _KeyRoute, caller: Caller, attempt: FirstAttempt) -> None:
+        if (response := attempt.response) is None:
+            self._spawn(self._finish(route, caller, attempt))
+        else:
+            self._send(route, caller, response.prepared(gzip=caller.gzip), response.date)
+
+    async def _finish(self, route: _KeyRoute, caller: Caller, attempt: FirstAttempt) -> None:
+        """Continue a request until it has a response, or its client disconnects."""
+        task = asyncio.current_task()
+        assert task is not None
+        try:
+            with attempt:
+                if not caller.wait(task.cancel):
+                    task.cancel()
+                response = await self._proxy.finish(attempt, is_stale=route.is_stale)
+        except RaftregError as error:
+            self._send(route, caller, prepared_error(error))
+        except asyncio.CancelledError:
+            self._context.meter.observe(_LABEL, route.method, 499, 0.0)
+            raise
+        except Exception:  # noqa: BLE001 - a fault must not end the agent; it is logged in full
+            _log.exception("request_failed", method=route.method, path=_LABEL)
+            self._send(route, caller, INTERNAL_ERROR)
+        else:
+            self._send(route, caller, response.prepared(gzip=caller.gzip), response.date)
+
+    def _send(
+        self, route: _KeyRoute, caller: Caller, response: PreparedResponse, date: bytes = b""
+    ) -> None:
+        context = self._context
+        now_s = context.now()
+        context.meter.observe(_LABEL, route.method, response.status, now_s - caller.began_s)
+        line = b"Date: %b\r\n" % date if date else context.dates.at(now_s)
+        caller.reply(response.at(line), response.tail)
+
+
+class _KeyRoute:
+    """The route of one request line. The router keeps thousands, so it is small."""
+
+    __slots__ = ("_routes", "is_stale", "method", "target")
+
+    def __init__(self, routes: KeyRoutes, method: str, target: str, *, is_stale: bool) -> None:
+        self._routes = routes
+        self.method = method
+        self.target = target
+        self.is_stale = is_stale
+
+    def serve(self, caller: Caller) -> bool:
+        """See `FastRoute.serve`."""
+        return self._routes.forward(self, caller)

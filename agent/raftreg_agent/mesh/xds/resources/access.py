@@ -1,0 +1,197 @@
+"""Authorization of callers: intentions as ordered rules of Envoy's RBAC filter.
+
+Decisions have the same order as in `raftreg.mesh.intention`. Callers are identified by the SPIFFE
+id in their certificate. No intention allows a caller without one. If there are permissions, two
+filters have the same rules: one checks the path as it was sent, the other the path as a lenient
+backend reads it. A call has to pass both.
+https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/rbac_filter
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Sequence
+from importlib.resources import files
+from typing import Final
+from urllib.parse import quote
+
+from raftreg.core.changes import fold
+from raftreg.core.config.entries.access import HTTPPermission, Permission
+from raftreg.core.config.entries.common import HeaderMatch
+from raftreg.core.config.intentions import WILDCARD, Intention
+from raftreg.mesh.proxy_config import InboundBody
+from raftreg_agent.mesh.xds.resources.matching import one_of, path_matcher, value_matcher
+from raftreg_agent.mesh.xds.resources.messages import FILTERS, Json, typed
+
+NAME: Final = "raftreg.intentions"
+_READ: Final = "raftreg.intentions.read"
+_PATHS: Final = "raftreg.paths"
+#: Headers to which `paths.lua` writes both forms of the path.
+PATH_HEADER: Final = "x-raftreg-path"
+READ_HEADER: Final = "x-raftreg-path-read"
+_LUA: Final = f"{FILTERS}.http.lua.v3"
+_HTTP: Final = f"{FILTERS}.http.rbac.v3"
+_INPUTS: Final = "envoy.extensions.matching.common_inputs.ssl.v3.UriSanInput"
+_HEADER: Final = "envoy.type.matcher.v3.HttpRequestHeaderMatchInput"
+_ACTION: Final = "envoy.config.rbac.v3.Action"
+
+
+def intentions_filters() -> list[Json]:
+    """Return the filters of an HTTP listener, in the order in which they run.
+
+    Their rules come with the routes (`intentions_of`), since Envoy closes connections when a
+    listener changes. The routes also enable the two disabled filters, which only permissions need.
+    """
+    code = files("raftreg_agent.mesh.xds.resources").joinpath("paths.lua").read_text("utf-8")
+    config = typed(f"{_LUA}.Lua", default_source_code={"inline_string": code})
+    rules = typed(f"{_HTTP}.RBAC")
+    return [
+        {"name": _PATHS, "disabled": True, "typed_config": config},
+        {"name": NAME, "typed_config": rules},
+        {"name": _READ, "disabled": True, "typed_config": rules},
+    ]
+
+
+def intentions_of(inbound: InboundBody, trust_domain: str) -> dict[str, Json]:
+    """Return the rules of an HTTP service, by the names of the filters."""
+
+    def rules(path: str) -> Json:
+        matcher = _rules(inbound, trust_domain, path)
+        return typed(f"{_HTTP}.RBACPerRoute", rbac={"matcher": matcher})
+
+    if not any(each.permissions for each in inbound.intentions):
+        return {NAME: rules("")}
+    on = typed(f"{_LUA}.LuaPerRoute", filter_context={})
+    return {_PATHS: on, NAME: rules(PATH_HEADER), _READ: rules(READ_HEADER)}
+
+
+def connection_filter(inbound: InboundBody, trust_domain: str) -> Json:
+    """Return the filter of a TCP listener, which decides about connections."""
+    config = typed(
+        f"{FILTERS}.network.rbac.v3.RBAC",
+        stat_prefix="intentions",
+        matcher=_rules(inbound, trust_domain, ""),
+    )
+    return {"name": NAME, "typed_config": config}
+
+
+def _rules(inbound: InboundBody, trust_domain: str, path: str) -> Json:
+    """Build a tree of rules that decides about every caller.
+
+    Args:
+        inbound: Inbound configuration of the service.
+        trust_domain: Trust domain of the mesh.
+        path: Header with the path; "" if there is none to check.
+    """
+    if inbound.needs_token:
+        return {"on_no_match": _action(allow=False, name="tokens are not supported")}
+    default = _action(allow=inbound.default_allow, name="default policy")
+    by_source: dict[str, list[Intention]] = {}
+    for each in inbound.intentions:
+        by_source.setdefault(fold(each.source), []).append(each)
+    shared = by_source.get(WILDCARD, [])
+    rows: deque[Json] = deque()
+    for source, own in by_source.items():
+        covering = own if source == WILDCARD else own + shared
+        ruling = _rulings(sorted(covering, key=lambda one: -one.precedence), default, path)
+        row = {"predicate": _caller(source, trust_domain), "on_match": ruling}
+        (rows.append if source == WILDCARD else rows.appendleft)(row)
+    # If an intention covers all services, only callers without an identity match no rule.
+    stranger = _action(allow=False, name="the source has no identity")
+    return _tree(rows, stranger if shared else default)
+
+
+def _tree(rows: Sequence[Json], otherwise: Json) -> Json:
+    if not rows:
+        return {"on_no_match": otherwise}
+    return {"matcher_list": {"matchers": list(rows)}, "on_no_match": otherwise}
+
+
+def _rulings(intentions: Sequence[Intention], default: Json, path: str) -> Json:
+    """Return the decision of intentions, highest precedence first; the default if none decides."""
+    if not intentions:
+        return default
+    intention = intentions[0]
+    name = f"{intention.source} to {intention.destination}"
+    if not intention.permissions:
+        return _action(allow=intention.action == "allow", name=name)
+    if not path:
+        return _action(allow=False, name="permissions need HTTP")
+    rows = [
+        {
+            "predicate": _request(each.get("HTTP", {}), path),
+            "on_match": _action(allow=_allows(each), name=f"{name} [{at}]"),
+        }
+        for at, each in enumerate(intention.permissions)
+    ]
+    return {"matcher": _tree(rows, _rulings(intentions[1:], default, path))}
+
+
+def _allows(permission: Permission) -> bool:
+    """Return whether a permission allows calls.
+
+    One that requires a token does not, as tokens are not supported.
+    """
+    return permission.get("Action") == "allow" and not permission.get("JWT")
+
+
+def _action(*, allow: bool, name: str) -> Json:
+    action = typed(_ACTION, name=name, action="ALLOW" if allow else "DENY")
+    return {"action": {"name": "action", "typed_config": action}}
+
+
+# -- predicates ------------------------------------------------------------------------------------
+
+
+def _caller(source: str, trust_domain: str) -> Json:
+    """Match a service of this mesh, in any letter case and any datacenter."""
+    service = "[^/]+" if source == WILDCARD else f"(?i:{re.escape(quote(source, safe=''))})"
+    uri = f"spiffe://{re.escape(trust_domain)}(/ap/default)?/ns/default/dc/[^/]+/svc/{service}"
+    return _single(typed(_INPUTS), "peer", {"safe_regex": {"regex": uri}})
+
+
+def _request(http: HTTPPermission, path: str) -> Json:
+    conditions = []
+    if methods := http.get("Methods"):
+        conditions.append(_header_is(":method", one_of(methods)))
+    if (wanted := path_matcher(http)) is not None:
+        conditions.append(_header_is(path, wanted))
+    conditions += [_header(each) for each in http.get("Header", ())]
+    return _all(conditions or [_header_is(":method", {"safe_regex": {"regex": ".*"}})])
+
+
+def _header(match: HeaderMatch) -> Json:
+    """Match a header. A missing header never matches a condition on its value, inverted or not."""
+    name = match.get("Name", "").lower()
+    present = _header_is(name, {"safe_regex": {"regex": "(?s).*"}})
+    invert = bool(match.get("Invert"))
+    if match.get("Present"):
+        return _not(present) if invert else present
+    found = _header_is(name, value_matcher(match))
+    return _all([present, _not(found)]) if invert else found
+
+
+def _header_is(name: str, value: Json) -> Json:
+    return _single(typed(_HEADER, header_name=name), "header", value)
+
+
+def _single(wanted: Json, name: str, value: Json) -> Json:
+    if "safe_regex" in value:  # this message requires the name of the regex engine
+        value = {"safe_regex": {**value["safe_regex"], "google_re2": {}}}
+    return {
+        "single_predicate": {
+            "input": {"name": name, "typed_config": wanted},
+            "value_match": value,
+        }
+    }
+
+
+def _all(conditions: Sequence[Json]) -> Json:
+    if len(conditions) == 1:
+        return conditions[0]
+    return {"and_matcher": {"predicate": list(conditions)}}
+
+
+def _not(condition: Json) -> Json:
+    return {"not_matcher": condition}

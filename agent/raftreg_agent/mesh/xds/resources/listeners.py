@@ -1,0 +1,249 @@
+"""Listeners of the proxy: one for other services, and one for each upstream.
+
+Envoy closes the connections of a listener that changes. So everything that configuration entries
+change is in routes, clusters and secrets, and listeners have only what is left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from raftreg.mesh.proxy_config import InboundBody, ProxyConfig, UpstreamBody, exposed_at
+from raftreg.mesh.resilience.retry_on import UNBEGUN_HEADER
+from raftreg.mesh.types import Reason
+from raftreg.mesh.upstream import MeshTable
+from raftreg_agent.mesh.xds.resources.access import connection_filter, intentions_filters
+from raftreg_agent.mesh.xds.resources.breaker import breaker_filter
+from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec
+from raftreg_agent.mesh.xds.resources.faults import fault_filters
+from raftreg_agent.mesh.xds.resources.messages import (
+    FILTERS,
+    INBOUND,
+    STRANGERS,
+    Json,
+    local,
+    outbound,
+    probes,
+    raw_path,
+    socket,
+    span,
+    typed,
+    with_status,
+)
+from raftreg_agent.mesh.xds.resources.rate_limits import peer_filter, rate_limit_filter
+from raftreg_agent.mesh.xds.resources.secrets import from_services
+from raftreg_agent.mesh.xds.resources.version_log import blocked_log, version_filter, version_log
+
+_NETWORK: Final = f"{FILTERS}.network"
+_ROUTER: Final[Json] = {
+    "name": "router",
+    "typed_config": typed(f"{FILTERS}.http.router.v3.Router"),
+}
+#: Responses of Envoy itself, by its response flags: reason and status as in our sidecar.
+_LOCAL_REPLIES: Final[Sequence[tuple[Sequence[str], Reason, int | None]]] = (
+    (("UO",), Reason.OVERLOAD, None),
+    (("UH",), Reason.NO_INSTANCE, None),
+    (("NR", "NC"), Reason.NO_ROUTE, None),
+    (("FI",), Reason.FAULT, None),
+    (("UT",), Reason.DEADLINE, None),
+    (("UF",), Reason.UPSTREAM_FAILED, 502),
+    (("UC", "UR", "URX", "LR"), Reason.UPSTREAM_FAILED, 502),
+)
+#: Flags of calls that did not reach the service: over the limit, no instance, no connection.
+_UNBEGUN: Final = frozenset({"UO", "UH", "UF"})
+_NOT_PASSED_ON: Final[Json] = {"header": {"key": UNBEGUN_HEADER, "value": "1"}}
+
+
+def outbound_listener(
+    name: str,
+    upstream: UpstreamBody,
+    specs: Sequence[ClusterSpec],
+    config: ProxyConfig,
+    source: Json,
+    log_path: str = "",
+) -> Json:
+    """Build the listener of an upstream, for callers on this host.
+
+    Args:
+        name: Name of the upstream.
+        upstream: Its part of the configuration.
+        specs: Its clusters. HTTP routes choose among them; TCP has no routes and uses the first.
+        config: Configuration of the proxy.
+        source: Source of routes for Envoy (`envoy.config.core.v3.ConfigSource`).
+        log_path: Path of the `version_log`; "": none.
+    """
+    if upstream.protocol == "tcp":
+        filters = [_tcp(specs[0].name, specs[0].tcp_idle_s)]
+    else:
+        own = [rate_limit_filter(), *fault_filters(), breaker_filter()]
+        log = access_log("outbound", name) if config.access_log else []
+        if log_path:
+            own.append(version_filter())
+            log += [version_log(log_path), blocked_log(log_path, name)]
+        filters = [_http(outbound(name), own, log, source)]
+    return {
+        "name": outbound(name),
+        "address": socket(upstream.address, upstream.port),
+        "traffic_direction": "OUTBOUND",
+        "filter_chains": [{"filters": filters}],
+    }
+
+
+def inbound_listener(
+    inbound: InboundBody, config: ProxyConfig, table: MeshTable, source: Json
+) -> Json:
+    """Build the listener for other services of the mesh.
+
+    With `inbound.plain` (mutual TLS is permissive) it also accepts connections without TLS. Their
+    metrics are counted apart, under `STRANGERS`.
+    """
+    settings = table.settings[inbound.service]
+    if inbound.protocol == "tcp":
+        idle_s = partial(table.upstreams[inbound.service].tcp_idle_s, settings)
+        access = connection_filter(inbound, config.trust_domain)
+        filters = [access, _tcp(INBOUND, idle_s(is_peer=True))]
+        strange = [access, _tcp(INBOUND, idle_s(is_peer=False))]
+    else:
+        own = [*intentions_filters(), peer_filter(), rate_limit_filter()]
+        log = access_log("inbound", inbound.service) if config.access_log else []
+        filters = [_http(INBOUND, own, log, source)]
+        strange = [_http(INBOUND, own, log, source, counted=STRANGERS)]
+    chains: list[Json] = [{"filters": filters, "transport_socket": from_services(source)}]
+    made: Json = {
+        "name": INBOUND,
+        "address": socket(inbound.address, inbound.port),
+        "traffic_direction": "INBOUND",
+        "socket_options": probes("STATE_LISTENING"),
+    }
+    if inbound.plain:
+        chains[0]["filter_chain_match"] = {"transport_protocol": "tls"}
+        chains.append({"filters": strange})
+        inspector = typed(f"{FILTERS}.listener.tls_inspector.v3.TlsInspector")
+        made["listener_filters"] = [{"name": "tls", "typed_config": inspector}]
+    if inbound.protocol == "tcp" and inbound.withdrawn and settings.timeouts.drain_s:
+        # Envoy can't close the connections to one endpoint, only those of a changed filter chain.
+        chains = [{**each, "name": f"withdrawn-{at}"} for at, each in enumerate(chains)]
+    return {**made, "filter_chains": chains}
+
+
+def exposed_listener(inbound: InboundBody, port: int) -> Json:
+    """Build the listener for paths of the service that are open to all, as for health checks."""
+    name = exposed_at(port)
+    routes = [
+        {"match": {"path": raw_path(each.path)}, "route": {"cluster": local(each)}}
+        for each in inbound.exposed
+        if each.port == port
+    ]
+    manager = typed(
+        f"{_NETWORK}.http_connection_manager.v3.HttpConnectionManager",
+        stat_prefix=name,
+        route_config={"virtual_hosts": [{"name": name, "domains": ["*"], "routes": routes}]},
+        http_filters=[_ROUTER],
+    )
+    return {
+        "name": name,
+        "address": socket(inbound.address, port),
+        "traffic_direction": "INBOUND",
+        "filter_chains": [{"filters": [{"name": "http", "typed_config": manager}]}],
+    }
+
+
+def _tcp(cluster: str, idle_s: float) -> Json:
+    """Return the filter that forwards a connection to a cluster."""
+    config = typed(
+        f"{_NETWORK}.tcp_proxy.v3.TcpProxy",
+        stat_prefix=cluster,
+        cluster=cluster,
+        idle_timeout=span(idle_s),
+    )
+    return {"name": "tcp", "typed_config": config}
+
+
+def _http(
+    name: str, filters: Sequence[Json], log: Sequence[Json], source: Json, counted: str = ""
+) -> Json:
+    """Return the filter that handles HTTP requests.
+
+    Args:
+        name: Name of the routes.
+        filters: Filters to apply before routing.
+        log: Access log; empty for none.
+        source: Source of routes.
+        counted: Prefix of metrics; "" for `name`.
+    """
+    manager = typed(
+        f"{_NETWORK}.http_connection_manager.v3.HttpConnectionManager",
+        stat_prefix=counted or name,
+        rds={"route_config_name": name, "config_source": source},
+        http_filters=[*filters, _ROUTER],
+        server_header_transformation="PASS_THROUGH",
+        upgrade_configs=[{"upgrade_type": "websocket"}],
+        local_reply_config={
+            "mappers": [
+                _denied(inbound=name == INBOUND),
+                *(_reply(*each, inbound=name == INBOUND) for each in _LOCAL_REPLIES),
+            ]
+        },
+        access_log=list(log),
+    )
+    return {"name": "http", "typed_config": manager}
+
+
+def _reply(flags: Sequence[str], reason: Reason, status: int | None, *, inbound: bool) -> Json:
+    """Add the reason to a response of Envoy, as our sidecar does.
+
+    The response to another sidecar also tells if a retry is safe.
+    """
+    mapper = _reason({"response_flag_filter": {"flags": list(flags)}}, reason)
+    if inbound and _UNBEGUN.issuperset(flags):
+        mapper["headers_to_add"].append(_NOT_PASSED_ON)
+    return mapper if status is None else {**mapper, "status_code": status}
+
+
+def _reason(found: Json, reason: Reason) -> Json:
+    header = {"header": {"key": "x-raftreg-reason", "value": reason.value}}
+    return {"filter": found, "headers_to_add": [header]}
+
+
+def _denied(*, inbound: bool) -> Json:
+    """Add the reason to a 403 of Envoy itself, which only intentions cause."""
+    mapper = _reason(with_status(403), Reason.DENIED)
+    if inbound:
+        mapper["headers_to_add"].append(_NOT_PASSED_ON)
+    return mapper
+
+
+def access_log(direction: str, destination: str) -> list[Json]:
+    """Return the access log of a listener: a line of JSON per call on standard output.
+
+    The fields have the same names as those of our sidecar.
+
+    Args:
+        direction: "outbound" or "inbound".
+        destination: Service that is called.
+    """
+    line = {
+        "time": "%START_TIME(%Y-%m-%dT%H:%M:%S.%3fZ)%",
+        "direction": direction,
+        "source": "%DOWNSTREAM_PEER_URI_SAN%",
+        "destination": destination,
+        "peer": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
+        "method": "%REQ(:METHOD)%",
+        "path": "%PATH(NQ:ORIG)%",
+        "status": "%RESPONSE_CODE%",
+        "reason": "%RESP(X-RAFTREG-REASON)%",
+        "detail": "%RESPONSE_CODE_DETAILS%",
+        "instance": "%UPSTREAM_HOST%",
+        "attempts": "%UPSTREAM_REQUEST_ATTEMPT_COUNT%",
+        "duration_ms": "%DURATION%",
+        "sent_bytes": "%BYTES_SENT%",
+        "received_bytes": "%BYTES_RECEIVED%",
+        "trace_id": "%TRACE_ID%",
+    }
+    config = typed(
+        "envoy.extensions.access_loggers.stream.v3.StdoutAccessLog",
+        log_format={"json_format": line, "omit_empty_values": True},
+    )
+    return [{"name": "stdout", "typed_config": config}]

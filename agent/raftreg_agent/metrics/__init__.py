@@ -1,0 +1,1 @@
+"""Metrics of an agent, and the listener that serves only metrics."""

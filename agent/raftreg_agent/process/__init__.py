@@ -1,0 +1,1 @@
+"""The process of an agent: start, signals, reload and stop."""
