@@ -23,11 +23,11 @@ from raftreg.raft.api import Role
 from raftreg.raft.dedup import AppliedRequests
 from raftreg.raft.engine import Engine, EnginePort
 from raftreg.raft.entries import BATCH, decode_batch
-from raftreg.raft.linear_reads import LinearReads
 from raftreg.raft.network.wire import Message
 from raftreg.raft.node import RaftNode
 from raftreg.raft.proposals import ProposalQueue
-from raftreg.raft.read_index import ReadDone
+from raftreg.raft.reads.linear_reads import LinearReads
+from raftreg.raft.reads.read_index import ReadDone
 from raftreg.raft.storage import disk
 from raftreg.raft.storage.journal import DurableJournal, RecordKind
 

@@ -10,7 +10,7 @@ from raftreg.client.requester import Requester
 from raftreg.client.retry import AddressPool
 from raftreg.core.expiry.clones import TwinWatch
 from raftreg.core.expiry.lease import LeaseTable
-from raftreg.raft.copies import Copies
+from raftreg.raft.cluster.clones import Copies
 from raftreg.raft.network import names
 from raftreg.remote.servers import ServerFinder
 from raftreg_agent.expiry.lease import LeaseKeeper

@@ -60,7 +60,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     last_snapshot_index: int
     servers: tuple[Server, ...]
     leader_contact_age_s: float | None  #: `ReplicaAPI.state_age_s`; None if that is infinite
-    is_caught_up: bool = True  #: see `raftreg.raft.catch_up`
+    is_caught_up: bool = True  #: see `raftreg.raft.reads.catch_up`
     sync_s: float = 0.0  #: see `PeerStatus`
     peers: dict[str, PeerStatus] = {}
     level: int = 0  #: feature level of the cluster, as this server's configuration has it
@@ -269,7 +269,7 @@ class ReplicaAPI(Protocol):
     def state_age_s(self) -> float:
         """Return how long ago this server's state was last known to be complete. Cheap.
 
-        The age is infinite until the server has caught up once; see `raftreg.raft.catch_up`.
+        The age is infinite until the server has caught up once; see `raftreg.raft.reads.catch_up`.
         """
         ...
 

@@ -15,8 +15,8 @@ from random import Random
 from typing import NamedTuple
 
 from raftreg.raft.api import Role
+from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.engine import Engine
-from raftreg.raft.membership import Configuration
 from raftreg.raft.network.wire import Message
 from raftreg.raft.storage.journal import DurableJournal
 

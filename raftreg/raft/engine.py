@@ -38,9 +38,9 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from raftreg.raft.api import Role
+from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.entries import CONFIGURATION, KINDS, decode_configuration_entry
 from raftreg.raft.errors import InvariantViolation, ProtocolViolation
-from raftreg.raft.membership import Configuration
 from raftreg.raft.network.wire import Message
 from raftreg.raft.storage.journal import DurableJournal
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from raftreg.decoding import MsgpackDecoder
-from raftreg.raft.membership import (
+from raftreg.raft.cluster.membership import (
     Configuration,
     decode_configuration,
     encode_configuration,

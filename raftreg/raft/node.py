@@ -19,11 +19,9 @@ import msgspec
 
 from raftreg.errors import NoLeader, StoreFull, TooLarge
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
-from raftreg.raft.catch_up import LAG_S_MAX, CatchUp
+from raftreg.raft.cluster.configuration_tracker import Changed, ConfigurationTracker
+from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.cluster_clock import ClusterClock
-from raftreg.raft.compaction import Compaction, CompactionLimits
-from raftreg.raft.configuration_tracker import Changed, ConfigurationTracker
-from raftreg.raft.contacts import Contacts
 from raftreg.raft.dedup import of_server
 from raftreg.raft.election import Election, PreVote
 from raftreg.raft.engine import Engine, EnginePort
@@ -43,15 +41,17 @@ from raftreg.raft.errors import (
     ProtocolViolation,
 )
 from raftreg.raft.hand_over import SLOW_SYNC_S, is_stall_shared, successors
-from raftreg.raft.linear_reads import LinearReads
-from raftreg.raft.membership import Configuration
 from raftreg.raft.messages import check_fields, first_request_id
 from raftreg.raft.metrics import NodeMetrics
+from raftreg.raft.network.contacts import Contacts
 from raftreg.raft.network.wire import Message
 from raftreg.raft.outbox import Outbox
 from raftreg.raft.proposals import Key, ProposalDone, ProposalQueue
-from raftreg.raft.read_index import ReadDone, ReadRequests
+from raftreg.raft.reads.catch_up import LAG_S_MAX, CatchUp
+from raftreg.raft.reads.linear_reads import LinearReads
+from raftreg.raft.reads.read_index import ReadDone, ReadRequests
 from raftreg.raft.replicated_state import ReplicatedState
+from raftreg.raft.snapshots.compaction import Compaction, CompactionLimits
 from raftreg.raft.storage.disk import Space
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotMeta, SnapshotStore, Worker

@@ -14,14 +14,14 @@ from random import Random
 
 from raftreg.clock import new_id
 from raftreg.raft.api import Server, StateMachine
-from raftreg.raft.cluster import PIN_FILE, PinFile
-from raftreg.raft.compaction import CompactionLimits, snapshot_chunks
+from raftreg.raft.cluster.membership import Configuration, encode_configuration
+from raftreg.raft.cluster.state import PIN_FILE, PinFile
 from raftreg.raft.dedup import Row
 from raftreg.raft.errors import DirectoryInUse, DiskFailure
-from raftreg.raft.membership import Configuration, encode_configuration
 from raftreg.raft.network.wire import Message
 from raftreg.raft.node import RaftNode, Timing
 from raftreg.raft.replica import ID_FILE
+from raftreg.raft.snapshots.compaction import CompactionLimits, snapshot_chunks
 from raftreg.raft.storage.disk import Disk, RealDisk
 from raftreg.raft.storage.journal import DurableJournal, has_entries
 from raftreg.raft.storage.snapshots import SnapshotMeta, SnapshotStore, is_snapshot_name

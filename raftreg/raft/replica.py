@@ -17,28 +17,28 @@ from raftreg.clock import Clock, new_id, pause
 from raftreg.errors import InvalidRequest, NoLeader, NotProposed, RaftregError, UnknownOutcome
 from raftreg.model import Lineage
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
-from raftreg.raft.cluster import Cluster, PinFile
-from raftreg.raft.compaction import STATE_SHARE
-from raftreg.raft.copies import Copies
+from raftreg.raft.cluster.clones import Copies
+from raftreg.raft.cluster.membership_changes import CHANNEL as MEMBERSHIP_CHANNEL
+from raftreg.raft.cluster.membership_changes import MembershipChanges
+from raftreg.raft.cluster.state import Cluster, PinFile
+from raftreg.raft.cluster.superseded import Superseded, read_successor
 from raftreg.raft.dedup import Forgotten
-from raftreg.raft.detours import Detours
 from raftreg.raft.entries import SMALL_COMMAND_BYTES_MAX
 from raftreg.raft.errors import DiskFailure, ProtocolViolation
 from raftreg.raft.hand_over import SLOW_SYNC_S
-from raftreg.raft.leader_requests import Handler, LeaderRequests, PeerRequests
-from raftreg.raft.membership_changes import CHANNEL as MEMBERSHIP_CHANNEL
-from raftreg.raft.membership_changes import MembershipChanges
 from raftreg.raft.messages import first_request_id
+from raftreg.raft.network.detours import Detours
+from raftreg.raft.network.leader_requests import Handler, LeaderRequests, PeerRequests
 from raftreg.raft.network.peers import Address
 from raftreg.raft.network.transport import PeerTransport
 from raftreg.raft.node import RaftNode
 from raftreg.raft.node_runner import NodeRunner
 from raftreg.raft.proposals import Key, ProposalDone
 from raftreg.raft.settings import ReplicaSettings
+from raftreg.raft.snapshots.compaction import STATE_SHARE
 from raftreg.raft.storage.disk import RealDisk, measure
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore
-from raftreg.raft.superseded import Superseded, read_successor
 
 log = structlog.get_logger(__name__)
 

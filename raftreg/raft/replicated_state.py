@@ -9,11 +9,11 @@ import msgspec
 
 from raftreg.raft.api import StateMachine
 from raftreg.raft.cluster_clock import ClusterClock
-from raftreg.raft.compaction import LoadedSnapshot
 from raftreg.raft.dedup import AppliedRequests, Row
 from raftreg.raft.entries import decode_batch
 from raftreg.raft.metrics import NodeMetrics
 from raftreg.raft.proposals import Pending, ProposalQueue
+from raftreg.raft.snapshots.compaction import LoadedSnapshot
 
 
 class ReplicatedState:

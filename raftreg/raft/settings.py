@@ -7,10 +7,10 @@ from pathlib import Path
 import msgspec
 
 from raftreg.errors import ConfigurationError
-from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.network.peers import TransportLimits
 from raftreg.raft.network.security import Security
 from raftreg.raft.node import Timing
+from raftreg.raft.snapshots.compaction import CompactionLimits
 
 RAFT_PORT = 8300
 

@@ -25,8 +25,8 @@ from raftreg.server.machine import RegistryMachine
 from raftreg.server.snapshots.archive import Meta, write_archive
 from raftreg_cli.processes.replica_settings import replica_settings
 from tests.e2e.addresses import AddressBlock
+from tests.raft.network.transport_rig import FAST
 from tests.raft.replica_rig import STEP_S
-from tests.raft.transport_rig import FAST
 from tests.support.waiting import eventually
 
 

@@ -25,10 +25,10 @@ from raftreg.core.kv.writes import ALL_KEYS
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.errors import ConfigurationError, Conflict, InvalidRequest, RaftregError
 from raftreg.raft.api import RequestId, Server
+from raftreg.raft.cluster.superseded import Superseded
 from raftreg.raft.entries import Batch, Proposal, encode_batch
 from raftreg.raft.offline import locked, replay
 from raftreg.raft.storage.journal import DurableJournal
-from raftreg.raft.superseded import Superseded
 from raftreg.server.machine import RegistryMachine
 from raftreg_cli.main import cli
 from raftreg_cli.processes.founding import has_cluster, raft_directory, read_backup
@@ -322,7 +322,7 @@ async def test_data_and_backups_of_released_versions(tmp_path: Path, data_format
     with tarfile.open(Path(__file__).parents[1] / f"released/format-{data_format}.tar.gz") as tar:
         extract(tar, tmp_path)
     # Their members had addresses that other processes may have now.
-    with mock.patch("raftreg.raft.probe._hellos", mock.AsyncMock(return_value={})):
+    with mock.patch("raftreg.raft.network.probe._hellos", mock.AsyncMock(return_value={})):
         async with servers_in(tmp_path, "s1", "x") as servers:
             await _recovered(servers, "s1")
             await _restore(servers, "x", tmp_path / "backup.snap")

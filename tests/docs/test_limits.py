@@ -74,7 +74,7 @@ ROWS = [
     "http.denials.GROUPS_MAX",
     "raft.dedup.PROPOSERS_MAX OWNER_RESULTS_MAX",
     "LARGE_BYTES_MAX",
-    "raft.membership.SERVERS_MAX",
+    "raft.cluster.membership.SERVERS_MAX",
 ]
 
 

@@ -30,9 +30,9 @@ from jepsen_like.figures.writers import Ack, Writers
 from jepsen_like.sections import NoSection, fill_section
 from raftreg.clock import SystemClock
 from raftreg.core.commands import KVOp, KVVerb, encode
-from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.replica import open_replica
 from raftreg.raft.settings import ReplicaSettings
+from raftreg.raft.snapshots.compaction import CompactionLimits
 from raftreg.server.machine import RegistryMachine
 
 

@@ -10,12 +10,12 @@ from typing import Any
 import msgspec
 
 from raftreg.raft.api import Role, Server
-from raftreg.raft.compaction import CompactionLimits
+from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.entries import Batch, Proposal, encode_batch
 from raftreg.raft.errors import CorruptSnapshot
-from raftreg.raft.membership import Configuration
 from raftreg.raft.network.wire import decode_message, encode_message
 from raftreg.raft.node import RaftNode, Timing
+from raftreg.raft.snapshots.compaction import CompactionLimits
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore
 from tests.sim.scheduler import Scheduler

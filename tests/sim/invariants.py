@@ -14,7 +14,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from raftreg.raft.api import Role
-from raftreg.raft.membership import Configuration
+from raftreg.raft.cluster.membership import Configuration
 from tests.sim.log_model import DRIFT, Entry, Stamps
 from tests.sim.reads import ReadRules
 from tests.sim.scheduler import Violation

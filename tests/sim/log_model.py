@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.entries import BATCH, CONFIGURATION, decode_batch, decode_configuration_entry
-from raftreg.raft.membership import Configuration
 from tests.sim.scheduler import Violation
 
 #: The clocks of simulated hosts are wrong by less than this share.

@@ -8,14 +8,14 @@ import pytest
 
 from raftreg.raft import node, outbox
 from raftreg.raft.api import Role
-from raftreg.raft.catch_up import CatchUp
+from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.cluster_clock import ClusterClock
 from raftreg.raft.dedup import AppliedRequests
 from raftreg.raft.election import Election
 from raftreg.raft.engine import Engine
-from raftreg.raft.membership import Configuration
 from raftreg.raft.network.wire import Message
-from raftreg.raft.read_index import ReadRequests, ReadRounds
+from raftreg.raft.reads.catch_up import CatchUp
+from raftreg.raft.reads.read_index import ReadRequests, ReadRounds
 from raftreg.raft.storage.journal import DurableJournal, RecordKind, _encode_hard_state
 from raftreg.raft.storage.retained import RetainedLog
 from tests.sim.hunt import Bug

@@ -7,7 +7,7 @@ from collections import Counter, defaultdict
 from typing import TYPE_CHECKING
 
 from raftreg.raft.node import RaftNode
-from raftreg.raft.read_index import ReadDone
+from raftreg.raft.reads.read_index import ReadDone
 from tests.sim.states import Rare
 
 if TYPE_CHECKING:

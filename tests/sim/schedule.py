@@ -11,9 +11,9 @@ import msgspec
 
 from raftreg.errors import RaftregError
 from raftreg.raft.api import RequestId, Role
+from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.engine import Peer
 from raftreg.raft.errors import StorageError
-from raftreg.raft.membership import Configuration
 from raftreg.raft.node import Timing
 from tests.sim.progress import LastingFault
 from tests.sim.scheduler import Script, Violation, play, until

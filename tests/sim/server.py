@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from raftreg.raft.api import Server
-from raftreg.raft.compaction import CompactionLimits
+from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.errors import CorruptSnapshot, DiskFailure
-from raftreg.raft.membership import Configuration
 from raftreg.raft.node import RaftNode
+from raftreg.raft.snapshots.compaction import CompactionLimits
 from raftreg.raft.storage.disk import Space
 from raftreg.raft.storage.journal import DurableJournal
 from raftreg.raft.storage.snapshots import SnapshotStore

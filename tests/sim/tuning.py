@@ -8,8 +8,9 @@ from random import Random
 from types import ModuleType
 from unittest import mock
 
-from raftreg.raft import engine, membership_changes, proposals
-from raftreg.raft.compaction import CompactionLimits
+from raftreg.raft import engine, proposals
+from raftreg.raft.cluster import membership_changes
+from raftreg.raft.snapshots.compaction import CompactionLimits
 from raftreg.schema import view_frames
 from raftreg.server.view import content, feed
 

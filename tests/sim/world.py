@@ -13,10 +13,10 @@ from typing import Any
 
 from raftreg.errors import RaftregError
 from raftreg.raft.api import RequestId, Server
-from raftreg.raft.compaction import CompactionLimits
+from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.errors import ProtocolViolation
-from raftreg.raft.membership import Configuration
 from raftreg.raft.node import Timing
+from raftreg.raft.snapshots.compaction import CompactionLimits
 from tests.sim.invariants import Invariants
 from tests.sim.network import SimNetwork
 from tests.sim.scheduler import Scheduler, Violation

@@ -15,7 +15,7 @@ from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, Conflict
 from raftreg.raft.network.peers import Address
-from raftreg.raft.probe import find_servers
+from raftreg.raft.network.probe import find_servers
 from raftreg.tls.own_certificates import OwnCertificates
 from raftreg_cli.processes.founding import (
     directory_taken,

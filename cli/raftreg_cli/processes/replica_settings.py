@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from raftreg.config import ServerSettings
-from raftreg.raft.catch_up import LAG_S_MAX
-from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.node import Timing
+from raftreg.raft.reads.catch_up import LAG_S_MAX
 from raftreg.raft.settings import ReplicaSettings
+from raftreg.raft.snapshots.compaction import CompactionLimits
 from raftreg_cli.processes.founding import raft_directory
 
 

@@ -9,9 +9,9 @@ from raftreg.config import ServerSettings
 from raftreg.core.snapshots.recovery import make_successor
 from raftreg.core.state import State
 from raftreg.raft import offline
-from raftreg.raft.copies import COPIED_FILE
+from raftreg.raft.cluster.clones import COPIED_FILE
+from raftreg.raft.cluster.superseded import SUPERSEDED_FILE, read_successor
 from raftreg.raft.storage.disk import Disk
-from raftreg.raft.superseded import SUPERSEDED_FILE, read_successor
 from raftreg.server.machine import RegistryMachine
 from raftreg_cli.processes.founding import as_member
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Final, Self
 
-#: A source is current up to this age. It equals `raftreg.raft.catch_up.LAG_S_MAX`.
+#: A source is current up to this age. It equals `raftreg.raft.reads.catch_up.LAG_S_MAX`.
 CURRENT_S: Final = 3.0
 #: A source is lost above this age: well after an election, and well before a lock delay ends.
 LOST_S: Final = 5.0

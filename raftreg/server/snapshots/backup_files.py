@@ -23,7 +23,7 @@ from raftreg.core.snapshots import encoding as snapshot
 from raftreg.durable import make_directory_durably, replacing, sync_data
 from raftreg.errors import StoreFull
 from raftreg.quota import WARNING_SHARE
-from raftreg.raft.compaction import STATE_SHARE, CompactionLimits
+from raftreg.raft.snapshots.compaction import STATE_SHARE, CompactionLimits
 from raftreg.server.snapshots.archive import Meta, paced, read_backup, write_archive
 
 _TIME: Final = "%Y%m%dT%H%M%SZ"

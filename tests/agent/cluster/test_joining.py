@@ -15,8 +15,8 @@ from raftreg.model import Node, Status
 from raftreg_agent.cluster.joining import is_member
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running
-from tests.raft.transport_rig import Node as RaftPeer
-from tests.raft.transport_rig import running as listening
+from tests.raft.network.transport_rig import Node as RaftPeer
+from tests.raft.network.transport_rig import running as listening
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

@@ -7,7 +7,7 @@ import pytest
 from raftreg.core.access.host_tokens import accessors_of
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, Conflict
-from raftreg.raft.probe import Found
+from raftreg.raft.network.probe import Found
 from raftreg_cli.processes.founding import Backup
 from raftreg_cli.setup import found, join
 from raftreg_cli.setup.host import Host

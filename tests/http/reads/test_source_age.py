@@ -6,7 +6,7 @@ import math
 
 from raftreg.clock import ManualClock
 from raftreg.http.reads.source_age import CURRENT_S, LossDetector
-from raftreg.raft.catch_up import LAG_S_MAX
+from raftreg.raft.reads.catch_up import LAG_S_MAX
 
 
 def losses(*looks):

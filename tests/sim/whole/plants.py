@@ -19,7 +19,7 @@ from raftreg.core.snapshots import restore
 from raftreg.core.snapshots.encoding import Table
 from raftreg.http.reads.source_age import LossDetector
 from raftreg.http.reads.watch import WatchHub
-from raftreg.raft.detours import Detours
+from raftreg.raft.network.detours import Detours
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.server.expiry import leases
 from raftreg.server.expiry.leases import Leases

@@ -19,8 +19,8 @@ from raftreg.config import AgentSettings, ServerSettings
 from raftreg.config.acl import AccessSettings, AclTokens
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.errors import RaftregError
-from raftreg.raft.compaction import CompactionLimits
 from raftreg.raft.replica import Replica
+from raftreg.raft.snapshots.compaction import CompactionLimits
 from raftreg_agent.app import AgentApp
 from raftreg_agent.process.main import _run_agent
 from raftreg_cli.processes.run_server import replica_settings

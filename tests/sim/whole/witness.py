@@ -9,8 +9,8 @@ from typing import Any
 from raftreg.core import commands
 from raftreg.core.snapshots import encoding as snapshot
 from raftreg.core.state import State
-from raftreg.raft import membership_changes
-from raftreg.raft.membership import Configuration
+from raftreg.raft.cluster import membership_changes
+from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.node import Network, RaftNode
 from raftreg.raft.replica import Replica
 from raftreg.raft.storage.journal import DurableJournal
