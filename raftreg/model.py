@@ -1,6 +1,6 @@
 """Data types of the registry: immutable values that all packages share.
 
-Field names are Consul's in snake case; `raftreg.schema.catalog_json` makes the JSON for clients.
+Field names are Consul's in snake case; `raftreg.schema.catalog.json` makes the JSON for clients.
 `create_index` and `modify_index` are registry indexes (ADR 0004): the registry index grows by one
 with each applied command.
 

@@ -15,7 +15,7 @@ from raftreg import resolver
 from raftreg.client.aiohttp_connector import tcp_connector
 from raftreg.client.api import RegistryClient
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg_agent.checks.http import HttpRunner
 from raftreg_agent.checks.tcp import TcpRunner, UdpRunner
 from tests.support.waiting import eventually

@@ -21,16 +21,16 @@ from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.dns.visible_view import VisibleView
 from raftreg.errors import NotProposed
-from raftreg.http.access import PUBLIC
-from raftreg.http.authorizer import AUTHORIZER, TOKEN_FROM_HEADER, TOKEN_HEADER
-from raftreg.http.exposure import warn_if_open
+from raftreg.http.access.authorizer import AUTHORIZER, TOKEN_FROM_HEADER, TOKEN_HEADER
+from raftreg.http.access.exposure import warn_if_open
+from raftreg.http.access.permissions import PUBLIC
+from raftreg.http.error_responses import path_not_found
 from raftreg.http.fastpath.listener import HttpListener, http_listener
 from raftreg.http.fastpath.router import FastRouter
 from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.http.middleware import answer_errors
 from raftreg.http.operation import undocumented
-from raftreg.http.problems import path_not_found
 from raftreg.http.readiness import Readiness
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.ui.routes import page_routes

@@ -22,7 +22,7 @@ from raftreg.errors import NotProposed, Rejected
 from raftreg.mesh.chaos.orders import HOST_ROWS_MAX, HostReport, Order, OrderTable
 from raftreg.mesh.chaos.targets import OF_THE_AGENT, may_be_hit
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg_agent.registration.registrations import Registrations
 from raftreg_agent.registration.state import LocalState, Source
 

@@ -36,9 +36,9 @@ from raftreg.model import (
     Status,
 )
 from raftreg.problems import Problems
-from raftreg.schema.checks import CheckDefinition, CheckKind
-from raftreg.schema.node_sync import check_key, service_key
-from raftreg.schema.service_definition import ServiceDefinition
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.node_sync import check_key, service_key
+from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg.tls.reloading import certificate_files
 from raftreg_agent.access.tokens import ProcessTokens
 from raftreg_agent.chaos import HostChaos

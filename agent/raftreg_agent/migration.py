@@ -32,9 +32,9 @@ from raftreg.durable import write_durably
 from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
 from raftreg.http.fastpath.unix_socket import is_served
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition, CheckKind, check_definition
-from raftreg.schema.node_sync import check_key, service_key
-from raftreg.schema.service_definition import ServiceDefinition, service_definition
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind, check_definition
+from raftreg.schema.catalog.node_sync import check_key, service_key
+from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.own_rows import maintenance_check
 from raftreg_agent.registration.state import KnownStatus, LocalService, Source

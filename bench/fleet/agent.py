@@ -20,8 +20,8 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.http import TOKEN_HEADER
 from raftreg.client.tls import ClientTls
 from raftreg.errors import RaftregError
-from raftreg.http.authorizer import TOKEN_FROM_HEADER
-from raftreg.http.denials import LASTING_EVERY_S
+from raftreg.http.access.authorizer import TOKEN_FROM_HEADER
+from raftreg.http.access.denials import LASTING_EVERY_S
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import Node
 from raftreg.remote.links import spread_s

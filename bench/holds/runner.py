@@ -26,7 +26,7 @@ from bench.holds.prober import PAUSE_S, QUICK_PAUSE_S
 from bench.holds.request import Request, Token
 from bench.holds.store import QUICK, Size, stages
 from bench.systems import RaftregWithAccess
-from raftreg.http.authorizer import TOKEN_HEADER
+from raftreg.http.access.authorizer import TOKEN_HEADER
 from raftreg_cli.demo.plan import Host, Plan
 from raftreg_cli.supervise import die_with_parent
 

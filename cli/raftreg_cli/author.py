@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import click
 
-from raftreg.schema.author import (
+from raftreg.schema.config.author import (
     AUTHOR_CHARS_MAX,
     AUTHOR_HEADER,
     MESSAGE_CHARS_MAX,

@@ -1,7 +1,7 @@
 """Converts the JSON of Consul's API to the types of `raftreg.model`.
 
 The private structs have the fields of the JSON objects. They accept more than raftreg's servers
-send (`raftreg.schema.catalog_json`): fields may be missing, as in responses of Consul or of other
+send (`raftreg.schema.catalog.json`): fields may be missing, as in responses of Consul or of other
 versions, and lists and maps may be null.
 """
 

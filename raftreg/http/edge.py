@@ -16,10 +16,10 @@ from aiohttp import web
 from raftreg.config.processes import ProcessSettings
 from raftreg.http.connection_kind import ConnectionKind, connection_kind
 from raftreg.http.cors import is_preflight, preflight_answer, share
+from raftreg.http.error_responses import text_response
 from raftreg.http.guard import SAFE_METHODS, Guard, host_name, host_names
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.paths import clean_path, location
-from raftreg.http.problems import text_response
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.request_log import log_request, requests_are_logged
 from raftreg.version import build

@@ -15,9 +15,10 @@ from aiohttp import web
 from aiohttp.typedefs import Middleware
 
 from raftreg.errors import RaftregError
-from raftreg.http.access import AclNotFound, PermissionDenied, authorization_of
-from raftreg.http.authorizer import TOKEN_FROM_HEADER, Authorizer
-from raftreg.http.problems import (
+from raftreg.http.access.authorizer import TOKEN_FROM_HEADER, Authorizer
+from raftreg.http.access.permissions import AclNotFound, PermissionDenied, authorization_of
+from raftreg.http.access.unreadable import unreadable_line
+from raftreg.http.error_responses import (
     INTERNAL_ERROR_TEXT,
     method_not_allowed,
     path_not_found,
@@ -25,7 +26,6 @@ from raftreg.http.problems import (
     text_response,
 )
 from raftreg.http.reply import Reply
-from raftreg.http.unreadable import unreadable_line
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

@@ -25,7 +25,7 @@ from typing import Annotated, Any, Final, TypedDict, TypeVar
 import msgspec
 from msgspec import Meta
 
-from raftreg.http.access import UNDECLARED, Needs
+from raftreg.http.access.permissions import UNDECLARED, Needs
 
 _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 _ATTRIBUTE = "__raftreg_operation__"
@@ -130,7 +130,7 @@ def operation(  # noqa: PLR0913 - keywords that read as one description
     Args:
         summary: One line, no full stop: "Lists the sessions".
         tag: First part of the path (`kv`, `catalog`, `health`).
-        needs: The permission that a request needs (`raftreg.http.access`).
+        needs: The permission that a request needs (`raftreg.http.access.permissions`).
         about: Details, in Markdown.
         reads: The endpoint has the options of all reads of replicated data (`index`, `wait`,
             `stale`, `consistent`, `cached`, `dc`, `filter`) and their response headers.

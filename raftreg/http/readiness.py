@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 from aiohttp import web
 
-from raftreg.http.access import PUBLIC
+from raftreg.http.access.permissions import PUBLIC
+from raftreg.http.error_responses import text_response
 from raftreg.http.operation import PLAIN, operation
-from raftreg.http.problems import text_response
 
 
 class Readiness:

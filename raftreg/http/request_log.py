@@ -13,7 +13,7 @@ from weakref import WeakSet
 
 import structlog
 
-from raftreg.http.redaction import without_credentials, without_secrets
+from raftreg.http.access.redaction import without_credentials, without_secrets
 
 #: Consul's name of this logger, which log filters use.
 _NAME = "agent.http"

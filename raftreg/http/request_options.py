@@ -6,8 +6,8 @@ import msgspec
 from aiohttp import web
 
 from raftreg.http.cache_control import read_cache_control
+from raftreg.http.error_responses import check_datacenter
 from raftreg.http.params import NO_QUERY, Query, ReadOptions, read_options
-from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import AGENT_HEADER
 
 

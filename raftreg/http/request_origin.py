@@ -8,10 +8,10 @@ from aiohttp import web
 
 from raftreg.core.config.entry_history import Stamp
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import authorization_of
+from raftreg.http.access.permissions import authorization_of
 from raftreg.http.operation import Param
 from raftreg.http.reply import AGENT_HEADER
-from raftreg.schema.author import (
+from raftreg.schema.config.author import (
     AUTHOR_CHARS_MAX,
     AUTHOR_HEADER,
     MESSAGE_CHARS_MAX,

@@ -13,7 +13,7 @@ from raftreg.core.changes import fold
 from raftreg.core.config.entries import SERVICE_INTENTIONS, SERVICE_ROUTER, SERVICE_SPLITTER
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.mesh.settings_reader import merged
-from raftreg.schema.proxies import CONNECT_PROXY, HTTP2, OWN_SIDECAR
+from raftreg.schema.catalog.proxies import CONNECT_PROXY, HTTP2, OWN_SIDECAR
 
 
 class PassedAsTcp(NamedTuple):

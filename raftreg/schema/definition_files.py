@@ -13,10 +13,10 @@ import msgspec
 
 from raftreg.core.config.entries import KINDS
 from raftreg.errors import InvalidRequest
-from raftreg.schema.checks import CheckBody
+from raftreg.schema.catalog.checks import CheckBody
+from raftreg.schema.catalog.service_definition import ServiceBody
 from raftreg.schema.coerce import listed, shaped
 from raftreg.schema.fields import fold
-from raftreg.schema.service_definition import ServiceBody
 
 
 class _ConfigEntries(TypedDict, total=False):

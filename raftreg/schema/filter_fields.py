@@ -22,7 +22,7 @@ from typing import (
 
 import msgspec
 
-from raftreg.schema.catalog_json import CatalogServiceJson, CheckJson, NodeJson, NodeServiceJson
+from raftreg.schema.catalog.json import CatalogServiceJson, CheckJson, NodeJson, NodeServiceJson
 from raftreg.schema.coerce import unwrapped
 
 _EQUALITY: Final = frozenset({"Equal", "Not Equal"})

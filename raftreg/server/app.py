@@ -23,13 +23,13 @@ from raftreg.core.access.rights import EVERYTHING
 from raftreg.core.commands import Command
 from raftreg.core.results import Outcome
 from raftreg.errors import ConfigurationError, NotProposed
-from raftreg.http.admission import Admission
-from raftreg.http.authorizer import AUTHORIZER, Authorizer
+from raftreg.http.access.authorizer import AUTHORIZER, Authorizer
 from raftreg.http.fastpath.listener import HttpListener, http_listener
 from raftreg.http.metrics.meter import HttpMeter
 from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.http.middleware import answer_errors
-from raftreg.http.overload import OverloadSigns
+from raftreg.http.overload.admission import Admission
+from raftreg.http.overload.signs import OverloadSigns
 from raftreg.http.readiness import Readiness
 from raftreg.http.reads.delta_queries import catalog_follower
 from raftreg.http.reads.delta_streams import DeltaStreams, Followed

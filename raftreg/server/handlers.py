@@ -17,12 +17,12 @@ from raftreg.core.changes import Topic
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import TooLarge
-from raftreg.http.access import UNCHECKED, Authorization, authorization_of
-from raftreg.http.authorizer import Authorizer, WaitingCaller
+from raftreg.http.access.authorizer import Authorizer, WaitingCaller
+from raftreg.http.access.permissions import UNCHECKED, Authorization, authorization_of
+from raftreg.http.error_responses import check_datacenter
 from raftreg.http.middleware import UNTIMED
-from raftreg.http.overload import OverloadSigns
+from raftreg.http.overload.signs import OverloadSigns
 from raftreg.http.params import DEFAULT_READ, Query, ReadOptions, uncached
-from raftreg.http.problems import check_datacenter
 from raftreg.http.reads.delta_streams import DeltaStreams
 from raftreg.http.reads.discovery import read_head_bytes
 from raftreg.http.reply import Reply, value_reply

@@ -16,8 +16,8 @@ from prometheus_client.registry import Collector
 
 from raftreg.clock import Clock, SystemClock
 from raftreg.comparisons import ages_s
+from raftreg.http.access.url_tokens import UrlTokens
 from raftreg.http.reads.watch import WatchHub
-from raftreg.http.url_tokens import UrlTokens
 from raftreg.model import BRIDGE_TIMES, KUBERNETES_TIMES, SERF_HEALTH, SERVER_SERVICE, Status
 from raftreg.raft.api import ReplicaAPI, ReplicaStatus, Role
 from raftreg.raft.metrics import Distribution, NodeMetrics

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from raftreg.http.access import PUBLIC
+from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.operation import (
     DATACENTER,
     AnyOf,

@@ -26,9 +26,9 @@ from raftreg.core.results import Outcome, Refused
 from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, ConfigEntry, Status
 from raftreg.raft.api import ReplicaAPI, Role
-from raftreg.schema.config_body import config_entry
-from raftreg.schema.config_files import FiledEntry, read_entries
-from raftreg.schema.ignored_limits import in_entry, refuse_ignored
+from raftreg.schema.config.body import config_entry
+from raftreg.schema.config.files import FiledEntry, read_entries
+from raftreg.schema.config.ignored_limits import in_entry, refuse_ignored
 from raftreg.schema.servers import HTTP_META
 from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg.server.machine import RegistryMachine

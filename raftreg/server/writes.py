@@ -15,9 +15,9 @@ from raftreg.core.limits import rules as limits
 from raftreg.core.limits.effort import ENTRY_MAX, effort
 from raftreg.core.results import Outcome, Refused
 from raftreg.errors import InvalidRequest, RaftregError, Rejected, UnknownOutcome
-from raftreg.http.access import Authorization, authorization_of
-from raftreg.http.admission import BURST_S, WAITING_KEPT
-from raftreg.http.overload import Overloaded
+from raftreg.http.access.permissions import Authorization, authorization_of
+from raftreg.http.overload.admission import BURST_S, WAITING_KEPT
+from raftreg.http.overload.signs import Overloaded
 from raftreg.http.params import parse_uint
 from raftreg.raft.api import ReplicaAPI, RequestId
 from raftreg.raft.dedup import owned
@@ -52,7 +52,7 @@ class RefusedByRules(RaftregError):
 class WritesInFlight:
     """Limits the writes that wait for the log, so that none waits long.
 
-    As for requests (`raftreg.http.admission`), a short burst or a few clients are not limited.
+    As for requests (`raftreg.http.overload.admission`), a short burst or a few clients are not limited.
     """
 
     def __init__(self) -> None:

@@ -24,9 +24,9 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import Command, Deregister, NodeSync
 from raftreg.core.results import Refused
 from raftreg.errors import RaftregError
+from raftreg.http.error_responses import problem, text_response
 from raftreg.http.middleware import Handler
 from raftreg.http.params import ReadOptions
-from raftreg.http.problems import problem, text_response
 from raftreg.http.reads.discovery import ReadHead, discovery_routes
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.watch import WatchHub

@@ -15,7 +15,7 @@ from raftreg.config import HttpLimits
 from raftreg.core.commands import Deregister, NodeSync, SetLiveness
 from raftreg.errors import ConfigurationError
 from raftreg.model import SERF_HEALTH, ServiceInstance, Status
-from raftreg.schema.service_definition import ServiceDefinition, service_definition
+from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition
 from raftreg_agent.registration.record_log import RecordLog
 from raftreg_agent.registration.state import Source
 from tests.agent.servers_rig import Mood, running, servers, settings_for

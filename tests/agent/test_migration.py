@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from raftreg.model import Status
-from raftreg.schema.checks import CheckKind
-from raftreg.schema.node_sync import service_key
+from raftreg.schema.catalog.checks import CheckKind
+from raftreg.schema.catalog.node_sync import service_key
 from raftreg_agent.migration import read_registrations, until_closed, until_free
 
 

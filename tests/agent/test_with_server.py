@@ -12,7 +12,7 @@ import pytest
 
 from raftreg.errors import NotProposed
 from raftreg.model import Status
-from raftreg.schema.service_definition import service_definition
+from raftreg.schema.catalog.service_definition import service_definition
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running
 

@@ -28,8 +28,8 @@ from raftreg.config.tls import TlsSettings
 from raftreg.http.link import LinkStream
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.remote.view.catalog_view import VIEW_PATH
-from raftreg.schema.authority import HISTORY_PATH
-from raftreg.schema.node_sync import FAILURE
+from raftreg.schema.access.authority import HISTORY_PATH
+from raftreg.schema.catalog.node_sync import FAILURE
 from raftreg.schema.servers import IDENTITY_PATH
 from raftreg_agent.access import host_rights
 from raftreg_agent.coordinates import PING_PATH, UPDATE_PATH

@@ -22,7 +22,7 @@ from raftreg.model import (
     Status,
     Weights,
 )
-from raftreg.schema import catalog_json
+from raftreg.schema.catalog import json as catalog_json
 from raftreg.server.kv.json import kv_json
 from raftreg.server.sessions.json import session_json
 

@@ -12,7 +12,7 @@ import pytest
 from raftreg import config
 from raftreg.config import AgentSettings, DevSettings, ServerSettings, interfaces
 from raftreg.errors import ConfigurationError
-from raftreg.http.exposure import is_open_to_everyone
+from raftreg.http.access.exposure import is_open_to_everyone
 from tests.config.conftest import Host
 
 LOCAL, DOCKER, OWN = "127.0.0.1", "172.17.0.1", "10.77.0.5"

@@ -20,8 +20,8 @@ from raftreg.config.certificates import client_context
 from raftreg.config.tls import TlsSettings
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft.network.security import Security
-from raftreg.schema.config_files import read_entries
-from raftreg.schema.joining import Word
+from raftreg.schema.access.joining import Word
+from raftreg.schema.config.files import read_entries
 from raftreg.server.access import bootstrap_reset
 from raftreg.tls.authority import Role, Validity, make_authority, make_certificate
 from raftreg.tls.reloading import CertificateFiles

@@ -6,7 +6,7 @@ import pytest
 
 from raftreg.core import patterns
 from raftreg.errors import InvalidRequest
-from raftreg.schema.config_body import config_entry
+from raftreg.schema.config.body import config_entry
 from raftreg.schema.filter import compile_filter, stored_filter
 from raftreg.schema.filter_fields import CHECK, NODE
 

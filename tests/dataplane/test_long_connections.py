@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from raftreg.client import dead_peers
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import Health
-from raftreg.schema.config_body import config_entry
+from raftreg.schema.config.body import config_entry
 from tests.dataplane.client.rigs import client, running
 from tests.dataplane.client.test_websocket import talks
 from tests.dataplane.http.rig import rig

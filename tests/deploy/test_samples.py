@@ -12,7 +12,7 @@ import pytest
 
 from raftreg.config import AgentSettings, ServerSettings, load
 from raftreg.dataplane.sidecar.settings import SidecarSettings
-from raftreg.schema.checks import CheckKind
+from raftreg.schema.catalog.checks import CheckKind
 from raftreg_agent.registration.definitions import load as load_definitions
 
 DEPLOY = Path(__file__).parents[2] / "deploy"

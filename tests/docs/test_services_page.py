@@ -6,9 +6,9 @@ import re
 
 import pytest
 
-from raftreg.schema import checks
-from raftreg.schema.checks import CheckBody, CheckKind, check_definition
-from raftreg.schema.service_definition import ServiceBody
+from raftreg.schema.catalog import checks
+from raftreg.schema.catalog.checks import CheckBody, CheckKind, check_definition
+from raftreg.schema.catalog.service_definition import ServiceBody
 from tests.support.wheel import ROOT
 
 PAGE = (ROOT / "docs/guides/services.md").read_text()

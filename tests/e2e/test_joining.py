@@ -10,7 +10,7 @@ import tomllib
 
 import pytest
 
-from raftreg.schema.joining import parse_word
+from raftreg.schema.access.joining import parse_word
 from tests.e2e.cluster import Member, clean_environment, raftreg
 from tests.support.waiting import until
 

@@ -44,13 +44,14 @@ from raftreg.mesh.stats.report import ReportBuffer, decode_report
 from raftreg.model import Node
 from raftreg.raft import messages
 from raftreg.raft.network import wire
-from raftreg.schema import catalog_json, json
-from raftreg.schema.checks import check_definition
-from raftreg.schema.config_body import config_entry
+from raftreg.schema import json
+from raftreg.schema.catalog import json as catalog_json
+from raftreg.schema.catalog.checks import check_definition
+from raftreg.schema.catalog.service_definition import service_definition
+from raftreg.schema.config.body import config_entry
 from raftreg.schema.fields import Fields
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
-from raftreg.schema.service_definition import service_definition
 from raftreg.server.access.json import (
     expires_ms_of,
     policy_json,

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
 
-from raftreg.schema.joining import parse_word
+from raftreg.schema.access.joining import parse_word
 from tests.docs.page import Step, host_steps
 from tests.hosts import software
 from tests.hosts.rig import Host, Result, Rig

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftreg.http.problems import NoPathToDatacenter, check_datacenter
+from raftreg.http.error_responses import NoPathToDatacenter, check_datacenter
 
 
 def test_the_case_of_letters_does_not_count() -> None:

@@ -15,8 +15,8 @@ from raftreg.http.params import (
 )
 from raftreg.model import Status
 from raftreg.schema import json
-from raftreg.schema.checks import CheckKind, check_definition
-from raftreg.schema.service_definition import service_definition
+from raftreg.schema.catalog.checks import CheckKind, check_definition
+from raftreg.schema.catalog.service_definition import service_definition
 from raftreg.server.catalog.json import catalog_deregistration, catalog_registration
 
 

@@ -22,7 +22,8 @@ from jepsen_like.http import Endpoint, HttpClient
 from raftreg import errors
 from raftreg.core.results import Refused
 from raftreg.errors import RaftregError
-from raftreg.http import overload, problems
+from raftreg.http import error_responses
+from raftreg.http.overload import signs as overload_signs
 from raftreg.server.writes import RefusedByRules
 from tests.jepsen.workload_rig import registry
 from tests.support.ports import free_port
@@ -244,14 +245,14 @@ async def test_dns_distinguishes_unknown_names_from_errors(tmp_path: Path) -> No
 
 def _told(error: RaftregError) -> Response:
     """The answer of a server, or of an agent, to a request that failed so."""
-    response = problems.problem(error)
+    response = error_responses.problem(error)
     headers = {name.lower(): value for name, value in response.headers.items()}
     return Response(response.status, headers, b"")
 
 
 _KINDS = {
     name: kind
-    for module in (errors, overload, problems)
+    for module in (errors, overload_signs, error_responses)
     for name, kind in vars(module).items()
     if isinstance(kind, type) and issubclass(kind, RaftregError) and kind is not RaftregError
 }

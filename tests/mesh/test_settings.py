@@ -46,7 +46,7 @@ from raftreg.mesh.settings import (
 )
 from raftreg.mesh.settings_reader import service_settings, with_upstream_config
 from raftreg.mesh.types import Reason
-from raftreg.schema.config_body import config_entry
+from raftreg.schema.config.body import config_entry
 from tests.support.properties import examples
 
 

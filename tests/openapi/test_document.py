@@ -7,7 +7,7 @@ import schemathesis
 
 from raftreg.core.commands import CatalogVerb, KVVerb
 from raftreg.core.txn import OPERATIONS_MAX
-from raftreg.http.access import UNDECLARED
+from raftreg.http.access.permissions import UNDECLARED
 from raftreg.http.operation import needs_of
 from raftreg.server.openapi import undescribed
 from tests.cli.conftest import Dev

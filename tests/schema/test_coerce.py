@@ -12,7 +12,7 @@ from raftreg.core.config.entries import KINDS
 from raftreg.core.config.entries.common import DURATION
 from raftreg.errors import InvalidRequest
 from raftreg.schema.coerce import typed, unwrapped
-from raftreg.schema.config_body import config_entry
+from raftreg.schema.config.body import config_entry
 
 EMPTY: tuple[Any, ...] = (None, "", 0, [], {})
 Path = tuple[str, ...]

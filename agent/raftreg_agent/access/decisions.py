@@ -15,9 +15,9 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.dns.responder import Coalescer
 from raftreg.dns.visible_view import DnsRights, VisibleView
 from raftreg.errors import NoLeader, RaftregError
-from raftreg.http.access import Authorization, PermissionDenied
-from raftreg.http.authorizer import Authorizer, Token
-from raftreg.http.denials import Missing
+from raftreg.http.access.authorizer import Authorizer, Token
+from raftreg.http.access.denials import Missing
+from raftreg.http.access.permissions import Authorization, PermissionDenied
 from raftreg.problems import Problem
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg_agent.access.tokens import ProcessTokens, TokenKind

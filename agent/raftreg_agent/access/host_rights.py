@@ -22,8 +22,8 @@ from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog.rows import written_services
 from raftreg.errors import RaftregError
-from raftreg.http.authorizer import Authorizer
-from raftreg.http.denials import (
+from raftreg.http.access.authorizer import Authorizer
+from raftreg.http.access.denials import (
     AGENT_SOURCE,
     GROUPS_MAX,
     LASTING_EVERY_S,
@@ -34,7 +34,7 @@ from raftreg.http.denials import (
 )
 from raftreg.problems import Problem, listed
 from raftreg.remote.view.catalog_view import CatalogView
-from raftreg.schema.node_sync import check_key, service_key
+from raftreg.schema.catalog.node_sync import check_key, service_key
 from raftreg_agent.access.decisions import how_to_set
 from raftreg_agent.access.tokens import TokenKind
 from raftreg_agent.local import LocalAgent

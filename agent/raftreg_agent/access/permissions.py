@@ -15,12 +15,12 @@ from typing import Final
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.catalog.reserved_checks import is_reserved_for_other
 from raftreg.core.catalog.rows import written_services
-from raftreg.http.access import OWN_NODE as _NODE
-from raftreg.http.access import Authorization, Need
-from raftreg.http.early_refusal import refuse_early, writes_on_node
+from raftreg.http.access.early_refusal import refuse_early, writes_on_node
+from raftreg.http.access.permissions import OWN_NODE as _NODE
+from raftreg.http.access.permissions import Authorization, Need
 from raftreg.model import ServiceInstance
-from raftreg.schema.checks import CheckDefinition, CheckKind
-from raftreg.schema.service_definition import ServiceDefinition, with_port
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.service_definition import ServiceDefinition, with_port
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.registration.state import LocalState, Source
 

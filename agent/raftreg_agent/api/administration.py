@@ -13,11 +13,11 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest, NotFound, Rejected
-from raftreg.http.access import PUBLIC, Need, authorization_of
-from raftreg.http.authorizer import TOKEN_HEADER, WaitingCaller
+from raftreg.http.access.authorizer import TOKEN_HEADER, WaitingCaller
+from raftreg.http.access.permissions import PUBLIC, Need, authorization_of
+from raftreg.http.error_responses import AclDisabled
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import PLAIN, Flag, Param, operation
-from raftreg.http.problems import AclDisabled
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.schema import json

@@ -11,7 +11,7 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entries.chaos import FaultKind
 from raftreg.errors import Forbidden, InvalidRequest, NotFound
-from raftreg.http.access import BY_HANDLER, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Param, operation
 from raftreg.http.params import parse_uint, read_options

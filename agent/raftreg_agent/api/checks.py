@@ -9,18 +9,19 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Resource
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, authorization_of
-from raftreg.http.authorizer import token_of
+from raftreg.http.access.authorizer import token_of
+from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import Param, operation
 from raftreg.http.request_options import options_of
 from raftreg.model import Status
-from raftreg.schema import catalog_json, json
-from raftreg.schema.catalog_json import CheckJson
-from raftreg.schema.checks import CheckBody, CheckUpdateBody, check_definition
+from raftreg.schema import json
+from raftreg.schema.catalog import json as catalog_json
+from raftreg.schema.catalog.checks import CheckBody, CheckUpdateBody, check_definition
+from raftreg.schema.catalog.json import CheckJson
+from raftreg.schema.catalog.registration_warnings import check_warnings
 from raftreg.schema.fields import Fields
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import CHECK
-from raftreg.schema.registration_warnings import check_warnings
 from raftreg.slices import finish, listed
 from raftreg_agent.access.permissions import (
     require_check_change,

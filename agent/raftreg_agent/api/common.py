@@ -8,7 +8,7 @@ import structlog
 from aiohttp import web
 
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import authorization_of
+from raftreg.http.access.permissions import authorization_of
 from raftreg.schema import json
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -51,7 +51,7 @@ def id_in_path(request: web.Request, what: str) -> str:
 
 
 class RemarkLog:
-    """Log the warnings of `raftreg.schema.registration_warnings`, each one only once."""
+    """Log the warnings of `raftreg.schema.catalog.registration_warnings`, each one only once."""
 
     def __init__(self) -> None:
         self._logged: set[str] = set()

@@ -17,13 +17,13 @@ from raftreg.core.changes import fold
 from raftreg.core.config.intentions import WILDCARD
 from raftreg.core.mesh.spiffe import ServiceIdentity, parse_service
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
-from raftreg.http.access import BY_HANDLER, PUBLIC
+from raftreg.http.access.permissions import BY_HANDLER, PUBLIC
 from raftreg.http.operation import operation
 from raftreg.http.params import ReadOptions
 from raftreg.http.request_options import options_of
 from raftreg.schema import json
 from raftreg.schema.certificate_json import AuthorizeJson, LeafJson, RootsJson
-from raftreg.schema.config_body import typed
+from raftreg.schema.config.body import typed
 from raftreg.schema.fields import name_of
 from raftreg_agent.api.common import HandlerTable
 from raftreg_agent.mesh.certificates import DEADLINE_S, MeshCertificates

@@ -13,7 +13,7 @@ from aiohttp import web
 
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError, Forbidden, InvalidRequest
-from raftreg.http.authorizer import Token, admit_by
+from raftreg.http.access.authorizer import Token, admit_by
 from raftreg.mesh.local_upstreams import LocalUpstream, parse_upstream
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
 from raftreg.schema.fields import name_of

@@ -8,13 +8,13 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, Need, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
+from raftreg.http.error_responses import text_response
 from raftreg.http.operation import PLAIN, Param, operation
-from raftreg.http.problems import text_response
 from raftreg.http.reply import header_value
 from raftreg.model import ServiceInstance
-from raftreg.schema import catalog_json
-from raftreg.schema.catalog_json import AgentHealthJson
+from raftreg.schema.catalog import json as catalog_json
+from raftreg.schema.catalog.json import AgentHealthJson
 from raftreg_agent.access.permissions import readable_service
 from raftreg_agent.api.common import HandlerTable, id_in_path, json_response
 from raftreg_agent.api.services import visible_services

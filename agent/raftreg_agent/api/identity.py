@@ -11,8 +11,8 @@ from raftreg import slices
 from raftreg.core.access.rights import Resource
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import Rejected
-from raftreg.http.access import BY_HANDLER, authorization_of
-from raftreg.http.authorizer import AUTHORIZER
+from raftreg.http.access.authorizer import AUTHORIZER
+from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import Flag, Param, operation
 from raftreg.http.request_options import query_of
 from raftreg.schema.coordinate_json import coord_json

@@ -16,7 +16,7 @@ from raftreg.config import AgentSettings
 from raftreg.config.addresses import join_host_port
 from raftreg.core.access.records import Mode
 from raftreg.core.catalog.table import Catalog
-from raftreg.http.authorizer import Authorizer
+from raftreg.http.access.authorizer import Authorizer
 from raftreg.model import KV_VALUE_BYTES_MAX, SERF_HEALTH, SERVER_SERVICE, Node, Status
 from raftreg.version import CONSUL_API_VERSION, build
 

@@ -14,7 +14,7 @@ from raftreg import slices
 from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
 from raftreg.core.changes import fold
 from raftreg.errors import InvalidRequest, TooLarge
-from raftreg.http.access import BY_HANDLER, OWN_NODE, Need, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, OWN_NODE, Need, authorization_of
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import PLAIN, Param, operation
 from raftreg.http.params import read_options

@@ -18,8 +18,8 @@ from datetime import UTC, datetime
 from typing import Any
 
 from raftreg.errors import InvalidRequest
-from raftreg.http.problems import TooManyWatches
-from raftreg.http.redaction import HIDDEN, is_secret, without_secrets
+from raftreg.http.access.redaction import HIDDEN, is_secret, without_secrets
+from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.request_log import level_changed
 
 LINES_MAX = 1024

@@ -8,8 +8,8 @@ from aiohttp import web
 
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import Level, Resource
-from raftreg.http.access import PUBLIC, AclNotFound
-from raftreg.http.authorizer import AUTHORIZER
+from raftreg.http.access.authorizer import AUTHORIZER
+from raftreg.http.access.permissions import PUBLIC, AclNotFound
 from raftreg.http.operation import operation
 from raftreg_agent.api.common import HandlerTable, json_response
 from raftreg_agent.local import LocalAgent

@@ -8,9 +8,9 @@ from functools import cache
 from aiohttp import web
 
 from raftreg.core.catalog.table import Catalog
-from raftreg.http.access import BY_HANDLER, PUBLIC
+from raftreg.http.access.permissions import BY_HANDLER, PUBLIC
+from raftreg.http.error_responses import method_not_allowed
 from raftreg.http.operation import undocumented
-from raftreg.http.problems import method_not_allowed
 from raftreg.late_imports import late_import
 from raftreg_agent.api.administration import Administration
 from raftreg_agent.api.chaos import ChaosRoutes

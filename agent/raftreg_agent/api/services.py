@@ -12,23 +12,28 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Topic
 from raftreg.errors import InvalidRequest, NotFound
-from raftreg.http.access import BY_HANDLER, UNCHECKED, authorization_of
-from raftreg.http.authorizer import WaitingCaller, token_of
+from raftreg.http.access.authorizer import WaitingCaller, token_of
+from raftreg.http.access.early_refusal import refuse_early
+from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, authorization_of
 from raftreg.http.connection_kind import connection_kind
-from raftreg.http.early_refusal import refuse_early
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import parse_bool
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import ServiceInstance
-from raftreg.schema import catalog_json, json
-from raftreg.schema.catalog_json import AgentServiceHashJson, AgentServiceJson
+from raftreg.schema import json
+from raftreg.schema.catalog import json as catalog_json
+from raftreg.schema.catalog.json import AgentServiceHashJson, AgentServiceJson
+from raftreg.schema.catalog.registration_warnings import service_warnings
+from raftreg.schema.catalog.service_definition import (
+    ServiceBody,
+    service_definition,
+    with_own_checks,
+)
 from raftreg.schema.fields import Duration, Fields
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import SERVICE
-from raftreg.schema.registration_warnings import service_warnings
-from raftreg.schema.service_definition import ServiceBody, service_definition, with_own_checks
 from raftreg.slices import finish, listed
 from raftreg_agent.access.permissions import (
     WRITE_NODE,

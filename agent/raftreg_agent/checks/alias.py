@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.results import quoted
 from raftreg.model import Check, Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.registration.state import LocalState
 

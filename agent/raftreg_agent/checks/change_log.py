@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import structlog
 
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.url_secrets import HIDDEN
 
 PERIOD_S: Final = 10.0

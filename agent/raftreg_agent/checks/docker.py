@@ -16,7 +16,7 @@ import aiohttp
 import msgspec
 
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg_agent.checks.docker_api import BODY_BYTES_MAX, connector_for, docker_host, read_body
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import critical, output_bytes_max, reason, timeout_s

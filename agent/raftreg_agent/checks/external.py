@@ -34,8 +34,8 @@ from raftreg.core.commands import CatalogVerb, CheckOp, Command, Deregister, Ser
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import RaftregError, StoreFull
 from raftreg.model import Check, Node, ServiceInstance, Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
-from raftreg.schema.external_checks import (
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.external_checks import (
     HOST_CHECK,
     HOST_CHECK_NAME,
     external_definition,

@@ -22,7 +22,7 @@ from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.extras import install_command
 from raftreg.listening import stop_accepting
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import clipped, critical, hang_up, reason, timeout_s
 from raftreg_agent.checks.tcp import target

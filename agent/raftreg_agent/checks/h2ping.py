@@ -8,7 +8,7 @@ import os
 from raftreg import resolver
 from raftreg.errors import ConfigurationError
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import critical, hang_up, reason, timeout_s
 from raftreg_agent.checks.tcp import target

@@ -12,8 +12,8 @@ import msgspec
 from yarl import URL
 
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition
-from raftreg.schema.registration_warnings import url_advice
+from raftreg.schema.catalog.checks import CheckDefinition
+from raftreg.schema.catalog.registration_warnings import url_advice
 from raftreg.schema.url_secrets import shown_url
 from raftreg_agent.checks.exchange import Answer, Request, exchange
 from raftreg_agent.checks.machine import CheckResult

@@ -26,7 +26,7 @@ import math
 import msgspec
 
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
 
 DEREGISTER_AFTER_MIN_S = 60.0
 TTL_EXPIRED = "TTL expired"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import clipped, critical, reason, timeout_s
 from raftreg_agent.checks.script import run_program

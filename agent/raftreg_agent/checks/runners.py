@@ -10,7 +10,7 @@ import ssl
 from typing import Protocol
 
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 
 TIMEOUT_DEFAULT_S = 10.0

@@ -13,7 +13,7 @@ import structlog
 from raftreg.background import logged_errors
 from raftreg.clock import Clock
 from raftreg.config.descriptors import descriptor_limit
-from raftreg.schema.checks import CheckDefinition, CheckKind, with_host
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind, with_host
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import Runner, critical, reason
 from raftreg_agent.checks.schedule import Schedule

@@ -13,7 +13,7 @@ import signal
 from collections.abc import Sequence
 
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.orphans import own_child
 from raftreg_agent.checks.runners import critical, output_bytes_max, reason, timeout_s

@@ -11,7 +11,7 @@ from raftreg import resolver
 from raftreg.config import split_host_port
 from raftreg.errors import ConfigurationError
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.checks.runners import critical, hang_up, reason, timeout_s
 from raftreg_agent.checks.tls import ProbeTls

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 
 from raftreg.config.certificates import client_context
-from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
 
 
 class ProbeTls:

@@ -8,8 +8,8 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.model import SERF_HEALTH, Check, Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
-from raftreg.schema.external_checks import HOST_CHECK, external_definition, is_external
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.external_checks import HOST_CHECK, external_definition, is_external
 from raftreg_agent.checks.change_log import ChangeLog
 
 

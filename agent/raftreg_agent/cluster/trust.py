@@ -16,7 +16,7 @@ from raftreg.config.text_files import read_plain_pem
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.late_imports import NotLoaded, late_import
 from raftreg.problems import Problems
-from raftreg.schema.authority import HISTORY_PATH
+from raftreg.schema.access.authority import HISTORY_PATH
 from raftreg.tls.fingerprints import der_certificates, fingerprints
 from raftreg.tls.reloading import certificate_files
 

@@ -23,7 +23,7 @@ import structlog
 
 from raftreg.client.options import Params, encode_params
 from raftreg.errors import RaftregError
-from raftreg.http.access import Authorization
+from raftreg.http.access.permissions import Authorization
 from raftreg.http.fastpath.gate import ReadGate, Spawn
 from raftreg.http.fastpath.reads import ReadContext, send_error, send_response
 from raftreg.http.fastpath.responses import PreparedResponse

@@ -16,7 +16,7 @@ import structlog
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.errors import RaftregError
-from raftreg.http.access import UNCHECKED, Authorization
+from raftreg.http.access.permissions import UNCHECKED, Authorization
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.catalog import catalog_endpoints
 from raftreg.http.fastpath.gate import Spawn
@@ -29,9 +29,13 @@ from raftreg.model import Status
 from raftreg.remote.forwarding.forwarder import ServerProxy
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.schema import json
+from raftreg.schema.catalog.registration_warnings import service_warnings
+from raftreg.schema.catalog.service_definition import (
+    ServiceDefinition,
+    service_definition,
+    with_own_checks,
+)
 from raftreg.schema.fields import Fields
-from raftreg.schema.registration_warnings import service_warnings
-from raftreg.schema.service_definition import ServiceDefinition, service_definition, with_own_checks
 from raftreg_agent.access.decisions import AgentAuthorizer
 from raftreg_agent.access.permissions import may_change_check, require_registration
 from raftreg_agent.api.checks import CHECK_VERBS, check_update

@@ -23,11 +23,11 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic, fold
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, NotProposed, RaftregError
-from raftreg.http.access import UNCHECKED, Authorization
+from raftreg.http.access.permissions import UNCHECKED, Authorization
 from raftreg.http.reads.watch import WatchHub
 from raftreg.mesh.proxy_config import ERROR_CHARS_MAX, ConfigRequest, ProxyConfig
 from raftreg.model import Node, ServiceInstance
-from raftreg.schema.proxies import CONNECT_PROXY
+from raftreg.schema.catalog.proxies import CONNECT_PROXY
 from raftreg.slices import finish
 from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.compile import Compiled, Compiler, ProxyContext

@@ -35,10 +35,10 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.reads import aggregate
 from raftreg.mesh.proxy_config import Endpoint, Health
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, ServiceInstance, Status, Weights
-from raftreg.schema.catalog_json import health_entry_json
+from raftreg.schema.catalog.json import health_entry_json
+from raftreg.schema.catalog.proxies import CONNECT_PROXY, steps_aside
 from raftreg.schema.filter import stored_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
-from raftreg.schema.proxies import CONNECT_PROXY, steps_aside
 from raftreg.slices import Steps
 
 #: Metadata of an instance or a node that names its zone.

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from raftreg.model import ServiceInstance
-from raftreg.schema.proxies import ASIDE
+from raftreg.schema.catalog.proxies import ASIDE
 
 #: Supported settings in `Proxy.Config`.
 _CONFIG: Final = frozenset(

@@ -13,7 +13,7 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import ExposedPath, InboundBody
 from raftreg.model import Node, ServiceInstance
-from raftreg.schema.proxies import LOCAL_ADDRESS
+from raftreg.schema.catalog.proxies import LOCAL_ADDRESS
 from raftreg_agent.mesh.upstreams import proxy_protocol, text_of, whole_number
 
 PERMISSIVE = "permissive"

@@ -7,8 +7,8 @@ from aiohttp import web
 from raftreg.core.access.records import ANONYMOUS_SECRET
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import Topic
-from raftreg.http.access import Authorization, authorization_of
-from raftreg.http.authorizer import AUTHORIZER, WaitingCaller, token_of
+from raftreg.http.access.authorizer import AUTHORIZER, WaitingCaller, token_of
+from raftreg.http.access.permissions import Authorization, authorization_of
 
 
 class ProxyCaller:

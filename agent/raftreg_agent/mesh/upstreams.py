@@ -19,8 +19,8 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
-from raftreg.schema.config_body import typed
-from raftreg.schema.proxies import LOCAL_ADDRESS
+from raftreg.schema.catalog.proxies import LOCAL_ADDRESS
+from raftreg.schema.config.body import typed
 
 TCP: Final = "tcp"
 CONNECT_MS_MAX: Final = 86_400_000

@@ -13,13 +13,13 @@ import structlog
 from raftreg.config import is_setting
 from raftreg.config.files import decoded_file, definition_files
 from raftreg.errors import ConfigurationError, InvalidRequest
-from raftreg.schema.checks import CheckDefinition, check_definition
+from raftreg.schema.catalog.checks import CheckDefinition, check_definition
+from raftreg.schema.catalog.node_sync import check_key, service_key
+from raftreg.schema.catalog.registration_warnings import check_warnings, service_warnings
+from raftreg.schema.catalog.service_definition import ServiceDefinition, service_definition
 from raftreg.schema.coerce import suggestion
 from raftreg.schema.definition_files import Defined, DefinitionFile, definitions_in
 from raftreg.schema.fields import Fields
-from raftreg.schema.node_sync import check_key, service_key
-from raftreg.schema.registration_warnings import check_warnings, service_warnings
-from raftreg.schema.service_definition import ServiceDefinition, service_definition
 
 log = structlog.get_logger("raftreg_agent.definitions")
 _T = TypeVar("_T")

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from raftreg.clock import Clock
-from raftreg.schema.checks import CheckDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
 
 PROBE_GRACE_S: Final = 60.0
 #: A result is not stored before this share of its lifetime has passed since the stored one.

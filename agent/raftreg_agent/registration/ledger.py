@@ -21,7 +21,7 @@ from raftreg.core.catalog.digest import node_digest
 from raftreg.core.commands import NodeSync
 from raftreg.core.limits.sizes import encoded_bytes, without_tags
 from raftreg.model import Check, Node, ServiceInstance, Status
-from raftreg.schema.node_sync import RefusedRow, check_key, service_key
+from raftreg.schema.catalog.node_sync import RefusedRow, check_key, service_key
 from raftreg_agent.registration.groups import (
     Group,
     GroupId,

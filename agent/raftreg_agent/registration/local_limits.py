@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 from raftreg.core.limits.rules import rows_refusal
 from raftreg.errors import TooLarge
 from raftreg.model import Check, ServiceInstance
-from raftreg.schema.checks import CheckDefinition
-from raftreg.schema.service_definition import ServiceDefinition, with_port
+from raftreg.schema.catalog.checks import CheckDefinition
+from raftreg.schema.catalog.service_definition import ServiceDefinition, with_port
 from raftreg_agent.registration.state import LocalState
 
 

@@ -10,7 +10,7 @@ from raftreg.model import (
     Node,
     Status,
 )
-from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.servers import HTTP_META, HTTPS_META
 from raftreg.version import CONSUL_API_VERSION
 

@@ -12,9 +12,9 @@ import structlog
 from raftreg.clock import Clock
 from raftreg.model import Check, Status
 from raftreg.problems import Problem
-from raftreg.schema.checks import CheckDefinition
-from raftreg.schema.node_sync import check_key, service_key
-from raftreg.schema.service_definition import ServiceDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
+from raftreg.schema.catalog.node_sync import check_key, service_key
+from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.registration.last_results import LastResult
 from raftreg_agent.registration.state import KnownStatus, LocalState, Source
 from raftreg_agent.registration.store import RowToken, Store, StoredRegistrations, Table

@@ -23,7 +23,7 @@ from raftreg.clock import Clock
 from raftreg.core.limits.sizes import without_tags
 from raftreg.errors import Forbidden, RaftregError
 from raftreg.model import SERF_HEALTH, Check, Node, ServiceInstance
-from raftreg.schema.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest, RefusedRow
+from raftreg.schema.catalog.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest, RefusedRow
 from raftreg_agent.expiry.outage import Outage
 from raftreg_agent.registration.ledger import SYNC_BYTES_MAX, Batch, HostRegistrations, SyncLedger
 

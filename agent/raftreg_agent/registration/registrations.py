@@ -17,9 +17,9 @@ from raftreg.config import AgentSettings
 from raftreg.dns.labels import NameWarnings
 from raftreg.errors import ConfigurationError, InvalidRequest, Rejected, TooLarge
 from raftreg.model import ServiceInstance
-from raftreg.schema.checks import CheckDefinition, CheckKind
-from raftreg.schema.proxies import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN
-from raftreg.schema.service_definition import ServiceDefinition, with_port
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.proxies import SIDECAR_PORT_MAX, SIDECAR_PORT_MIN
+from raftreg.schema.catalog.service_definition import ServiceDefinition, with_port
 from raftreg_agent.checks.alias import AliasChecks
 from raftreg_agent.checks.grpc import require_grpc
 from raftreg_agent.checks.scheduler import CheckScheduler

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from raftreg.model import Check, ServiceInstance
-from raftreg.schema.node_sync import check_key, service_key
+from raftreg.schema.catalog.node_sync import check_key, service_key
 from raftreg_agent.access.tokens import ProcessTokens
 from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.state import LocalState, Source

@@ -23,9 +23,9 @@ from raftreg.model import (
     ServiceInstance,
     Status,
 )
-from raftreg.schema.checks import CheckDefinition
-from raftreg.schema.proxies import sidecar_id
-from raftreg.schema.service_definition import ServiceDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
+from raftreg.schema.catalog.proxies import sidecar_id
+from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckMachine, CheckResult, Damping, thresholds_of
 from raftreg_agent.registration.last_results import STORE_AFTER_SHARE, lifetime_s
 from raftreg_agent.registration.ledger import SyncLedger

@@ -40,8 +40,8 @@ from raftreg.durable import (
     write_durably,
 )
 from raftreg.errors import ConfigurationError
-from raftreg.schema.checks import CheckDefinition
-from raftreg.schema.service_definition import ServiceDefinition
+from raftreg.schema.catalog.checks import CheckDefinition
+from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.registration.last_results import LastResult
 from raftreg_agent.registration.record_log import Key, RecordLog
 from raftreg_agent.registration.state import KnownStatus
@@ -72,7 +72,7 @@ class RowToken(msgspec.Struct, frozen=True):
     """The token with which a service or check was registered.
 
     Attributes:
-        key: See `raftreg.schema.node_sync.service_key` and `check_key`.
+        key: See `raftreg.schema.catalog.node_sync.service_key` and `check_key`.
     """
 
     key: str

@@ -10,7 +10,7 @@ from raftreg.client.options import Read, segment
 from raftreg.core.coordinates.vivaldi import round_trip_s
 from raftreg.errors import Conflict, NotFound
 from raftreg.model import KUBERNETES_TIMES, SERF_HEALTH, Coordinate, NodeCoordinate
-from raftreg.schema.joining import HOSTS_PATH
+from raftreg.schema.access.joining import HOSTS_PATH
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.kubernetes.names import CLUSTER_META, LOCKS, NODE_PREFIX
 from raftreg_cli.output import columns

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from raftreg.errors import RaftregError
-from raftreg.schema.proxies import HTTP2, PASSED_AS_TCP
+from raftreg.schema.catalog.proxies import HTTP2, PASSED_AS_TCP
 from raftreg_cli.call import Call
 
 _ANSWER_S: Final = 3.0

@@ -11,8 +11,8 @@ import click
 
 from raftreg.client.options import Read, segment
 from raftreg.errors import Conflict, RaftregError
-from raftreg.schema.config_files import FILE_BYTES_MAX, FiledEntry, entries_in, read_entries
-from raftreg.schema.config_warnings import config_warnings, datacenters
+from raftreg.schema.config.files import FILE_BYTES_MAX, FiledEntry, entries_in, read_entries
+from raftreg.schema.config.warnings import config_warnings, datacenters
 from raftreg_cli.author import with_author
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.config import by_call

@@ -22,7 +22,7 @@ from raftreg.client.records import HealthEntry
 from raftreg.clock import Clock
 from raftreg.errors import RaftregError
 from raftreg.model import Check
-from raftreg.schema.proxies import SIDECAR_SUFFIX
+from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
 from raftreg_cli.demo.cluster import DemoFailure
 from raftreg_cli.demo.plan import Host, Plan
 

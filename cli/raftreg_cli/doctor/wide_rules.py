@@ -8,7 +8,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.client.options import segment
 from raftreg.core.config.entries import SERVICE_INTENTIONS
 from raftreg.errors import RaftregError
-from raftreg.schema.ignored_limits import in_entry, in_rules
+from raftreg.schema.config.ignored_limits import in_entry, in_rules
 from raftreg_cli.doctor.facts import Unknown
 from raftreg_cli.doctor.remote import ANSWER_S
 

@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from raftreg.dataplane.sidecar.settings import SidecarSettings
-from raftreg.schema.proxies import sidecar_id
+from raftreg.schema.catalog.proxies import sidecar_id
 from raftreg_agent.process.notify import READY, STOPPING, sd_notify
 from raftreg_cli.envoy.binary import find_envoy
 from raftreg_cli.envoy.sidecar import EnvoySidecar, admin_address, bootstrap_of, target_of

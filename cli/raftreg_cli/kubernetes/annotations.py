@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 from raftreg.errors import InvalidRequest
 from raftreg.model import SERVER_SERVICE
+from raftreg.schema.catalog.proxies import SIDECAR_SUFFIX
 from raftreg.schema.fields import PORT_MAX, meta_of
-from raftreg.schema.proxies import SIDECAR_SUFFIX
 from raftreg_cli.batches import json_bytes
 from raftreg_cli.kubernetes.objects import CONSUL, IMPORT, OWN, Port, Service
 

@@ -23,7 +23,7 @@ from raftreg.dns.visible_view import VisibleView
 from raftreg.http.reads.watch import WatchHub
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.raft.api import ReplicaAPI
-from raftreg.schema.checks import CheckKind
+from raftreg.schema.catalog.checks import CheckKind
 from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access.decisions import DnsIdentity

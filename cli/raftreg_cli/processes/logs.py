@@ -13,7 +13,7 @@ import structlog
 from structlog.typing import EventDict, Processor
 
 from raftreg import stderr
-from raftreg.http.redaction import HIDDEN, is_secret, without_secrets
+from raftreg.http.access.redaction import HIDDEN, is_secret, without_secrets
 
 _LEVELS = {
     "debug": logging.DEBUG,

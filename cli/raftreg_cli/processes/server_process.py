@@ -23,7 +23,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.dns.backends import Backends
 from raftreg.dns.server import DnsServer
 from raftreg.errors import ConfigurationError, RaftregError
-from raftreg.http.exposure import warn_if_open
+from raftreg.http.access.exposure import warn_if_open
 from raftreg.http.metrics.metrics_page import MetricsPage
 from raftreg.problems import Problem
 from raftreg.raft.api import ReplicaAPI, Role

@@ -14,7 +14,7 @@ import click
 from raftreg.client import client_file
 from raftreg.config import AgentSettings, Label
 from raftreg.config.values import converted
-from raftreg.schema.joining import Word, parse_word
+from raftreg.schema.access.joining import Word, parse_word
 from raftreg_cli.call import with_output
 from raftreg_cli.durations import Duration
 from raftreg_cli.output import Output, counted, printable, show

@@ -23,7 +23,7 @@ from raftreg.core.results import Refused
 from raftreg.core.state import State
 from raftreg.errors import Conflict, Rejected
 from raftreg.model import SERVER_SERVICE
-from raftreg.schema.joining import InviteBody, Welcome, Word
+from raftreg.schema.access.joining import InviteBody, Welcome, Word
 from raftreg.server.access.invitations import check_can_admit, new_invitation, new_word
 from raftreg.tls.own_certificates import OwnCertificates, new_authority
 from raftreg_cli.processes.founding import found_cluster, has_cluster, read_backup, restored_from

@@ -21,7 +21,13 @@ from raftreg.clock import new_id
 from raftreg.config import token_in
 from raftreg.durable import replacing
 from raftreg.errors import ConfigurationError, NotFound
-from raftreg.schema.joining import HOSTS_PATH, SERVICE_PATTERN, USER_PATTERN, GrantBody, GrantJson
+from raftreg.schema.access.joining import (
+    HOSTS_PATH,
+    SERVICE_PATTERN,
+    USER_PATTERN,
+    GrantBody,
+    GrantJson,
+)
 from raftreg_cli.call import with_output
 from raftreg_cli.lazy import CreatingGroup
 from raftreg_cli.output import Output, columns, show

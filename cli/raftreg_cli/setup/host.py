@@ -30,7 +30,7 @@ from raftreg.config.processes import ProcessSettings
 from raftreg.core.access.host_tokens import lookup_secret
 from raftreg.errors import ConfigurationError, Conflict, RaftregError
 from raftreg.model import SERF_HEALTH, Status
-from raftreg.schema.joining import Welcome
+from raftreg.schema.access.joining import Welcome
 from raftreg_cli.output import printable
 from raftreg_cli.setup import copies, systemd, texts
 from raftreg_cli.setup.layout import KEY_FILE, MACHINE, PRIVATE, PROCESS, PUBLIC, Layout, Role

@@ -10,7 +10,13 @@ from raftreg.client.options import segment
 from raftreg.clock import SystemClock
 from raftreg.core.access import invitations
 from raftreg.core.access.records import hash_secret
-from raftreg.schema.joining import INVITATIONS_PATH, PREFIX, InvitationJson, InviteBody, parse_word
+from raftreg.schema.access.joining import (
+    INVITATIONS_PATH,
+    PREFIX,
+    InvitationJson,
+    InviteBody,
+    parse_word,
+)
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration, duration_text
 from raftreg_cli.lazy import CreatingGroup

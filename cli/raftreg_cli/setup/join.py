@@ -26,7 +26,7 @@ from raftreg.errors import (
     RaftregError,
     Unreachable,
 )
-from raftreg.schema.joining import WORD_CHARS_MAX, Welcome, Word, parse_word
+from raftreg.schema.access.joining import WORD_CHARS_MAX, Welcome, Word, parse_word
 from raftreg_cli.processes import process
 from raftreg_cli.setup import copies
 from raftreg_cli.setup.host import Host

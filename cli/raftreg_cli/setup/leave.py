@@ -17,7 +17,7 @@ from raftreg.config.processes import ProcessSettings
 from raftreg.durable import for_this_process, make_directory_durably, sync_directory
 from raftreg.errors import ConfigurationError, Conflict, Forbidden, RaftregError
 from raftreg.model import SERVER_SERVICE
-from raftreg.schema.joining import HOSTS_PATH
+from raftreg.schema.access.joining import HOSTS_PATH
 from raftreg.schema.servers import HTTPS_META
 from raftreg_cli.output import counted
 from raftreg_cli.processes.process import STOP_S

@@ -15,7 +15,7 @@ from raftreg.config.authority import HTTPS_CA
 from raftreg.core.access.invitations import invitation_id
 from raftreg.core.access.records import hash_secret
 from raftreg.errors import Conflict, RaftregError
-from raftreg.schema.joining import JOIN_PATH, Welcome, Word
+from raftreg.schema.access.joining import JOIN_PATH, Welcome, Word
 from raftreg_cli.setup import texts
 from raftreg_cli.setup.invited import Inviter
 from raftreg_cli.setup.layout import MARK, PRIVATE, PUBLIC, Layout, is_ours

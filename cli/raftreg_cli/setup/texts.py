@@ -14,7 +14,7 @@ from raftreg.config.addresses import HTTPS_PORT_DEFAULT
 from raftreg.config.authority import HTTPS_CA
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
-from raftreg.schema.joining import Welcome
+from raftreg.schema.access.joining import Welcome
 from raftreg_cli.setup.layout import KEY_FILE, MARK, Layout, Role
 
 #: Values by the names of their settings, those in tables with a dot.

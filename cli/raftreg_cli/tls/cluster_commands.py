@@ -13,7 +13,7 @@ from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, HTTPS_CA, RAFT_CA
 from raftreg.config.text_files import read_plain_pem
 from raftreg.durable import replacing
 from raftreg.errors import ConfigurationError
-from raftreg.schema.authority import HISTORY_PATH, Authority
+from raftreg.schema.access.authority import HISTORY_PATH, Authority
 from raftreg.tls.fingerprints import fingerprints
 from raftreg.tls.rotation import rotation_of
 from raftreg.tls.succession import followed

@@ -13,7 +13,7 @@ from raftreg.core.config.entry_table import ConfigTable
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import Endpoint, ProxyConfig, SettingsBody, UpstreamBody
 from raftreg.model import ConfigEntry
-from raftreg.schema.config_body import config_entry
+from raftreg.schema.config.body import config_entry
 
 _DATACENTER: Final = "dc1"
 _HTTP: Final = Overrides(protocol="http")

@@ -31,7 +31,7 @@ from raftreg.dataplane.sidecar.service_registration import MARK, ServiceRegistra
 from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST, SidecarSettings
 from raftreg.dataplane.sockets import bound, bound_from, is_ip, is_reserved, system_error
 from raftreg.errors import ACL_NOT_FOUND, ConfigurationError, NotFound, RaftregError, Unreachable
-from raftreg.schema.proxies import ASIDE, CONNECT_PROXY, OWN_SIDECAR, sidecar_id
+from raftreg.schema.catalog.proxies import ASIDE, CONNECT_PROXY, OWN_SIDECAR, sidecar_id
 
 #: Route for the address of the agent's host.
 HOST_PATH: Final = "/v1/agent/mesh/host"

@@ -29,7 +29,7 @@ from raftreg.mesh.decide import Mesh, UnknownUpstream
 from raftreg.mesh.resilience.fault import Outage
 from raftreg.mesh.steps import Done, Refusal, Send, Substitute, Wait
 from raftreg.mesh.types import Call, Failure, Outcome, Reason
-from raftreg.schema.proxies import HTTP2
+from raftreg.schema.catalog.proxies import HTTP2
 
 #: After this time without bytes, a response counts as complete: TCP shows no end of a response.
 REST_S: Final = 3.0

@@ -20,7 +20,7 @@ import msgspec
 
 from raftreg.dataplane.log import get_logger
 from raftreg.dataplane.observe import Exchange
-from raftreg.http.redaction import without_credentials
+from raftreg.http.access.redaction import without_credentials
 
 #: Limit on calls that wait to be written.
 WAITING_MAX: Final = 20_000

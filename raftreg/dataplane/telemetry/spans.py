@@ -15,7 +15,7 @@ from raftreg.dataplane.observe import Exchange
 from raftreg.dataplane.telemetry.trace_context import TraceParent, parse
 from raftreg.errors import ConfigurationError
 from raftreg.extras import install_command
-from raftreg.http.redaction import without_credentials
+from raftreg.http.access.redaction import without_credentials
 from raftreg.version import build
 
 if TYPE_CHECKING:

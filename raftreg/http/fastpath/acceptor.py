@@ -13,7 +13,7 @@ from typing import Final
 
 import structlog
 
-from raftreg.http.overload import LATE_S, OverloadSigns
+from raftreg.http.overload.signs import LATE_S, OverloadSigns
 
 ACCEPTED_PER_TURN_MAX: Final = 128
 #: Pause after an error, such as a lack of descriptors. Clients wait in the kernel's queue.

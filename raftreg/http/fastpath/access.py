@@ -8,8 +8,8 @@ the default token change.
 from __future__ import annotations
 
 from raftreg.core.access.records import ANONYMOUS_SECRET
-from raftreg.http.access import UNCHECKED, Authorization
-from raftreg.http.authorizer import NO_TOKEN, Authorizer, Token, or_default
+from raftreg.http.access.authorizer import NO_TOKEN, Authorizer, Token, or_default
+from raftreg.http.access.permissions import UNCHECKED, Authorization
 
 
 class SentToken:

@@ -10,12 +10,13 @@ from collections.abc import Callable
 from typing import Final
 
 from raftreg.core.access.rights import Level, Resource
-from raftreg.http.access import UNCHECKED, Authorization
+from raftreg.http.access.permissions import UNCHECKED, Authorization
+from raftreg.http.access.unreadable import unreadable_line
+from raftreg.http.error_responses import check_datacenter
 from raftreg.http.fastpath.reads import Answer, ReadContext, ReadRoute
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
 from raftreg.http.params import ReadOptions, query_from, read_options
-from raftreg.http.problems import check_datacenter
 from raftreg.http.reads.catalog_queries import CatalogQuery, health_service_query, service_query
 from raftreg.http.reads.discovery import (
     CatalogSource,
@@ -26,7 +27,6 @@ from raftreg.http.reads.discovery import (
 )
 from raftreg.http.reads.rendered import Body
 from raftreg.http.reply import JSON
-from raftreg.http.unreadable import unreadable_line
 from raftreg.slices import then
 
 #: Options that the fast path supports. Requests with any other option are left to aiohttp.

@@ -11,7 +11,7 @@ passes all others unchanged to an aiohttp protocol of its own. It has three stat
 Responses keep the order of requests: the fast path starts no request before aiohttp has answered
 all of its own, and requests behind one in progress wait in a bounded buffer.
 
-On a server each request needs admission first (`raftreg.http.admission`).
+On a server each request needs admission first (`raftreg.http.overload.admission`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,6 @@ from typing import Final, Protocol, cast
 import structlog
 from aiohttp.web_protocol import RequestHandler
 
-from raftreg.http.admission import REASON, Admission
 from raftreg.http.fastpath.access import SentToken
 from raftreg.http.fastpath.head import (
     HEAD_BYTES_MAX,
@@ -37,7 +36,8 @@ from raftreg.http.fastpath.head import (
 from raftreg.http.fastpath.responses import refusal
 from raftreg.http.fastpath.router import BODY_BYTES_MAX, FastRoute, FastRouter, HeaderCache
 from raftreg.http.link import asks_for_link
-from raftreg.http.turns import TurnBudget
+from raftreg.http.overload.admission import REASON, Admission
+from raftreg.http.overload.turns import TurnBudget
 
 #: Bytes that may wait behind a request in progress before reading pauses. The largest request that
 #: must be complete before it is answered has to fit.

@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.http.authorizer import token_in
+from raftreg.http.access.authorizer import token_in
 from raftreg.http.fastpath.access import SentToken
 from raftreg.http.reply import takes_gzip
 from raftreg.http.request_origin import first_address

@@ -23,7 +23,6 @@ from raftreg.config.descriptors import descriptor_limit
 from raftreg.config.kept_sockets import KEPT
 from raftreg.config.processes import ProcessSettings
 from raftreg.errors import ConfigurationError
-from raftreg.http.admission import Admission
 from raftreg.http.connection_kind import ConnectionKind, connection_kind
 from raftreg.http.edge import Edge, edge_of
 from raftreg.http.fastpath.acceptor import ACCEPTED_PER_TURN_MAX, Acceptor
@@ -35,7 +34,8 @@ from raftreg.http.fastpath.links import AcceptedLinks, LinkTurns
 from raftreg.http.fastpath.router import FastRouter, HeaderCache
 from raftreg.http.fastpath.unix_socket import open_unix_socket, remove_unix_socket
 from raftreg.http.middleware import RequestMeter
-from raftreg.http.overload import OverloadSigns
+from raftreg.http.overload.admission import Admission
+from raftreg.http.overload.signs import OverloadSigns
 from raftreg.listening import AppRunner, stop_accepting
 from raftreg.tls.reloading import certificate_files
 

@@ -13,19 +13,19 @@ import structlog
 
 from raftreg.core.changes import Topic
 from raftreg.errors import RaftregError
-from raftreg.http.access import UNCHECKED, AclNotFound, Authorization, PermissionDenied
-from raftreg.http.authorizer import TOKEN_FROM_HEADER, index_min
+from raftreg.http.access.authorizer import TOKEN_FROM_HEADER, index_min
+from raftreg.http.access.permissions import UNCHECKED, AclNotFound, Authorization, PermissionDenied
 from raftreg.http.date_line import DateLine
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.gate import ReadGate
 from raftreg.http.fastpath.responses import PreparedResponse, prepared_error
 from raftreg.http.fastpath.router import Caller
 from raftreg.http.middleware import RequestMeter
+from raftreg.http.overload.turns import TurnBudget
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import blocking_index, source_topics
 from raftreg.http.reads.watch import WatchHub
 from raftreg.http.reply import JSON, head_bytes, header
-from raftreg.http.turns import TurnBudget
 
 _log = structlog.get_logger(__name__)
 

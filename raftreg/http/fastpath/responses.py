@@ -13,8 +13,8 @@ from typing import Final
 from aiohttp.helpers import rfc822_formatted_time
 
 from raftreg.errors import RaftregError
-from raftreg.http.overload import RETRY_AFTER_S, Overloaded
-from raftreg.http.problems import INTERNAL_ERROR_TEXT, problem_text
+from raftreg.http.error_responses import INTERNAL_ERROR_TEXT, problem_text
+from raftreg.http.overload.signs import RETRY_AFTER_S, Overloaded
 from raftreg.http.reads.discovery import INDEX_LINE
 from raftreg.http.reply import TEXT, head_bytes
 
@@ -65,7 +65,7 @@ class PreparedResponse:
 
 
 def prepared_error(error: RaftregError, head: bytes = b"") -> PreparedResponse:
-    """Return the response for an error, with the same text as `raftreg.http.problems.problem`.
+    """Return the response for an error, with the same text as `raftreg.http.error_responses.problem`.
 
     Args:
         error: The error.

@@ -31,8 +31,8 @@ from raftreg import stderr
 from raftreg.clock import Clock
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, RaftregError
-from raftreg.http.access import OWN_NODE, Need
-from raftreg.http.authorizer import WaitingCaller
+from raftreg.http.access.authorizer import WaitingCaller
+from raftreg.http.access.permissions import OWN_NODE, Need
 from raftreg.http.metrics.consul_metrics import Recent, translated
 from raftreg.http.metrics.consul_metrics import text as consul_text
 from raftreg.http.middleware import BEGUN, UNTIMED

@@ -20,8 +20,8 @@ from raftreg.core.reads import Found, MetaFilter, ServiceEntry
 from raftreg.errors import InvalidRequest
 from raftreg.http.params import ReadOptions
 from raftreg.model import Check, Node, Status
-from raftreg.schema import catalog_json
-from raftreg.schema.catalog_json import CheckJson, HealthEntryJson, SidecarEntryJson
+from raftreg.schema.catalog import json as catalog_json
+from raftreg.schema.catalog.json import CheckJson, HealthEntryJson, SidecarEntryJson
 from raftreg.schema.filter import Predicate, compile_filter, required_value, selected
 from raftreg.schema.filter_fields import CATALOG_SERVICE, CHECK, HEALTH_ENTRY, NODE, SERVICE
 from raftreg.schema.json import Members

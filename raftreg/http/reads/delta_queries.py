@@ -8,7 +8,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from raftreg.core.catalog.table import Catalog
-from raftreg.http.access import authorization_of
+from raftreg.http.access.permissions import authorization_of
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.catalog_queries import (
     CatalogQuery,

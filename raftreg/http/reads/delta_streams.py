@@ -27,10 +27,10 @@ from aiohttp import web
 
 from raftreg.core.changes import Topic
 from raftreg.errors import RaftregError
-from raftreg.http.authorizer import WaitingCaller
+from raftreg.http.access.authorizer import WaitingCaller
+from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.params import Consistency, ReadOptions
-from raftreg.http.problems import TooManyWatches
 from raftreg.http.reads.deltas import DeltaFeed, DeltaQuery, Position
 from raftreg.http.reads.watch import ALL, WatchHub
 from raftreg.http.reply import CHUNK_BYTES

@@ -17,14 +17,14 @@ from aiohttp import web
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import (
+from raftreg.http.access.authorizer import WaitingCaller
+from raftreg.http.access.permissions import (
     BY_HANDLER,
     PUBLIC,
     UNCHECKED,
     Authorization,
     authorization_of,
 )
-from raftreg.http.authorizer import WaitingCaller
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Flag, Operation, Param, describe, operation
 from raftreg.http.params import Consistency, ReadOptions
@@ -51,7 +51,7 @@ from raftreg.http.reply import (
     wants_gzip,
 )
 from raftreg.http.request_options import options_of, query_of
-from raftreg.schema.catalog_json import (
+from raftreg.schema.catalog.json import (
     CatalogNodeJson,
     CatalogServiceJson,
     CheckJson,

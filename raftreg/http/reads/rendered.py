@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Any, Final
 
 from raftreg.errors import TooLarge
-from raftreg.http.denials import Missing
+from raftreg.http.access.denials import Missing
 from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, packed
 from raftreg.slices import Busy, Steps, start
 

@@ -24,7 +24,7 @@ from aiohttp import web
 from raftreg.core.catalog.frozen import frozen
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER
+from raftreg.http.access.permissions import BY_HANDLER
 from raftreg.http.operation import Flag, Param, Unsigned, operation
 from raftreg.http.params import Query, ReadOptions, parse_bool, parse_uint
 from raftreg.http.reads.catalog_queries import CatalogQuery, Rows, health_json

@@ -15,7 +15,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.reads import ServiceEntry
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.model import ServiceInstance, Status
-from raftreg.schema.catalog_json import HealthEntryJson
+from raftreg.schema.catalog.json import HealthEntryJson
 from raftreg.schema.filter_fields import fields_of
 from raftreg.slices import Steps
 

@@ -19,9 +19,9 @@ from typing import Final
 
 from aiohttp import web
 
-from raftreg.http.access import PUBLIC
+from raftreg.http.access.permissions import PUBLIC
+from raftreg.http.error_responses import path_not_found, text_response
 from raftreg.http.operation import undocumented
-from raftreg.http.problems import path_not_found, text_response
 from raftreg.http.reply import gzip_bytes, wants_gzip
 
 INDEX: Final = "index.html"

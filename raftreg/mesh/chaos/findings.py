@@ -29,7 +29,7 @@ from raftreg.mesh.chaos.gates import chaos_settings, service_of
 from raftreg.mesh.settings import DEFAULTS
 from raftreg.mesh.settings_reader import service_settings
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, KVEntry, Status
-from raftreg.schema.proxies import PASSED_AS_TCP
+from raftreg.schema.catalog.proxies import PASSED_AS_TCP
 
 CRITICAL_DAYS: Final = 7
 UNWRITTEN_DAYS: Final = 90

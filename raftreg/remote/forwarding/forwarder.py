@@ -36,13 +36,13 @@ from raftreg.errors import (
     UnknownOutcome,
     Unreachable,
 )
-from raftreg.http.access import PUBLIC
-from raftreg.http.authorizer import TOKEN_FROM_HEADER, Token, or_default, token_of
+from raftreg.http.access.authorizer import TOKEN_FROM_HEADER, Token, or_default, token_of
+from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.connection_kind import connection_kind
+from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
 from raftreg.http.params import Consistency, read_options
-from raftreg.http.problems import TooManyWatches
 from raftreg.http.reads.delta_streams import BEAT_S, relay, wants_events
 from raftreg.http.reads.source_age import CURRENT_S, Wait
 from raftreg.http.reply import AGENT_HEADER, Reply, wants_gzip
@@ -62,7 +62,7 @@ from raftreg.remote.forwarding.first_attempts import (
 )
 from raftreg.remote.forwarding.responses import ServerResponse, end_to_end
 from raftreg.schema import json
-from raftreg.schema.author import AUTHOR_HEADER, MESSAGE_HEADER
+from raftreg.schema.config.author import AUTHOR_HEADER, MESSAGE_HEADER
 
 KV_PREFIX = "/v1/kv/"
 SNAPSHOT_PATH = "/v1/snapshot"

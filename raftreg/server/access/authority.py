@@ -28,12 +28,12 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.changes import fold
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError, Conflict, InvalidRequest
-from raftreg.http.access import PUBLIC, Need
+from raftreg.http.access.permissions import PUBLIC, Need
 from raftreg.http.operation import PLAIN, Param, operation
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.model import SERF_HEALTH, Status
-from raftreg.schema.authority import AUTHORITY_PATH, HISTORY_PATH, Authority
+from raftreg.schema.access.authority import AUTHORITY_PATH, HISTORY_PATH, Authority
 from raftreg.server.access.base import OFF, WRITE, AclEndpoints, rendered, while_on
 from raftreg.server.access.invitations import decoded_body
 from raftreg.server.cluster.server_list import listed_servers

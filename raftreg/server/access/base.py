@@ -12,13 +12,13 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.access.table import AclTable
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import Need
+from raftreg.http.access.permissions import Need
+from raftreg.http.error_responses import AclDisabled
 from raftreg.http.operation import Param
-from raftreg.http.problems import AclDisabled
 from raftreg.http.request_options import query_of
 from raftreg.schema import json
+from raftreg.schema.config.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
 from raftreg.schema.fields import Fields
-from raftreg.schema.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
 from raftreg.server.access.json import BODY_BYTES_MAX, is_uuid
 from raftreg.server.handlers import Endpoints, ReadRequest, read_body
 

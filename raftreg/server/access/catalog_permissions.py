@@ -29,7 +29,7 @@ from raftreg.core.commands import (
     ServiceOp,
 )
 from raftreg.core.results import TxnItem
-from raftreg.http.access import Authorization
+from raftreg.http.access.permissions import Authorization
 from raftreg.model import Check, Node, ServiceInstance
 from raftreg.schema.servers import HTTP_META, HTTPS_META
 

@@ -12,14 +12,14 @@ from raftreg.core.access.commands import AclConfigure
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import Conflict, InvalidRequest
-from raftreg.http.access import BY_HANDLER, Need, authorization_of
-from raftreg.http.denials import REPORT_BYTES_MAX, Denial, read_report
+from raftreg.http.access.denials import REPORT_BYTES_MAX, Denial, read_report
+from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
+from raftreg.http.error_responses import AclDisabled
 from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
-from raftreg.http.problems import AclDisabled
 from raftreg.http.reply import TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import agent_of
-from raftreg.schema.config_body import typed
+from raftreg.schema.config.body import typed
 from raftreg.schema.json import dumps
 from raftreg.server.access.reports import AccessReports, Report
 from raftreg.server.handlers import Context, Endpoints, read_body

@@ -17,11 +17,11 @@ from raftreg.core.access.records import AclToken, hash_secret
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.results import quoted
 from raftreg.decoding import JsonDecoder
-from raftreg.http.access import BY_HANDLER, PermissionDenied
-from raftreg.http.authorizer import WaitingCaller
+from raftreg.http.access.authorizer import WaitingCaller
+from raftreg.http.access.permissions import BY_HANDLER, PermissionDenied
 from raftreg.http.operation import DATACENTER, operation
 from raftreg.http.reply import FALSE, TRUE, Reply
-from raftreg.schema.joining import HOSTS_PATH, GrantBody, GrantJson
+from raftreg.schema.access.joining import HOSTS_PATH, GrantBody, GrantJson
 from raftreg.server.access.base import OFF, AclEndpoints, while_on
 from raftreg.server.access.invitations import decoded_body
 

@@ -20,7 +20,13 @@ from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict, InvalidRequest, NotFound
 from raftreg.http.operation import DATACENTER, operation
 from raftreg.http.reply import TRUE, Reply
-from raftreg.schema.joining import ADDRESSES_MAX, INVITATIONS_PATH, InvitationJson, InviteBody, Word
+from raftreg.schema.access.joining import (
+    ADDRESSES_MAX,
+    INVITATIONS_PATH,
+    InvitationJson,
+    InviteBody,
+    Word,
+)
 from raftreg.server.access.base import MISSING, OFF, READ, WRITE, AclEndpoints, while_on
 from raftreg.server.cluster.server_list import listed_servers
 from raftreg.server.handlers import Context, read_body

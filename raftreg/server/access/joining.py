@@ -24,11 +24,17 @@ from raftreg.core.changes import fold
 from raftreg.core.results import quoted
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import Conflict, RaftregError
-from raftreg.http.access import BY_HANDLER, PUBLIC, Need, PermissionDenied, authorization_of
+from raftreg.http.access.permissions import (
+    BY_HANDLER,
+    PUBLIC,
+    Need,
+    PermissionDenied,
+    authorization_of,
+)
 from raftreg.http.operation import DATACENTER, PLAIN, operation
 from raftreg.http.params import DEFAULT_READ
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
-from raftreg.schema.joining import CA_PATH, HOSTS_PATH, JOIN_PATH, JoinBody, Welcome
+from raftreg.schema.access.joining import CA_PATH, HOSTS_PATH, JOIN_PATH, JoinBody, Welcome
 from raftreg.server.access.base import OFF, AclEndpoints, while_on
 from raftreg.server.access.invitations import ca_of, check_can_admit, decoded_body, https_addresses
 from raftreg.server.handlers import Context

@@ -31,8 +31,8 @@ from raftreg.core.access.writes import missing
 from raftreg.core.results import quoted
 from raftreg.durations import format_duration, timestamp
 from raftreg.errors import InvalidRequest, NotFound
+from raftreg.schema.config.ignored_limits import in_fields, in_rules, refuse_ignored
 from raftreg.schema.fields import Duration, Fields, names
-from raftreg.schema.ignored_limits import in_fields, in_rules, refuse_ignored
 
 BODY_BYTES_MAX: Final = 512 * 1024
 LINKS_MAX: Final = 256

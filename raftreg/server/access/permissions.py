@@ -25,9 +25,9 @@ from raftreg.core.config.entries import (
 )
 from raftreg.core.config.entry_rules import ONLY_NAMES
 from raftreg.core.config.entry_table import referenced_services
-from raftreg.http.access import UNCHECKED, Authorization, authorization_of
-from raftreg.http.authorizer import WaitingCaller
-from raftreg.http.early_refusal import refuse_early
+from raftreg.http.access.authorizer import WaitingCaller
+from raftreg.http.access.early_refusal import refuse_early
+from raftreg.http.access.permissions import UNCHECKED, Authorization, authorization_of
 from raftreg.http.params import DEFAULT_READ, ReadOptions
 from raftreg.model import ConfigEntry
 from raftreg.schema.fields import Fields

@@ -23,7 +23,7 @@ import structlog
 from raftreg.clock import Clock
 from raftreg.core.changes import Topic
 from raftreg.errors import Conflict, RaftregError
-from raftreg.http.denials import GROUPS_MAX, KEPT_S, TEXT_CHARS_MAX, Denial, Denials
+from raftreg.http.access.denials import GROUPS_MAX, KEPT_S, TEXT_CHARS_MAX, Denial, Denials
 from raftreg.model import SERF_HEALTH, Status
 from raftreg.raft.api import ReplicaAPI
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest

@@ -17,7 +17,7 @@ from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.access.rules_text import rules_text, translated
 from raftreg.core.results import quoted
 from raftreg.errors import InvalidRequest, NotFound
-from raftreg.http.access import (
+from raftreg.http.access.permissions import (
     BY_HANDLER,
     PUBLIC,
     AclNotFound,

@@ -19,7 +19,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import NodeSync
 from raftreg.core.limits.sizes import without_tags
 from raftreg.model import SERVICE_MAINTENANCE_PREFIX, Check, ServiceInstance
-from raftreg.schema.node_sync import RefusedRow, check_key, service_key
+from raftreg.schema.catalog.node_sync import RefusedRow, check_key, service_key
 
 #: Returns why a row may not be written, or "". Its arguments are the row's key and service name.
 FindDenial = Callable[[str, str], str]

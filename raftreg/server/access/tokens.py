@@ -22,8 +22,8 @@ from raftreg.core.access.records import (
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.access.writes import bootstrap_refusal
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, PUBLIC, AclNotFound, authorization_of
-from raftreg.http.authorizer import token_of as token_of_request
+from raftreg.http.access.authorizer import token_of as token_of_request
+from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, AclNotFound, authorization_of
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of

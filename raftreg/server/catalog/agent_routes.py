@@ -13,7 +13,8 @@ from aiohttp import HttpVersion11, web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.decoding import JsonDecoder, MsgpackDecoder
 from raftreg.errors import InvalidRequest, NoLeader
-from raftreg.http.access import (
+from raftreg.http.access.authorizer import AUTHORIZER, Authorizer, Token, WaitingCaller
+from raftreg.http.access.permissions import (
     BY_HANDLER,
     PUBLIC,
     AclNotFound,
@@ -22,7 +23,6 @@ from raftreg.http.access import (
     authorization_of,
     denial_text,
 )
-from raftreg.http.authorizer import AUTHORIZER, Authorizer, Token, WaitingCaller
 from raftreg.http.middleware import BEGUN, UNTIMED
 from raftreg.http.operation import undocumented
 from raftreg.http.params import parse_uint
@@ -31,8 +31,8 @@ from raftreg.http.reply import TRUE, Reply, wants_gzip
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import address_of, agent_of
 from raftreg.model import Node
+from raftreg.schema.catalog.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest
 from raftreg.schema.json import dumps
-from raftreg.schema.node_sync import FAILURE, NodeSyncReply, NodeSyncRequest
 from raftreg.schema.servers import IDENTITY_PATH
 from raftreg.schema.view_frames import DECIDES
 from raftreg.server.access.sync_permissions import FindDenial, permitted

@@ -10,8 +10,10 @@ from raftreg.core.commands import Deregister, Register
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import Check, Node, ServiceInstance, Status
-from raftreg.schema.catalog_json import StatusName
-from raftreg.schema.checks import catalog_definition, type_of
+from raftreg.schema.catalog.checks import catalog_definition, type_of
+from raftreg.schema.catalog.json import StatusName
+from raftreg.schema.catalog.proxies import check_mesh_parts
+from raftreg.schema.catalog.service_definition import InstanceBody, instance_of
 from raftreg.schema.fields import (
     Fields,
     Host,
@@ -24,8 +26,6 @@ from raftreg.schema.fields import (
     refuse_long_list,
     status_of,
 )
-from raftreg.schema.proxies import check_mesh_parts
-from raftreg.schema.service_definition import InstanceBody, instance_of
 
 
 class CatalogServiceBody(InstanceBody, total=False):

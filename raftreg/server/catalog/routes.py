@@ -12,13 +12,13 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.dns.labels import NameWarnings
 from raftreg.errors import NotFound
-from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.early_refusal import refuse_early, writes_on_node
+from raftreg.http.access.early_refusal import refuse_early, writes_on_node
+from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import DATACENTER, Param, operation
-from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TRUE, Reply
 from raftreg.model import Status
-from raftreg.schema.checks import OUTPUT_BYTES_MAX
+from raftreg.schema.catalog.checks import OUTPUT_BYTES_MAX
 from raftreg.schema.fields import Fields
 from raftreg.server.access.catalog_permissions import CatalogPermissions
 from raftreg.server.access.permissions import require_by_state, unwritten_head

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from raftreg.http.access import BY_HANDLER
+from raftreg.http.access.permissions import BY_HANDLER
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.reply import Reply
 from raftreg.mesh.chaos.findings import FindingsJson, findings

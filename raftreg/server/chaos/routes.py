@@ -17,7 +17,7 @@ from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.durations import parse_duration
 from raftreg.errors import Conflict, Forbidden, NotFound
-from raftreg.http.access import (
+from raftreg.http.access.permissions import (
     BY_HANDLER,
     UNCHECKED,
     Authorization,

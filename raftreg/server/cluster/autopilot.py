@@ -22,7 +22,7 @@ from raftreg.core.commands import ConfigSet
 from raftreg.core.state import State
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, RaftregError
-from raftreg.http.access import Need
+from raftreg.http.access.permissions import Need
 from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import Consistency, ReadOptions, parse_uint
 from raftreg.http.reply import FALSE, TRUE, Reply

@@ -14,7 +14,7 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, Rejected
-from raftreg.http.access import Need
+from raftreg.http.access.permissions import Need
 from raftreg.http.operation import DATACENTER, Param, operation
 from raftreg.http.params import parse_bool, parse_uint
 from raftreg.http.request_options import options_of, query_of

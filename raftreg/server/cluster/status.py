@@ -6,7 +6,7 @@ from aiohttp import web
 
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import InvalidRequest, NotFound
-from raftreg.http.access import PUBLIC, Need
+from raftreg.http.access.permissions import PUBLIC, Need
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reply import TRUE, Reply

@@ -19,7 +19,7 @@ from raftreg.errors import InvalidRequest, NotFound, RaftregError
 from raftreg.mesh.rollout.entries import ROUTING, read_rollout
 from raftreg.mesh.rollout.rollback_plan import last_change, plan_undo
 from raftreg.model import ConfigEntry
-from raftreg.schema.config_body import config_entry, known_kind, typed
+from raftreg.schema.config.body import config_entry, known_kind, typed
 from raftreg.server.config.json import version_json
 
 Operation = ConfigSet | ConfigDelete

@@ -14,14 +14,14 @@ from raftreg.core.config.entries.common import Duration, MeshGateway
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import Need
+from raftreg.http.access.permissions import Need
+from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import Param, operation
 from raftreg.http.params import Consistency
-from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import Reply
 from raftreg.http.request_options import query_of
 from raftreg.schema import json
-from raftreg.schema.config_body import typed
+from raftreg.schema.config.body import typed
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer
 

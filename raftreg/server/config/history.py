@@ -22,13 +22,13 @@ from raftreg.core.reads import Found
 from raftreg.core.results import Outcome, Refused, quoted
 from raftreg.core.state import State
 from raftreg.errors import Conflict, InvalidRequest, NotFound
-from raftreg.http.access import BY_HANDLER, Authorization, Need, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, Authorization, Need, authorization_of
 from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import ReadOptions, parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
-from raftreg.schema.config_body import known_kind, typed
+from raftreg.schema.config.body import known_kind, typed
 from raftreg.schema.json import dumps
 from raftreg.server.access.permissions import (
     refuse_entry_early,

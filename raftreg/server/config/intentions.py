@@ -24,18 +24,18 @@ from raftreg.core.reads import Found
 from raftreg.core.results import Outcome
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.early_refusal import refuse_early
+from raftreg.http.access.early_refusal import refuse_early
+from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
 from raftreg.http.operation import DATACENTER, IdJson, Param, operation
 from raftreg.http.reply import TEXT, TRUE, Reply
 from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.schema import json
-from raftreg.schema.config_body import typed
+from raftreg.schema.config.body import typed
+from raftreg.schema.config.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
 from raftreg.schema.fields import Fields, meta_of, name_of
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import fields_of
-from raftreg.schema.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
 from raftreg.schema.json import dumps
 from raftreg.server.access.permissions import (
     require_by_state,

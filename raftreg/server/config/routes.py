@@ -12,7 +12,7 @@ from raftreg.core import reads
 from raftreg.core.access.rights import Level
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.config.entries import KINDS
-from raftreg.http.access import BY_HANDLER, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import DATACENTER, AnyOf, Param, Unsigned, operation
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TEXT, TRUE, Reply
@@ -20,10 +20,10 @@ from raftreg.http.request_options import query_of
 from raftreg.http.request_origin import STAMP, stamp_of
 from raftreg.model import ConfigEntry
 from raftreg.schema import json
-from raftreg.schema.config_body import config_entry, entry_filter, known_kind
-from raftreg.schema.config_warnings import config_warnings
+from raftreg.schema.config.body import config_entry, entry_filter, known_kind
+from raftreg.schema.config.ignored_limits import in_entry, refuse_ignored
+from raftreg.schema.config.warnings import config_warnings
 from raftreg.schema.filter import selected
-from raftreg.schema.ignored_limits import in_entry, refuse_ignored
 from raftreg.server.access.permissions import (
     entry_permission,
     refuse_entry_early,

@@ -9,9 +9,9 @@ from aiohttp import web
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.coordinates import operations as coordinates
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, Need, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
+from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import Param, operation
-from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TEXT, Reply, json_reply
 from raftreg.http.request_options import options_of, query_of
 from raftreg.model import SERVER_SERVICE, NodeCoordinate

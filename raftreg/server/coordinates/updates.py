@@ -20,7 +20,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import CoordinateUpdate
 from raftreg.core.coordinates.distances import NEAR_AGENT, NEAR_IP, nearest_first, source_node
 from raftreg.errors import NotProposed, RaftregError
-from raftreg.http.access import authorization_of
+from raftreg.http.access.permissions import authorization_of
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.catalog_queries import CatalogQuery
 from raftreg.http.request_origin import address_of, agent_of

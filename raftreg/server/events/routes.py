@@ -13,8 +13,8 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import EventFire
 from raftreg.core.events import EVENT_PAYLOAD_BYTES_MAX, Event
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, Need, authorization_of
-from raftreg.http.authorizer import WaitingCaller
+from raftreg.http.access.authorizer import WaitingCaller
+from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import BYTES, DATACENTER, Param, operation
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.discovery import source_topics

@@ -18,7 +18,7 @@ import msgspec
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.rights import Level, Resource
 from raftreg.errors import RaftregError
-from raftreg.http.authorizer import Authorizer
+from raftreg.http.access.authorizer import Authorizer
 from raftreg.http.fastpath.gate import Spawn
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.expiry.renewals import BUSY_PER_S, NodeRenewal, Renewal

@@ -25,8 +25,8 @@ from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import InvalidRequest, NoLeader, NotFound, RaftregError, UnknownOutcome
 from raftreg.model import Check, ServiceInstance, Status
 from raftreg.raft.api import ReplicaAPI, Role
-from raftreg.schema.checks import CheckDefinition, CheckKind
-from raftreg.schema.external_checks import external_definition, is_external
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.external_checks import external_definition, is_external
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest, Refusable
 from raftreg.server.expiry.timer import EXPIRY_TIMEOUT_S, ExpiryTimer, PendingExpiries
 from raftreg.server.machine import RegistryMachine

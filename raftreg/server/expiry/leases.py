@@ -47,7 +47,7 @@ from raftreg.core.limits.effort import effort
 from raftreg.core.state import State
 from raftreg.durations import timestamp
 from raftreg.errors import NoLeader, RaftregError, UnknownOutcome
-from raftreg.http.overload import OverloadSigns
+from raftreg.http.overload.signs import OverloadSigns
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Node, Session, Status
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.expiry.host_log import HostLog

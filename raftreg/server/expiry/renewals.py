@@ -17,7 +17,7 @@ import structlog
 
 from raftreg.core.expiry.clones import Twins
 from raftreg.errors import NoLeader, NotProposed, RaftregError
-from raftreg.http.overload import OverloadSigns
+from raftreg.http.overload.signs import OverloadSigns
 from raftreg.mesh.chaos.orders import HostReport, Order
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 

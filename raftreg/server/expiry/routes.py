@@ -15,7 +15,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.state import State
 from raftreg.decoding import JsonDecoder, MsgpackDecoder
 from raftreg.errors import InvalidRequest, RaftregError
-from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
 from raftreg.http.fastpath.gate import ReadGate
 from raftreg.http.fastpath.reads import ReadContext, error_response, send_json, send_written
 from raftreg.http.fastpath.router import Caller

@@ -14,11 +14,11 @@ import msgspec
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.coordinates.vivaldi import origin
 from raftreg.core.snapshots.lineage import lineage_of
-from raftreg.http.denials import AGENT_SOURCE
+from raftreg.http.access.denials import AGENT_SOURCE
 from raftreg.http.fastpath.reads import ReadContext, send_error, send_json, send_written
 from raftreg.http.fastpath.responses import prepared_error
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
-from raftreg.http.overload import Overloaded
+from raftreg.http.overload.signs import Overloaded
 from raftreg.schema.coordinate_json import PingJson, coord_json
 from raftreg.schema.json import dumps
 from raftreg.schema.servers import IDENTITY_PATH, Identity

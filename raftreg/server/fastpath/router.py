@@ -12,8 +12,7 @@ from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.changes import ACL, ALL, Topic
 from raftreg.core.migration.shared_keys import ENTRY, KIND
 from raftreg.errors import NotProposed
-from raftreg.http.access import Authorization
-from raftreg.http.admission import Admission
+from raftreg.http.access.permissions import Authorization
 from raftreg.http.fastpath.access import FastAuthorizer
 from raftreg.http.fastpath.catalog import catalog_endpoints, fast_options
 from raftreg.http.fastpath.gate import ReadGate, Spawn
@@ -21,6 +20,7 @@ from raftreg.http.fastpath.reads import ReadContext, ReadRoute
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.http.fastpath.router import FastEndpoint, FastRoute, FastRouter
 from raftreg.http.middleware import RequestMeter
+from raftreg.http.overload.admission import Admission
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.discovery import ReadHead, source_lines
 from raftreg.http.reply import GZIP_BYTES_MIN, GZIP_HEAD, JSON, TEXT, gzip_bytes

@@ -15,15 +15,15 @@ from raftreg.core.commands import KVOp, KVVerb, Register
 from raftreg.core.results import Outcome
 from raftreg.dns.labels import label_fault
 from raftreg.errors import RaftregError
-from raftreg.http.access import UNCHECKED, Authorization
-from raftreg.http.admission import Admission
+from raftreg.http.access.permissions import UNCHECKED, Authorization
+from raftreg.http.error_responses import check_datacenter
 from raftreg.http.fastpath.gate import Spawn
 from raftreg.http.fastpath.head import request_id_in
 from raftreg.http.fastpath.reads import ReadContext, error_response, send_written
 from raftreg.http.fastpath.responses import INTERNAL_ERROR, PreparedResponse
 from raftreg.http.fastpath.router import Caller
+from raftreg.http.overload.admission import Admission
 from raftreg.http.params import DEFAULT_READ
-from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import FALSE, JSON, TRUE
 from raftreg.schema import json
 from raftreg.schema.fields import Fields

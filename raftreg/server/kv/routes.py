@@ -20,7 +20,8 @@ from raftreg.core.sessions import permits
 from raftreg.core.state import State
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, TooLarge
-from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import BYTES, DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import (
     NO_QUERY,
@@ -30,7 +31,6 @@ from raftreg.http.params import (
     query_from,
     read_options,
 )
-from raftreg.http.problems import check_datacenter
 from raftreg.http.reads.delta_streams import wants_events
 from raftreg.http.reads.deltas import DeltaQuery
 from raftreg.http.reads.discovery import read_head_fields

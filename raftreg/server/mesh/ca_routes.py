@@ -18,15 +18,15 @@ from raftreg.core.config.entries.common import Duration
 from raftreg.core.mesh.connect_ca import Authority, Root
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, PUBLIC, UNCHECKED, Need, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, UNCHECKED, Need, authorization_of
+from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import DATACENTER, Param, Raw, operation, undocumented
 from raftreg.http.params import Consistency, parse_bool
-from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.schema.certificate_json import LeafJson, RootJson, RootsJson
-from raftreg.schema.config_body import typed
+from raftreg.schema.config.body import typed
 from raftreg.schema.json import dumps
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.mesh.certificate_issuer import CertificateIssuer

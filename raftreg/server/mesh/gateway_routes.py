@@ -12,11 +12,11 @@ from raftreg.core.mesh import reads as mesh_reads
 from raftreg.core.mesh.reads import GatewayService
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, Authorization, Need
+from raftreg.http.access.permissions import BY_HANDLER, Authorization, Need
 from raftreg.http.operation import Flag, Param, operation
 from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import Reply
-from raftreg.schema.catalog_json import HealthEntryJson
+from raftreg.schema.catalog.json import HealthEntryJson
 from raftreg.schema.filter import compile_filter, selected
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 from raftreg.server.handlers import Endpoints, ReadRequest

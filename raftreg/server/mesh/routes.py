@@ -9,7 +9,13 @@ from aiohttp import web
 
 from raftreg import slices
 from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
-from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, Need, authorization_of
+from raftreg.http.access.permissions import (
+    BY_HANDLER,
+    UNCHECKED,
+    Authorization,
+    Need,
+    authorization_of,
+)
 from raftreg.http.operation import DATACENTER, Flag, Param, operation, undocumented
 from raftreg.http.params import ReadOptions
 from raftreg.http.reply import Reply, json_reply

@@ -20,8 +20,8 @@ from raftreg.clock import Clock
 from raftreg.config import ConsulSettings, HttpLimits
 from raftreg.durations import format_duration
 from raftreg.errors import NotProposed, RaftregError, Rejected, UnknownOutcome
-from raftreg.http.authorizer import AUTHORIZER
-from raftreg.http.problems import TooManyWatches
+from raftreg.http.access.authorizer import AUTHORIZER
+from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.reply import TEXT, Reply, header, json_reply
 from raftreg.http.request_options import query_of
 from raftreg.model import SERF_HEALTH, Session

@@ -23,7 +23,7 @@ from raftreg.core.migration.shared_keys import (
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
-from raftreg.http.access import BY_HANDLER, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, authorization_of
 from raftreg.http.operation import undocumented
 from raftreg.http.params import parse_uint
 from raftreg.http.reply import FALSE, TRUE, Reply

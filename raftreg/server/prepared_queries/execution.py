@@ -12,8 +12,8 @@ from raftreg.core.prepared_queries import operations as prepared_queries
 from raftreg.core.reads import ServiceEntry
 from raftreg.dns.backends import QueryAnswer, QueryRow
 from raftreg.errors import Forbidden, InvalidRequest
-from raftreg.http.access import UNCHECKED, Authorization
-from raftreg.http.authorizer import Authorizer, Token
+from raftreg.http.access.authorizer import Authorizer, Token
+from raftreg.http.access.permissions import UNCHECKED, Authorization
 from raftreg.model import PreparedQuery
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.prepared_queries.json import ttl_s

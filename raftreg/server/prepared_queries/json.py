@@ -17,7 +17,7 @@ from raftreg.model import (
     QueryTarget,
     QueryTemplate,
 )
-from raftreg.schema.catalog_json import HealthEntryJson
+from raftreg.schema.catalog.json import HealthEntryJson
 from raftreg.schema.fields import Fields, meta_of, name_of
 from raftreg.server.prepared_queries.templates import check_template
 

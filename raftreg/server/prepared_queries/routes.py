@@ -11,10 +11,10 @@ from raftreg.core.prepared_queries import operations as prepared_queries
 from raftreg.core.results import Outcome, Refused
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
-from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
-from raftreg.http.early_refusal import refuse_early
+from raftreg.http.access.early_refusal import refuse_early
+from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import Flag, IdJson, Param, Unsigned, operation
-from raftreg.http.problems import check_datacenter
 from raftreg.http.reads.catalog_queries import health_json
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import query_of

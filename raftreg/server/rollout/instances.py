@@ -13,7 +13,7 @@ from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.rollout.entries import StoredRollout
 from raftreg.model import Status
-from raftreg.schema.catalog_json import health_entry_json
+from raftreg.schema.catalog.json import health_entry_json
 from raftreg.schema.filter import stored_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
 

@@ -21,7 +21,7 @@ from raftreg.core.config.entry_history import Stamp
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import Conflict, NotFound
-from raftreg.http.access import BY_HANDLER, Need, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.operation import DATACENTER, AnyOf, Flag, Param, Unsigned, operation
 from raftreg.http.params import ReadOptions, parse_uint
 from raftreg.http.reply import Reply

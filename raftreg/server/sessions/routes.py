@@ -15,10 +15,10 @@ from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, NotFound, Rejected
-from raftreg.http.access import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import DATACENTER, IdJson, operation
 from raftreg.http.params import DEFAULT_READ
-from raftreg.http.problems import check_datacenter
 from raftreg.http.reply import TRUE, Reply
 from raftreg.model import SERF_HEALTH, Session, SessionBehavior
 from raftreg.schema.fields import Fields, name_of

@@ -16,7 +16,7 @@ from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.snapshots.restore import wants_empty_part
 from raftreg.errors import NotProposed, TooLarge
-from raftreg.http.access import BY_HANDLER, Need, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, Need, authorization_of
 from raftreg.http.middleware import BEGUN
 from raftreg.http.operation import DATACENTER, Flag, Param, Raw, operation
 from raftreg.http.reads.discovery import read_head_bytes

@@ -8,7 +8,7 @@ from msgspec import Meta as Limit
 
 from raftreg.core.txn import OPERATIONS_MAX
 from raftreg.http.operation import Unsigned
-from raftreg.schema.catalog_json import CheckJson, NodeJson, NodeServiceJson
+from raftreg.schema.catalog.json import CheckJson, NodeJson, NodeServiceJson
 from raftreg.schema.fields import Base64, Duration, Name
 from raftreg.server.kv.json import KVJson
 

@@ -26,7 +26,7 @@ from raftreg.core.kv.key_ranges import prefix_range
 from raftreg.core.results import Refused, Result, TxnItem, TxnResult, quoted
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, TooLarge
-from raftreg.http.access import (
+from raftreg.http.access.permissions import (
     BY_HANDLER,
     UNCHECKED,
     Authorization,
@@ -44,7 +44,7 @@ from raftreg.model import (
     TXN_OPERATIONS_MAX,
     Node,
 )
-from raftreg.schema.catalog_json import Json, check_json, node_json, node_service_json
+from raftreg.schema.catalog.json import Json, check_json, node_json, node_service_json
 from raftreg.schema.fields import Fields, key_ttl_ms_of
 from raftreg.server.access.catalog_permissions import (
     CatalogOp,

@@ -15,7 +15,7 @@ from typing import Any, NotRequired, TypedDict
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.reads import ServiceEntry, aggregate
 from raftreg.model import Check, Node, ServiceInstance, Status
-from raftreg.schema.catalog_json import (
+from raftreg.schema.catalog.json import (
     CheckJson,
     Meta,
     NodeServiceJson,

@@ -22,7 +22,7 @@ from raftreg.core.mesh import reads as mesh_reads
 from raftreg.core.mesh.reads import GatewayService
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, NotFound
-from raftreg.http.access import BY_HANDLER, PUBLIC, AclNotFound
+from raftreg.http.access.permissions import BY_HANDLER, PUBLIC, AclNotFound
 from raftreg.http.middleware import UNTIMED
 from raftreg.http.operation import Param, operation
 from raftreg.http.params import ReadOptions
@@ -30,7 +30,7 @@ from raftreg.http.reads.catalog_queries import CatalogQuery, health_json
 from raftreg.http.reads.discovery import answer
 from raftreg.http.reply import TEXT, Reply
 from raftreg.http.request_options import options_of, query_of
-from raftreg.schema.catalog_json import node_json
+from raftreg.schema.catalog.json import node_json
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY, NODE
 from raftreg.schema.json import dumps

@@ -17,7 +17,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from raftreg.background import logged_errors
-from raftreg.http.authorizer import Authorizer
+from raftreg.http.access.authorizer import Authorizer
 from raftreg.raft.api import ReplicaStatus
 from raftreg.schema.view_frames import frame
 from raftreg.server.view.batch import Batch, Batches

@@ -20,7 +20,7 @@ from raftreg.core.access.commands import AclConfigure, AclTokenDelete
 from raftreg.core.access.records import Mode
 from raftreg.core.commands import Register
 from raftreg.core.snapshots.encoding import snapshot
-from raftreg.http.access import UNDECLARED
+from raftreg.http.access.permissions import UNDECLARED
 from raftreg.http.operation import needs_of
 from raftreg.model import Node, ServiceInstance, Status
 from raftreg_agent.access import host_rights

@@ -11,7 +11,7 @@ import pytest
 from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings, AgentSettings
 from raftreg.config.acl import AclTokens
-from raftreg.http.access import PUBLIC
+from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.operation import needs_of
 from raftreg_agent.app import AgentApp
 from raftreg_agent.fastpath.router import RegisterRoute

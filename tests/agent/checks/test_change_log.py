@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg_agent.checks.change_log import ALL_LINES, CHECK_LINES, PERIOD_S, ChangeLog
 from tests.agent.registration.test_limits import REGISTER, put
 from tests.agent.registry import agent_of, registry

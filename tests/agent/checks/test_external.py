@@ -24,8 +24,8 @@ from raftreg.core.state import State
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import NotProposed, StoreFull
 from raftreg.model import Check, Node, ServiceInstance, Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
-from raftreg.schema.external_checks import HOST_CHECK, external_definition, host_definition
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.external_checks import HOST_CHECK, external_definition, host_definition
 from raftreg_agent.checks.external import ExternalChecks, owner_of
 from raftreg_agent.checks.machine import CheckResult
 from tests.support.waiting import eventually

@@ -24,7 +24,7 @@ from cryptography.x509.oid import NameOID
 
 from raftreg.listening import AppRunner
 from raftreg.model import Status
-from raftreg.schema.checks import CheckKind
+from raftreg.schema.catalog.checks import CheckKind
 from raftreg_agent.checks import h2ping
 from raftreg_agent.checks.docker import DockerRunner
 from raftreg_agent.checks.grpc import GrpcRunner

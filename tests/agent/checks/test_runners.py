@@ -18,7 +18,7 @@ from aiohttp import web
 from raftreg.errors import InvalidRequest
 from raftreg.listening import AppRunner
 from raftreg.model import Check, Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg_agent.checks.alias import alias_result
 from raftreg_agent.checks.grpc import GrpcRunner, decode_response, encode_request, require_grpc
 from raftreg_agent.checks.http import HttpRunner

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftreg.model import Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg_agent.checks.script import ScriptRunner
 from raftreg_cli.processes.process import run
 from tests.support.tools import find, unable

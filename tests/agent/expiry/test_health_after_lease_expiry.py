@@ -11,7 +11,7 @@ from raftreg.clock import ManualClock
 from raftreg.core import reads
 from raftreg.errors import Unreachable
 from raftreg.model import Status
-from raftreg.schema.service_definition import service_definition
+from raftreg.schema.catalog.service_definition import service_definition
 from raftreg_agent.registration import registrar
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running

@@ -22,7 +22,7 @@ from raftreg.core.access.records import (
 from raftreg.core.access.table import AclTable
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import NoLeader, NotProposed
-from raftreg.http.authorizer import NO_TOKEN, Authorizer, Token
+from raftreg.http.access.authorizer import NO_TOKEN, Authorizer, Token
 from raftreg.http.fastpath.access import FastAuthorizer, SentToken
 from raftreg.http.fastpath.reads import ReadContext
 from raftreg.http.metrics.meter import HttpMeter

@@ -14,7 +14,7 @@ from raftreg.dataplane.engine import MeshEngine
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import ConfigRequest, Wanted
 from raftreg.model import Node, ServiceInstance
-from raftreg.schema.config_body import config_entry
+from raftreg.schema.config.body import config_entry
 from raftreg.slices import at_once
 from raftreg_agent.mesh.compile import Compiler, ProxyContext
 from tests.agent.mesh.entry_values import entries

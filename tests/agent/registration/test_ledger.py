@@ -15,8 +15,8 @@ from raftreg.core.commands import NodeSync
 from raftreg.core.limits.growth import growth
 from raftreg.core.state import State
 from raftreg.model import SERF_HEALTH, Node, ServiceInstance, Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
-from raftreg.schema.service_definition import ServiceDefinition
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.registration.ledger import SyncLedger
 from raftreg_agent.registration.state import LocalState, Source, worst

@@ -16,7 +16,7 @@ from raftreg.config.acl import AclTokens
 from raftreg.core import levels
 from raftreg.core.access.records import Mode
 from raftreg.model import ServiceInstance
-from raftreg.schema.service_definition import ServiceDefinition
+from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.expiry.lease import RENEW_PATH
 from raftreg_agent.registration.node_claim import NotAdmitted
 from tests.agent.registry import agent_of, registry

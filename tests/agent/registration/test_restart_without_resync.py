@@ -22,8 +22,8 @@ from raftreg.core import reads
 from raftreg.errors import Forbidden
 from raftreg.model import Status
 from raftreg.remote.view.catalog_view import CatalogView
-from raftreg.schema.checks import check_definition
-from raftreg.schema.service_definition import service_definition
+from raftreg.schema.catalog.checks import check_definition
+from raftreg.schema.catalog.service_definition import service_definition
 from raftreg_agent.app import AgentApp
 from raftreg_agent.expiry.lease import RENEW_PATH, RenewalPace
 from raftreg_agent.registration.node_claim import NotAdmitted

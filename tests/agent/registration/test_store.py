@@ -14,8 +14,8 @@ from structlog.testing import capture_logs
 
 from raftreg.errors import ConfigurationError
 from raftreg.model import ServiceInstance, Status
-from raftreg.schema.checks import CheckDefinition, CheckKind
-from raftreg.schema.service_definition import ServiceDefinition
+from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
+from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.registration.definitions import load
 from raftreg_agent.registration.record_log import REWRITE_BYTES_MIN, Key, RecordLog
 from raftreg_agent.registration.state import KnownStatus

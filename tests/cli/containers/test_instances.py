@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.schema.service_definition import service_definition
+from raftreg.schema.catalog.service_definition import service_definition
 from raftreg_cli.containers.container import Container, is_stop_signal
 from raftreg_cli.containers.instances import Rules, instances_of
 from tests.cli.containers.engine import described

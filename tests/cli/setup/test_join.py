@@ -21,7 +21,7 @@ from raftreg.config.certificates import server_context
 from raftreg.config.tls import TlsSettings
 from raftreg.core.access.host_tokens import lookup_secret
 from raftreg.errors import ConfigurationError, Conflict, Forbidden, RaftregError, Unreachable
-from raftreg.schema.joining import parse_word
+from raftreg.schema.access.joining import parse_word
 from raftreg.server.access.joining import REFUSALS_MAX
 from raftreg.tls.own_certificates import OwnCertificates, new_authority
 from raftreg_cli.setup import join

@@ -20,7 +20,7 @@ from raftreg.config.authority import current_ca, read_authority, read_pem
 from raftreg.errors import Conflict, Forbidden, InvalidRequest, Unreachable
 from raftreg.problems import Problems
 from raftreg.raft.network.probe import Found
-from raftreg.schema.authority import AUTHORITY_PATH, HISTORY_PATH
+from raftreg.schema.access.authority import AUTHORITY_PATH, HISTORY_PATH
 from raftreg.server import app
 from raftreg.server.access.authority import AuthorityRoutes
 from raftreg.tls.authority import signing_certificate

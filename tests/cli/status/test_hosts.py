@@ -21,7 +21,7 @@ from raftreg.core import commands
 from raftreg.core.access.commands import AclTokenDelete
 from raftreg.core.commands import NodeSync, Register
 from raftreg.errors import NotProposed
-from raftreg.http.overload import OverloadSigns
+from raftreg.http.overload.signs import OverloadSigns
 from raftreg.model import Node, ServiceInstance, Status
 from raftreg.server.expiry import silence
 from raftreg_agent import host_problems

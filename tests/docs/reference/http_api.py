@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from raftreg.dataplane.sidecar import admin
-from raftreg.http.access import OWN_NODE, PUBLIC, Need, Needs
+from raftreg.http.access.permissions import OWN_NODE, PUBLIC, Need, Needs
 from raftreg.http.operation import needs_of
 from raftreg.server import openapi
 from tests.docs.reference import markdown as md

@@ -13,9 +13,9 @@ from structlog.testing import capture_logs
 
 from raftreg.clock import ManualClock
 from raftreg.config.binding import listening_sockets
-from raftreg.http import overload
 from raftreg.http.fastpath.acceptor import Acceptor
-from raftreg.http.overload import OverloadSigns
+from raftreg.http.overload import signs as overload_signs
+from raftreg.http.overload.signs import OverloadSigns
 from tests.support.waiting import eventually
 
 
@@ -118,7 +118,7 @@ def test_without_descriptors_it_pauses_and_reports_overload(run):
 
 
 def test_a_late_loop_is_a_sign_of_overload(run, monkeypatch):
-    monkeypatch.setattr(overload, "LATE_S", 0.04)
+    monkeypatch.setattr(overload_signs, "LATE_S", 0.04)
 
     async def check():
         clock = ManualClock()
@@ -130,7 +130,7 @@ def test_a_late_loop_is_a_sign_of_overload(run, monkeypatch):
             pass  # holds the loop
         await eventually(lambda: signs.reason == "its event loop is late")
         signs.stop()
-        clock.advance(overload.SIGN_S)
+        clock.advance(overload_signs.SIGN_S)
         assert not signs.reason
 
     run(check())

@@ -26,8 +26,8 @@ from raftreg.core.access.records import (
 )
 from raftreg.core.access.table import AclTable
 from raftreg.core.commands import Command
-from raftreg.http.access import UNCHECKED
-from raftreg.http.authorizer import Authorizer
+from raftreg.http.access.authorizer import Authorizer
+from raftreg.http.access.permissions import UNCHECKED
 from raftreg.http.fastpath.access import FastAuthorizer, SentToken
 from tests.http.fastpath_server import QUIET_TURNS, Client, FastpathServer, comparable, serving
 from tests.support.properties import examples

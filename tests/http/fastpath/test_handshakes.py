@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 
 from raftreg.clock import ManualClock
-from raftreg.http import turns
 from raftreg.http.fastpath import handshakes
 from raftreg.http.fastpath.handshakes import HandshakeQueue
-from raftreg.http.overload import OverloadSigns
+from raftreg.http.overload import turns
+from raftreg.http.overload.signs import OverloadSigns
 from tests.http.fastpath.test_https import _request, authority, talk
 from tests.http.tls_rig import listening
 from tests.support.waiting import eventually

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.http.authorizer import NO_TOKEN, Token
+from raftreg.http.access.authorizer import NO_TOKEN, Token
 from raftreg.http.fastpath.head import (
     FIELDS_MAX,
     escape_target,

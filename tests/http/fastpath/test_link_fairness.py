@@ -7,7 +7,7 @@ import asyncio
 from raftreg.clock import ManualClock
 from raftreg.http.fastpath.links import LinkTurns
 from raftreg.http.link import OPEN, Link
-from raftreg.http.overload import OverloadSigns
+from raftreg.http.overload.signs import OverloadSigns
 from tests.http.test_link import Wire, frame
 
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raftreg.core.changes import Topic, covers
 from raftreg.errors import NotProposed
-from raftreg.http.problems import TooManyWatches
+from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.reads.watch import WAKES_PER_TURN_MAX, WatchHub
 
 _keys = st.text(alphabet="ab/", max_size=4)

@@ -15,7 +15,7 @@ from yarl import URL
 from raftreg.client.api import RegistryClient
 from raftreg.config import HttpLimits
 from raftreg.core.changes import Topic
-from raftreg.http.problems import TooManyWatches
+from raftreg.http.error_responses import TooManyWatches
 from raftreg.remote.forwarding.forwarder import WATCHES_MAX, ServerProxy
 from raftreg_agent.process.notify import sd_notify
 from tests.agent.servers_rig import Mood, running, servers, settings_for

@@ -14,7 +14,7 @@ from raftreg.config import AccessSettings
 from raftreg.core.access.commands import AclPolicyDelete, AclTokenDelete
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import Level, Resource
-from raftreg.http.denials import Missing
+from raftreg.http.access.denials import Missing
 from raftreg.server.access.upkeep import AccessUpkeep
 from tests.server.access_rig import (
     MANAGEMENT,

@@ -8,10 +8,10 @@ from raftreg.core.access.commands import AclTokenDelete, AclTokenSet
 from raftreg.core.access.records import AclToken, Grants, Mode, NodeIdentity, hash_secret
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import Register
-from raftreg.http.denials import GROUPS_MAX, TEXT_CHARS_MAX, Denial, encode_report
+from raftreg.http.access.denials import GROUPS_MAX, TEXT_CHARS_MAX, Denial, encode_report
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import Node, ServiceInstance
-from raftreg.schema.node_sync import NodeSyncRequest
+from raftreg.schema.catalog.node_sync import NodeSyncRequest
 from raftreg.server.view import writer
 from tests.server.access_rig import MANAGEMENT, by, put_policy, token, turn_on
 

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftreg.core.commands import CoordinateUpdate
-from raftreg.http.access import PUBLIC
+from raftreg.http.access.permissions import PUBLIC
 from raftreg.http.operation import needs_of
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import Coordinate, NodeCoordinate

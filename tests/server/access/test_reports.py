@@ -4,7 +4,7 @@ import pytest
 
 from raftreg.core.access.records import Mode
 from raftreg.core.access.rights import Level, Resource
-from raftreg.http.denials import Denial, encode_report
+from raftreg.http.access.denials import Denial, encode_report
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.server.access import reports as access_reports
 from tests.server.access_rig import MANAGEMENT, by, token, turn_on

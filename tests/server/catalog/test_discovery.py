@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftreg import slices
-from raftreg.schema import catalog_json
+from raftreg.schema.catalog import json as catalog_json
 from tests.server.conftest import Running
 from tests.support.waiting import eventually
 

@@ -12,7 +12,7 @@ from raftreg.core.config.entry_writes import dry_run
 from raftreg.core.state import State
 from raftreg.errors import RaftregError
 from raftreg.server.config.batch_json import operations
-from tests.schema.test_config_body import names, values
+from tests.schema.config.test_body import names, values
 
 keys = st.fixed_dictionaries(
     {},

@@ -13,7 +13,7 @@ from raftreg.core.commands import ConfigSet
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry
-from raftreg.schema.ignored_limits import in_rules
+from raftreg.schema.config.ignored_limits import in_rules
 from raftreg_cli.bridge.importing.objects import Kind, record_of
 from raftreg_cli.doctor.wide_rules import wide_rules
 from tests.server.access_rig import MANAGEMENT, by, put_policy, turn_on

@@ -14,7 +14,7 @@ from raftreg.config import ExternalCheckSettings
 from raftreg.core.catalog.digest import node_digest
 from raftreg.core.commands import NodeSync
 from raftreg.errors import NoLeader, NotProposed
-from raftreg.http.overload import OverloadSigns
+from raftreg.http.overload.signs import OverloadSigns
 from raftreg.model import SERF_HEALTH, Node, Status
 from raftreg.raft.api import Role
 from raftreg.server.expiry import leases, renewals

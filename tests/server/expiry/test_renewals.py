@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftreg.errors import NoLeader, NotProposed
-from raftreg.http.overload import OverloadSigns
+from raftreg.http.overload.signs import OverloadSigns
 from raftreg.server.expiry import renewals
 from raftreg.server.expiry.renewals import (
     Batch,

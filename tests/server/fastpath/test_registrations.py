@@ -7,7 +7,7 @@ import pytest
 from raftreg.core.access.commands import AclTokenDelete
 from raftreg.core.access.records import Mode
 from raftreg.errors import NoLeader
-from raftreg.http.overload import SIGN_S
+from raftreg.http.overload.signs import SIGN_S
 from tests.http.fastpath_server import comparable, serving
 from tests.server.access_rig import MANAGEMENT, token, turn_on
 from tests.server.fastpath.test_renewals import ask, request

@@ -12,7 +12,7 @@ import pytest
 from raftreg.core.access.commands import AclTokenDelete
 from raftreg.core.access.records import Mode
 from raftreg.errors import NoLeader
-from raftreg.http.overload import SIGN_S
+from raftreg.http.overload.signs import SIGN_S
 from raftreg.server.expiry import renewals
 from raftreg.server.expiry.early_renewals import EXTEND, Unconfirmed
 from raftreg.server.expiry.routes import CONFIRMED_S

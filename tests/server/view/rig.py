@@ -17,7 +17,7 @@ from raftreg.clock import ManualClock
 from raftreg.core import commands, levels
 from raftreg.core.commands import Command, Register
 from raftreg.core.results import Refused
-from raftreg.http.authorizer import Authorizer
+from raftreg.http.access.authorizer import Authorizer
 from raftreg.model import Node
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica

@@ -29,7 +29,7 @@ from raftreg.core.config.intentions import normalised
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry, PreparedQuery
-from raftreg.schema.config_body import config_entry
+from raftreg.schema.config.body import config_entry
 from raftreg.schema.fields import Fields
 from raftreg.server.access.json import (
     HIDDEN,

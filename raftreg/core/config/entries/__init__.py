@@ -1,7 +1,7 @@
 """Types of all kinds of configuration entries.
 
 Names and meanings are Consul's
-(https://developer.hashicorp.com/consul/docs/connect/config-entries). `raftreg.schema.config_body`
+(https://developer.hashicorp.com/consul/docs/connect/config-entries). `raftreg.schema.config.body`
 parses request bodies by these types, `raftreg.core` validates entries from the log, and the OpenAPI
 document describes them.
 """

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftreg.core.access.rights import Level, Resource
-from raftreg.http.access import PUBLIC, Need
+from raftreg.http.access.permissions import PUBLIC, Need
 from raftreg.http.operation import needs_of
 from tests.server.access.rights.world import (
     HOSTS,

@@ -32,7 +32,7 @@ from raftreg.mesh.balance.ring_hash import RingHashSettings
 from raftreg.mesh.proxy_config import Endpoint, ExposedPath, Health, InboundBody, ProxyConfig
 from raftreg.mesh.route import CONNECT_S, Target
 from raftreg.mesh.settings import ServiceSettings
-from raftreg.schema.proxies import HTTP2
+from raftreg.schema.catalog.proxies import HTTP2
 from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec
 from raftreg_agent.mesh.xds.resources.messages import (
     INBOUND,

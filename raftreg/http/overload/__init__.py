@@ -1,0 +1,1 @@
+"""Load shedding: a server with too many requests serves Raft and renewals first (ADR 29)."""

@@ -1,0 +1,1 @@
+"""Formats by which hosts get their tokens and the CAs of the servers."""

@@ -1,0 +1,1 @@
+"""Formats of nodes, services and checks."""

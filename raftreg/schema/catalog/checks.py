@@ -1,0 +1,371 @@
+"""Definitions of health checks, from requests to agents and from files. Pure.
+
+https://developer.hashicorp.com/consul/docs/reference/service/health-check describes the fields.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from typing import Any, Final, Required, TypedDict
+
+import msgspec
+
+from raftreg.durations import format_duration
+from raftreg.errors import InvalidRequest
+from raftreg.model import Status
+from raftreg.schema.catalog.json import StatusName
+from raftreg.schema.fields import Count, Duration, Fields, Name, Text, name_of, names, status_of
+
+INTERVAL_MIN_S = 1.0
+TIMEOUT_DEFAULT_S = 10.0
+#: Default for scripts, programs in containers and `systemctl`.
+PROGRAM_TIMEOUT_DEFAULT_S = 30.0
+DEREGISTER_AFTER_MIN_S = 60.0
+OUTPUT_BYTES_MAX = 4096
+
+
+class CheckKind(enum.Enum):
+    """Kind of a health check. Its value is the `Type` in responses."""
+
+    TTL = "ttl"
+    HTTP = "http"
+    TCP = "tcp"
+    UDP = "udp"
+    GRPC = "grpc"
+    H2PING = "h2ping"
+    SCRIPT = "script"
+    DOCKER = "docker"
+    OS_SERVICE = "os_service"
+    ALIAS = "alias"
+
+
+class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True):
+    """Definition of a health check.
+
+    Attributes:
+        check_id: Id, unique on its node.
+        service_id: The instance that it belongs to; "" for the node.
+        tcp_tls, grpc_tls, h2ping_tls: Connect with TLS.
+        os_service: Name of a systemd unit.
+        container_id: The Docker container in which `args` run.
+        status: Initial status. None keeps the status of a check that exists already, and means
+            critical for a new one.
+        success_before_passing, failures_before_warning, failures_before_critical: Consecutive
+            results, beyond the first, that change the status; 0 changes it at once.
+        deregister_after_s: Time in critical state after which the service is deregistered; 0:
+            never.
+        output_max_bytes: Longer output is cut.
+    """
+
+    check_id: str
+    name: str
+    kind: CheckKind
+    service_id: str = ""
+    notes: str = ""
+    url: str = ""
+    method: str = ""
+    headers: dict[str, tuple[str, ...]] = {}
+    body: str = ""
+    follow_redirects: bool = True
+    tcp: str = ""
+    tcp_tls: bool = False
+    udp: str = ""
+    grpc: str = ""
+    grpc_tls: bool = False
+    h2ping: str = ""
+    h2ping_tls: bool = True
+    os_service: str = ""
+    container_id: str = ""
+    args: tuple[str, ...] = ()
+    alias_node: str = ""
+    alias_service: str = ""
+    interval_s: float = 0.0
+    timeout_s: float = TIMEOUT_DEFAULT_S
+    ttl_s: float = 0.0
+    status: Status | None = None
+    success_before_passing: int = 0
+    failures_before_warning: int = 0
+    failures_before_critical: int = 0
+    deregister_after_s: float = 0.0
+    tls_skip_verify: bool = False
+    tls_server_name: str = ""
+    output_max_bytes: int = OUTPUT_BYTES_MAX
+
+
+class CheckBody(TypedDict, total=False):
+    """Registration of a check that an agent runs.
+
+    A check has a TTL, or exactly one of HTTP, TCP, UDP, GRPC, H2PING, OSService, Args and Alias*.
+    """
+
+    CheckID: Name
+    ID: Name
+    Name: Name
+    ServiceID: str
+    Status: StatusName
+    Notes: Text
+    HTTP: str
+    Method: str
+    Header: dict[str, list[str]]
+    Body: str
+    DisableRedirects: bool
+    TCP: str
+    TCPUseTLS: bool
+    UDP: str
+    GRPC: str
+    GRPCUseTLS: bool
+    H2PING: str
+    H2PingUseTLS: bool
+    OSService: str
+    Args: list[str]
+    DockerContainerID: str
+    AliasNode: str
+    AliasService: str
+    Interval: Duration
+    Timeout: Duration
+    TTL: Duration
+    SuccessBeforePassing: Count
+    FailuresBeforeWarning: Count
+    FailuresBeforeCritical: Count
+    DeregisterCriticalServiceAfter: Duration
+    TLSSkipVerify: bool
+    TLSServerName: str
+    OutputMaxSize: Count
+
+
+class CheckUpdateBody(TypedDict, total=False):
+    """New status of a TTL check."""
+
+    Status: Required[StatusName]
+    Output: Text
+
+
+#: Kinds by the field that is set. `DockerContainerID` turns a script into a Docker check.
+_TARGETS: Final = (
+    (CheckKind.HTTP, ("HTTP",)),
+    (CheckKind.TCP, ("TCP",)),
+    (CheckKind.UDP, ("UDP",)),
+    (CheckKind.GRPC, ("GRPC",)),
+    (CheckKind.H2PING, ("H2PING",)),
+    (CheckKind.SCRIPT, ("ScriptArgs", "Args")),
+    (CheckKind.OS_SERVICE, ("OSService",)),
+    (CheckKind.ALIAS, ("AliasNode", "AliasService")),
+)
+_BEFORE_EMPTY_HOST: Final = re.compile(r"(?:https?://(?:[^/?#]*@)?)?(?=:\d+(?:[/?#]|$))", re.I)
+_PROGRAMS: Final = frozenset({CheckKind.SCRIPT, CheckKind.DOCKER, CheckKind.OS_SERVICE})
+
+#: Other names of fields, and fields that are accepted without effect.
+_FIELDS = names("ScriptArgs Headers Shell ProxyHTTP ProxyGRPC Token Namespace Partition", CheckBody)
+#: Fields that only responses have. Programs register objects that they got in a response.
+_RESPONSE_FIELDS = names(
+    "Node Output ServiceName ServiceTags Type ExposedPort PeerName Definition CreateIndex "
+    "ModifyIndex"
+)
+
+
+def check_definition(
+    obj: object,
+    *,
+    default_id: str = "",
+    default_name: str = "",
+    service_id: str = "",
+    strict: bool = True,
+) -> CheckDefinition:
+    """Read a check registration: PUT /v1/agent/check/register, a service's `Check`, or a file.
+
+    Args:
+        obj: The decoded JSON object.
+        default_id: Id if it has none; "" uses its name.
+        default_name: Name if it has none; "" makes the name required.
+        service_id: The instance that it belongs to, if it does not name one.
+        strict: Refuse unknown fields.
+
+    Raises:
+        InvalidRequest: The registration is invalid.
+    """
+    fields = Fields(obj)
+    if strict:
+        fields.refuse_unknown(_FIELDS | _RESPONSE_FIELDS)
+    name = fields.text("Name") or default_name
+    if not name:
+        raise InvalidRequest("Missing check name")
+    kind = _kind(fields)
+    timeout_s = PROGRAM_TIMEOUT_DEFAULT_S if kind in _PROGRAMS else TIMEOUT_DEFAULT_S
+    check = CheckDefinition(
+        check_id=name_of(fields.text("CheckID", "ID") or default_id or name, "check ID"),
+        name=name_of(name, "check name"),
+        kind=kind,
+        service_id=fields.text("ServiceID") or service_id,
+        notes=fields.text("Notes"),
+        url=fields.text("HTTP"),
+        method=fields.text("Method"),
+        headers=headers_of(fields),
+        body=fields.text("Body"),
+        follow_redirects=not fields.boolean("DisableRedirects"),
+        tcp=fields.text("TCP"),
+        tcp_tls=fields.boolean("TCPUseTLS"),
+        udp=fields.text("UDP"),
+        grpc=fields.text("GRPC"),
+        grpc_tls=fields.boolean("GRPCUseTLS"),
+        h2ping=fields.text("H2PING"),
+        h2ping_tls=fields.boolean("H2PingUseTLS", default=True),
+        os_service=name_of(fields.text("OSService"), "OSService"),
+        container_id=fields.text("DockerContainerID"),
+        args=fields.texts("ScriptArgs", "Args"),
+        alias_node=fields.text("AliasNode"),
+        alias_service=fields.text("AliasService"),
+        interval_s=fields.duration_s("Interval"),
+        timeout_s=fields.duration_s("Timeout") or timeout_s,
+        ttl_s=fields.duration_s("TTL"),
+        status=status_of(fields.text("Status")),
+        success_before_passing=fields.integer("SuccessBeforePassing", low=0),
+        failures_before_warning=fields.integer("FailuresBeforeWarning", low=0),
+        failures_before_critical=fields.integer("FailuresBeforeCritical", low=0),
+        deregister_after_s=fields.duration_s("DeregisterCriticalServiceAfter"),
+        tls_skip_verify=fields.boolean("TLSSkipVerify"),
+        tls_server_name=fields.text("TLSServerName"),
+        output_max_bytes=fields.integer("OutputMaxSize", low=0) or OUTPUT_BYTES_MAX,
+    )
+    return _checked(check)
+
+
+def with_host(check: CheckDefinition, host: str) -> CheckDefinition:
+    """Return a check whose target names this host if it names only a port, such as ":8080"."""
+    written = f"[{host}]" if ":" in host else host
+    filled = {
+        field: target[: found.end()] + written + target[found.end() :]
+        for field in ("url", "tcp", "udp", "grpc", "h2ping")
+        if (found := _BEFORE_EMPTY_HOST.match(target := getattr(check, field)))
+    }
+    return msgspec.structs.replace(check, **filled) if filled else check
+
+
+def kinds_of(fields: Fields) -> list[CheckKind]:
+    """List the kinds that the fields of a check select.
+
+    The agent uses the first, as Consul does.
+    """
+    kinds = [kind for kind, targets in _TARGETS if fields.get(*targets)]
+    if fields.get("DockerContainerID"):
+        kinds = [CheckKind.DOCKER if kind is CheckKind.SCRIPT else kind for kind in kinds]
+    return kinds
+
+
+def _kind(fields: Fields) -> CheckKind:
+    """Return the kind of a check: the first that its fields select, or TTL."""
+    kinds = kinds_of(fields)
+    if not kinds and fields.get("DockerContainerID"):
+        raise InvalidRequest("Invalid check: DockerContainerID needs Args, the program to run")
+    return kinds[0] if kinds else CheckKind.TTL
+
+
+def _checked(check: CheckDefinition) -> CheckDefinition:
+    """Check a definition by Consul's rules, and raise short intervals to their minimum."""
+    for what, seconds in (
+        ("Interval", check.interval_s),
+        ("Timeout", check.timeout_s),
+        ("TTL", check.ttl_s),
+        ("DeregisterCriticalServiceAfter", check.deregister_after_s),
+    ):
+        if seconds < 0:
+            raise InvalidRequest(f"Invalid check: {what} must not be negative")
+    _check_times(check)
+    _check_thresholds(check)
+    probed = check.interval_s and check.kind is not CheckKind.ALIAS
+    interval_s = max(check.interval_s, INTERVAL_MIN_S) if probed else 0.0
+    after_s = (
+        max(check.deregister_after_s, DEREGISTER_AFTER_MIN_S) if check.deregister_after_s else 0
+    )
+    return msgspec.structs.replace(check, interval_s=interval_s, deregister_after_s=float(after_s))
+
+
+def _check_times(check: CheckDefinition) -> None:
+    """Check that the interval and TTL fit the kind."""
+    if check.interval_s > 0 and check.ttl_s > 0:
+        raise InvalidRequest("Invalid check: Interval and TTL cannot both be specified")
+    match check.kind:
+        case CheckKind.TTL:
+            if check.ttl_s <= 0:
+                raise InvalidRequest("Invalid check: TTL must be > 0 for TTL checks")
+        case CheckKind.ALIAS:
+            if check.ttl_s:
+                raise InvalidRequest("Invalid check: TTL must be not be set for Alias checks")
+        case _:
+            if check.interval_s <= 0:
+                raise InvalidRequest(
+                    "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks"
+                )
+
+
+def _check_thresholds(check: CheckDefinition) -> None:
+    """Check that critical does not need fewer failures than warning."""
+    if check.failures_before_critical and (
+        check.failures_before_warning > check.failures_before_critical
+    ):
+        raise InvalidRequest(
+            "Invalid check: FailuresBeforeWarning can't be higher than FailuresBeforeCritical"
+        )
+
+
+def headers_of(fields: Fields) -> dict[str, tuple[str, ...]]:
+    """Return the `Header` field of an HTTP check: lists of values by name.
+
+    A string counts as a list.
+    """
+    headers: dict[str, tuple[str, ...]] = {}
+    for name, value in fields.mapping("Header", "Headers").items():
+        values = [value] if isinstance(value, str) else value or []
+        if not isinstance(values, list) or not all(isinstance(item, str) for item in values):
+            raise InvalidRequest(f"Invalid check: Header {name!r} must be a list of strings")
+        if any(char in "\r\n\0" for text in (name, *values) for char in text):
+            raise InvalidRequest(f"Invalid check: Header {name!r} holds a line break")
+        headers[name] = tuple(values)
+    return headers
+
+
+# -- `Definition` in the catalog -------------------------------------------------------------------
+
+_TEXTS: Final = (
+    "HTTP", "TLSServerName", "Method", "Body", "TCP", "UDP", "GRPC", "H2PING", "OSService",
+    "AliasNode", "AliasService", "DockerContainerID", "Shell", "SessionName",
+)  # fmt: skip
+_FLAGS: Final = ("TLSSkipVerify", "DisableRedirects", "TCPUseTLS", "GRPCUseTLS")
+_COUNTS: Final = (
+    "OutputMaxSize", "SuccessBeforePassing", "FailuresBeforeWarning", "FailuresBeforeCritical",
+)  # fmt: skip
+_TIMES: Final = ("Interval", "Timeout", "DeregisterCriticalServiceAfter")
+
+
+def catalog_definition(fields: Fields) -> dict[str, Any]:
+    """Read the `Definition` of a check in the catalog, which servers or other programs run.
+
+    Returns:
+        The fields that are set, in the form of Consul's responses: durations as text (`1m30s`),
+        `TTL` in nanoseconds. Unknown fields are left out, as in Consul.
+
+    Raises:
+        InvalidRequest: A value has the wrong type.
+    """
+    found: dict[str, Any] = {name: fields.text(name) for name in _TEXTS}
+    found |= {name: fields.boolean(name) for name in _FLAGS}
+    found |= {name: fields.integer(name, low=0) for name in _COUNTS}
+    for name in _TIMES:
+        # consul-esm sends both names; the longer one is newer.
+        seconds = fields.duration_s(name + "Duration") or fields.duration_s(name)
+        found[name] = format_duration(seconds) if seconds else ""
+    found["TTL"] = round(fields.duration_s("TTL") * 1e9)
+    found["Header"] = {name: list(values) for name, values in headers_of(fields).items()}
+    found["ScriptArgs"] = list(fields.texts("ScriptArgs", "Args"))
+    found = {name: value for name, value in found.items() if value}
+    if "H2PING" in found:
+        found["H2PingUseTLS"] = fields.boolean("H2PingUseTLS", default=True)
+    return found
+
+
+def type_of(fields: Fields) -> str:
+    """Return the `Type` of a check with this `Definition`; "" for an empty definition."""
+    kinds = kinds_of(fields)
+    if kinds:
+        return kinds[0].value
+    return CheckKind.TTL.value if fields.get("TTL") else ""

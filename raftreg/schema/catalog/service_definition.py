@@ -1,0 +1,289 @@
+"""Definitions of services, from requests to agents and from files. Pure.
+
+Keys may be in any letter case and in snake_case. Errors have Consul's texts where it has the same
+ones.
+"""
+
+# No postponed annotations: other modules inherit from these types, and on Python 3.14 msgspec would
+# look up the names in the module of the subclass.
+from collections.abc import Container
+from typing import Any, Required, TypedDict
+
+import msgspec
+
+from raftreg.config import join_host_port
+from raftreg.errors import InvalidRequest
+from raftreg.model import ServiceInstance
+from raftreg.schema.catalog.checks import (
+    CheckBody,
+    CheckDefinition,
+    CheckKind,
+    check_definition,
+)
+from raftreg.schema.catalog.proxies import (
+    LOCAL_ADDRESS,
+    SIDECAR_SUFFIX,
+    as_sidecar,
+    check_mesh_parts,
+    check_mesh_types,
+    mesh_parts,
+    sidecar_id,
+    sidecar_registration,
+)
+from raftreg.schema.fields import (
+    Fields,
+    Host,
+    MetaMap,
+    Name,
+    Port,
+    Tag,
+    Weight,
+    checked_weights,
+    meta_of,
+    name_of,
+    names,
+    port_of,
+    refuse_long_list,
+    service_address_of,
+    service_port_of,
+    tagged_addresses_of,
+    weights_of,
+)
+
+
+class WeightsBody(TypedDict, total=False):
+    """Weights of an instance. `Passing` is at least 1. If both are 0, they count as not set."""
+
+    Passing: Weight
+    Warning: Port
+
+
+class AddressBody(TypedDict, total=False):
+    """An additional address of an instance."""
+
+    Address: Host
+    Port: Port
+
+
+class InstanceBody(TypedDict, total=False):
+    """An instance without its name, whose field differs between endpoints."""
+
+    ID: Name
+    Tags: list[Tag]
+    Address: Host
+    TaggedAddresses: dict[str, AddressBody]
+    Port: Port
+    Meta: MetaMap
+    Weights: WeightsBody
+    EnableTagOverride: bool
+    Kind: str
+    Proxy: dict[str, Any]
+    Connect: dict[str, Any]
+
+
+class ServiceBody(InstanceBody, total=False):
+    """Registration of a service at an agent."""
+
+    Name: Required[Name]
+    Check: CheckBody
+    Checks: list[CheckBody]
+    Token: str
+
+
+class ServiceDefinition(msgspec.Struct, frozen=True):
+    """An instance with the checks that its agent runs."""
+
+    service: ServiceInstance
+    checks: tuple[CheckDefinition, ...] = ()
+    #: Id of the service if this is its sidecar, else "".
+    sidecar_of: str = ""
+    #: The sidecar registered with it. If its port is 0, the agent chooses a free one.
+    sidecar: "ServiceDefinition | None" = None
+
+
+#: `Service` is another name of `Name`. The others are accepted without effect.
+_SERVICE_FIELDS = names("Service Ports SocketPath Namespace Partition Locality", ServiceBody)
+#: Fields that only responses have. Programs register objects that they got in a response.
+_RESPONSE_FIELDS = names("ContentHash CreateIndex Datacenter ModifyIndex PeerName")
+_ACCEPTED_FIELDS = _SERVICE_FIELDS | _RESPONSE_FIELDS
+
+
+def service_definition(obj: object, *, node: str = "", strict: bool = True) -> ServiceDefinition:
+    """Read a service registration: PUT /v1/agent/service/register, or a definition file.
+
+    Args:
+        obj: The decoded JSON object.
+        node: Name of the agent's node.
+        strict: Refuse unknown fields.
+
+    Raises:
+        InvalidRequest: The registration is invalid.
+    """
+    fields = Fields(obj)
+    if strict:
+        fields.refuse_unknown(_ACCEPTED_FIELDS)
+    name = fields.text("Name", "Service")
+    if not name:
+        raise InvalidRequest("Missing service name")
+    service = instance_of(fields, name, fields.text("ID") or name, node)
+    check_mesh_parts(service)
+    checks = _service_checks(fields, service, strict=strict)
+    inner = sidecar_registration(fields)
+    sidecar = None if inner is None else _sidecar(inner, service, strict=strict)
+    return ServiceDefinition(service, checks, sidecar=sidecar)
+
+
+def instance_of(
+    fields: Fields, name: str, service_id: str, node: str, *, by_catalog: bool = False
+) -> ServiceInstance:
+    """Read an instance.
+
+    Args:
+        fields: The JSON object.
+        name: Its service. The fields of names and ids differ between endpoints.
+        service_id: Its id on the node.
+        node: Name of its node.
+        by_catalog: Apply the rules of Consul's catalog, which checks less than its agent.
+
+    Raises:
+        InvalidRequest: A field is invalid.
+    """
+    proxy, connect = mesh_parts(fields, by_catalog=by_catalog)
+    address = fields.text("Address")
+    return ServiceInstance(
+        node=node,
+        id=name_of(service_id, "service ID"),
+        name=name_of(name, "service name"),
+        tags=fields.texts("Tags"),
+        address=address if by_catalog else service_address_of(address),
+        port=service_port_of(fields),
+        meta=meta_of(fields.text_map("Meta"), "Service"),
+        tagged_addresses=tagged_addresses_of(fields),
+        weights=weights_of(fields, by_catalog=by_catalog),
+        enable_tag_override=fields.boolean("EnableTagOverride"),
+        kind=fields.text("Kind"),
+        proxy=proxy,
+        connect=connect,
+    )
+
+
+def check_instance(row: ServiceInstance) -> None:
+    """Check an instance that arrives as a row, by the rules of a registration in the catalog.
+
+    Raises:
+        InvalidRequest: A field is invalid.
+    """
+    name_of(row.id, "service ID")
+    name_of(row.name, "service name")
+    port_of(row.port)
+    meta_of(row.meta, "Service")
+    checked_weights(row.weights)
+    refuse_long_list("tagged addresses", len(row.tagged_addresses))
+    for tagged in row.tagged_addresses.values():
+        service_address_of(tagged.address)
+        port_of(tagged.port)
+    check_mesh_types(row)
+    check_mesh_parts(row)
+
+
+def _sidecar(obj: object, owner: ServiceInstance, *, strict: bool) -> ServiceDefinition:
+    """Read `Connect.SidecarService`, completed with the values of its service."""
+    fields = Fields(obj, "Connect.SidecarService")
+    if strict:
+        fields.refuse_unknown(_ACCEPTED_FIELDS)
+    name = fields.text("Name", "Service") or owner.name + SIDECAR_SUFFIX
+    row = as_sidecar(instance_of(fields, name, sidecar_id(owner.id), owner.node), owner)
+    check_mesh_parts(row, sidecar=True)
+    checks = _service_checks(fields, row, strict=strict)
+    return ServiceDefinition(row, checks, sidecar_of=owner.id)
+
+
+def with_port(sidecar: ServiceDefinition, port: int) -> ServiceDefinition:
+    """Set the port of a sidecar. One without checks gets the default ones.
+
+    These are Consul's: a TCP check of the port, and an alias of the service's health.
+    """
+    row = msgspec.structs.replace(sidecar.service, port=port)
+    checks = sidecar.checks or _sidecar_checks(row, sidecar.sidecar_of)
+    return msgspec.structs.replace(sidecar, service=row, checks=checks)
+
+
+def _sidecar_checks(row: ServiceInstance, owner: str) -> tuple[CheckDefinition, ...]:
+    """Return the default checks of a sidecar. `owner` is the id of its service."""
+    host = row.address or row.proxy.get("LocalServiceAddress") or LOCAL_ADDRESS
+    return (
+        CheckDefinition(
+            check_id=f"service:{row.id}:1",
+            name="Connect Sidecar Listening",
+            kind=CheckKind.TCP,
+            service_id=row.id,
+            tcp=join_host_port(host, row.port),
+            interval_s=10.0,
+        ),
+        CheckDefinition(
+            check_id=f"service:{row.id}:2",
+            name=f"Connect Sidecar Aliasing {owner}",
+            kind=CheckKind.ALIAS,
+            service_id=row.id,
+            alias_service=owner,
+        ),
+    )
+
+
+def _service_checks(
+    fields: Fields, service: ServiceInstance, *, strict: bool
+) -> tuple[CheckDefinition, ...]:
+    """Read `Check` and `Checks` of a service. Checks without id or name get a default.
+
+    Default ids are numbered if there are several checks, beginning with `Check`, as in Consul.
+    """
+    given = [item for item in (fields.mapping("Check"), *fields.items("Checks")) if item]
+    refuse_long_list("checks", len(given))
+    checks = []
+    for number, item in enumerate(given, start=1):
+        suffix = f":{number}" if len(given) > 1 else ""
+        checks.append(
+            check_definition(
+                item,
+                default_id=f"service:{service.id}{suffix}",
+                default_name=f"Service '{service.name}' check",
+                service_id=service.id,
+                strict=strict,
+            )
+        )
+    ids = [check.check_id for check in checks]
+    if len(set(ids)) != len(ids):
+        raise InvalidRequest(f"Invalid check: the same CheckID twice in {ids}")
+    return tuple(checks)
+
+
+def with_own_checks(definition: ServiceDefinition, known: Container[str]) -> ServiceDefinition:
+    """Return a registration in which each check of a missing instance is one of its own.
+
+    Otherwise the check would later belong to whichever instance gets that id.
+
+    Args:
+        definition: The registration.
+        known: Ids of the instances on the host.
+    """
+    ids = {part.service.id for part in (definition, definition.sidecar) if part is not None}
+
+    def is_missing(check: CheckDefinition) -> bool:
+        return (
+            bool(check.service_id) and check.service_id not in ids and check.service_id not in known
+        )
+
+    def own(part: ServiceDefinition) -> ServiceDefinition:
+        if not any(map(is_missing, part.checks)):
+            return part
+        checks = (
+            msgspec.structs.replace(check, service_id=part.service.id)
+            if is_missing(check)
+            else check
+            for check in part.checks
+        )
+        return msgspec.structs.replace(part, checks=tuple(checks))
+
+    if definition.sidecar is not None:
+        definition = msgspec.structs.replace(definition, sidecar=own(definition.sidecar))
+    return own(definition)

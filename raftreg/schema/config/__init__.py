@@ -1,0 +1,1 @@
+"""Formats of configuration entries."""
