@@ -28,7 +28,7 @@ import msgspec
 from yarl import URL
 
 from jepsen_like.client import TOKEN_HEADER, NoResponse, NotSent, Response
-from raftreg.client.user_session import SendOnce
+from raftreg.client.transport.user_session import SendOnce
 
 RESPONSE_BYTES_MAX = 64 << 20
 CONNECT_TIMEOUT_S = 1.0

@@ -18,7 +18,7 @@ from hypothesis import HealthCheck, settings
 
 # Before any test imports the engine by itself: see there what importing it does to `socket`.
 import raftreg.raft  # noqa: F401
-from raftreg.client.client_file import user_directory
+from raftreg.client.access.client_file import user_directory
 from raftreg_agent.process.ending import RESTART_SIGNAL
 from tests.support import waiting
 from tests.support.tools import NOT_INSTALLED, UNABLE

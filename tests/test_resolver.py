@@ -12,8 +12,8 @@ import aiohttp
 import pytest
 
 from raftreg import resolver
-from raftreg.client.aiohttp_connector import tcp_connector
 from raftreg.client.api import RegistryClient
+from raftreg.client.transport.aiohttp_connector import tcp_connector
 from raftreg.model import Status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg_agent.checks.http import HttpRunner

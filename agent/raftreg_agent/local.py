@@ -21,7 +21,7 @@ import structlog
 from raftreg.background import finish_in_thread, keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.client.http import Tunnel
-from raftreg.client.port_check import reports_closed_port
+from raftreg.client.liveness.port_check import reports_closed_port
 from raftreg.clock import Clock
 from raftreg.config import AgentSettings
 from raftreg.config.processes import ProcessSettings

@@ -19,12 +19,12 @@ import click
 import msgspec
 from click.core import ParameterSource
 
+from raftreg.client.access.client_file import ClientFile
+from raftreg.client.access.defaults import ADDRESS_VARIABLES, find_target
+from raftreg.client.access.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from raftreg.client.api import RegistryClient
-from raftreg.client.client_file import ClientFile
-from raftreg.client.defaults import ADDRESS_VARIABLES, find_target
 from raftreg.client.options import Consistency, ParamValue, Read
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
-from raftreg.client.tokens import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from raftreg.clock import SystemClock
 from raftreg.config import token_in
 from raftreg_cli.durations import Duration

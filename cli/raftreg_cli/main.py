@@ -120,7 +120,7 @@ class Failure(click.ClickException):
     """
 
     def __init__(self, error: RaftregError, ctx: click.Context) -> None:
-        from raftreg.client import remedies  # noqa: PLC0415  # heavy; not for --help
+        from raftreg.client.access import remedies  # noqa: PLC0415  # heavy; not for --help
 
         file, is_local = ctx.meta.get("raftreg.target", (None, False))
         super().__init__(remedies.with_sudo(error.message, file))

@@ -9,15 +9,15 @@ from ssl import SSLContext
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
+from raftreg.client.access.defaults import Target, find_target
 from raftreg.client.acl import AclAPI
 from raftreg.client.agent import AgentAPI
 from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
-from raftreg.client.defaults import Target, find_target
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
 from raftreg.client.http import TOKEN_HEADER, Dial, HttpTransport, Tunnel
 from raftreg.client.kv import KVAPI
+from raftreg.client.liveness.own_health import Health
 from raftreg.client.lock import Lock, LockOptions
-from raftreg.client.own_health import Health
 from raftreg.client.prepared_queries import QueryAPI
 from raftreg.client.requester import Requester
 from raftreg.client.retry import DEFAULT_HTTPS_PORT, DEFAULT_PORT, AddressPool, Backoff

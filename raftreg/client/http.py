@@ -23,14 +23,14 @@ from urllib.parse import quote
 import h11
 import msgspec
 
-from raftreg.client.connection import Answer, Connection, MalformedHead
-from raftreg.client.connector import Connector, Dial, Tunnel, keepalive_socket
 from raftreg.client.failures import BadAnswer, repeatable
-from raftreg.client.forks import forks
-from raftreg.client.pool import ConnectionPool
-from raftreg.client.progress import Progress
 from raftreg.client.retry import first_url, socket_path
+from raftreg.client.threads.forks import forks
 from raftreg.client.tls import ClientTls, TlsOptions, tls_failure
+from raftreg.client.transport.connection import Answer, Connection, MalformedHead
+from raftreg.client.transport.connector import Connector, Dial, Tunnel, keepalive_socket
+from raftreg.client.transport.pool import ConnectionPool
+from raftreg.client.transport.progress import Progress
 from raftreg.errors import ConnectionLost, InvalidRequest, RaftregError, TooLarge, Unreachable
 
 if TYPE_CHECKING:
@@ -256,7 +256,7 @@ class HttpTransport:
         """Send a request and give the response with its body unread. Raises errors as `send`."""
         if self._session is None or not request.idempotent or socket_path(base):
             return self._open(base, request)
-        from raftreg.client.user_session import open_in  # noqa: PLC0415  # imports aiohttp
+        from raftreg.client.transport.user_session import open_in  # noqa: PLC0415  # imports aiohttp
 
         return open_in(self._session, base, request, self._tls, self._connect_timeout_s)
 

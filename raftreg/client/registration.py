@@ -10,9 +10,9 @@ from typing import Any
 
 from raftreg.client.agent import AgentAPI
 from raftreg.client.failures import BadAnswer
-from raftreg.client.holders import Holder
+from raftreg.client.liveness.holders import Holder
+from raftreg.client.liveness.own_health import Health, ask
 from raftreg.client.options import segment
-from raftreg.client.own_health import Health, ask
 from raftreg.client.records import seconds
 from raftreg.client.requester import Requester
 from raftreg.errors import InvalidRequest, NotFound, RaftregError, Rejected

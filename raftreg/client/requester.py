@@ -28,10 +28,10 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from raftreg.client.client_file import ClientFile
+from raftreg.client.access.client_file import ClientFile
+from raftreg.client.access.hidden import refuse_if_hidden
+from raftreg.client.access.remedies import token_remedy
 from raftreg.client.failures import classify, transient
-from raftreg.client.hedge import Hedge, Late
-from raftreg.client.hidden import refuse_if_hidden
 from raftreg.client.http import (
     FILTERED_HEADER,
     SAFE_METHODS,
@@ -42,12 +42,12 @@ from raftreg.client.http import (
     failure_of,
 )
 from raftreg.client.options import Params, encode_params
-from raftreg.client.progress import Progress
 from raftreg.client.records import duration_text
-from raftreg.client.remedies import token_remedy
-from raftreg.client.request_ids import RequestIds
 from raftreg.client.retry import AddressPool, Backoff
 from raftreg.client.stream import Stream
+from raftreg.client.transport.hedge import Hedge, Late
+from raftreg.client.transport.progress import Progress
+from raftreg.client.transport.request_ids import RequestIds
 from raftreg.client.watch import Change, Cursor
 from raftreg.clock import Clock, new_id
 from raftreg.errors import (

@@ -27,22 +27,22 @@ from ssl import SSLContext
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-from raftreg.client import own_health
+from raftreg.client.access.defaults import Target
 from raftreg.client.acl import AclAPI
 from raftreg.client.agent import AgentAPI
 from raftreg.client.api import RegistryClient as AsyncClient
-from raftreg.client.blocking import BackgroundLoop, in_thread
 from raftreg.client.cluster import OperatorAPI, SnapshotAPI, StatusAPI, TxnAPI
-from raftreg.client.defaults import Target
 from raftreg.client.discovery import CatalogAPI, CoordinateAPI, HealthAPI
-from raftreg.client.forks import forks as forks  # noqa: PLC0414 (offered by release 0.2)
 from raftreg.client.kv import KVAPI
+from raftreg.client.liveness import own_health
 from raftreg.client.lock import Lock, LockOptions
 from raftreg.client.options import DEFAULT_READ, Read
 from raftreg.client.prepared_queries import QueryAPI
 from raftreg.client.retry import Backoff
 from raftreg.client.semaphore import Semaphore
 from raftreg.client.sessions import SessionAPI
+from raftreg.client.threads.blocking import BackgroundLoop, in_thread
+from raftreg.client.threads.forks import forks as forks  # noqa: PLC0414 (offered by release 0.2)
 from raftreg.client.tls import TlsOptions
 from raftreg.model import Status as Status  # noqa: PLC0414 (likewise)
 

@@ -12,16 +12,16 @@ from typing import Any, Self
 
 import msgspec
 
-from raftreg.client.client_file import ClientFile
-from raftreg.client.defaults import Target
+from raftreg.client.access.client_file import ClientFile
+from raftreg.client.access.defaults import Target
+from raftreg.client.access.remedies import token_remedy
+from raftreg.client.access.tokens import TokenSource
 from raftreg.client.failures import classify
 from raftreg.client.http import TOKEN_HEADER, HttpTransport, Request, Response
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
-from raftreg.client.remedies import token_remedy
 from raftreg.client.retry import base_url
 from raftreg.client.tls import client_tls
-from raftreg.client.tokens import TokenSource
 from raftreg.errors import DeadlineExceeded
 
 CONNECT_S = 1.0

@@ -6,8 +6,8 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
+from raftreg.client.access.remedies import LACKS
 from raftreg.client.options import segment
-from raftreg.client.remedies import LACKS
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.log import get_logger
 from raftreg.errors import RaftregError

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from raftreg import resolver
-from raftreg.client.dead_peers import probing
+from raftreg.client.transport.dead_peers import probing
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates
 from raftreg.mesh.route import Target
 from raftreg.mesh.types import Instance

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from raftreg.client.dead_peers import Connected, is_dead
+from raftreg.client.transport.dead_peers import Connected, is_dead
 from raftreg.dataplane.log import get_logger
 from raftreg.mesh.call_machine import CallMachine, Stage
 from raftreg.mesh.decide import Mesh

@@ -11,7 +11,7 @@ import socket
 import struct
 from typing import Final
 
-from raftreg.client.dead_peers import probing
+from raftreg.client.transport.dead_peers import probing
 
 BACKLOG: Final = 4096
 PORTS_TRIED_MAX: Final = 1000

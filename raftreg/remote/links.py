@@ -18,9 +18,9 @@ from typing import Final, cast
 from urllib.parse import urlsplit
 
 from raftreg import resolver
-from raftreg.client.hedge import Hedge, Late
 from raftreg.client.http import keepalive_socket
 from raftreg.client.tls import ClientTls
+from raftreg.client.transport.hedge import Hedge, Late
 from raftreg.clock import Clock
 from raftreg.core.expiry.hold import SMALL_FLEET
 from raftreg.errors import RaftregError

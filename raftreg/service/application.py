@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
-from raftreg.client.own_health import Health
+from raftreg.client.liveness.own_health import Health
 from raftreg.client.sync import RegistryClient
 from raftreg.errors import InvalidRequest
 from raftreg.service.endpoint import HealthEndpoint

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, nullcontext
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from raftreg.client.own_health import Health, ask, status_of
+from raftreg.client.liveness.own_health import Health, ask, status_of
 from raftreg.model import Status
 
 DIGEST_HEADER: Final = "x-raftreg-registration"

@@ -11,7 +11,7 @@ from typing import Any, cast
 import httpx
 from yarl import URL
 
-from raftreg.client.blocking import BackgroundLoop
+from raftreg.client.threads.blocking import BackgroundLoop
 from raftreg.dataplane.client.sync import MeshClient
 from raftreg.dataplane.client.threaded import async_body
 from raftreg.errors import InvalidRequest, RaftregError

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 import psutil
 
-from raftreg.client.forks import uwsgi
+from raftreg.client.threads.forks import uwsgi
 
 #: Loopback addresses of a socket that listens on all addresses.
 _ALL: Final = {"0.0.0.0": ("127.0.0.1",), "::": ("127.0.0.1", "::1")}

@@ -13,7 +13,7 @@ from typing import Final
 
 import pytest
 
-from raftreg.client.defaults import ADDRESS_VARIABLES
+from raftreg.client.access.defaults import ADDRESS_VARIABLES
 from raftreg.client.sync import RegistryClient
 from raftreg.errors import RaftregError
 

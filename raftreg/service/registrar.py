@@ -4,7 +4,7 @@ Only a process that has received a request talks to the agent: its server has fi
 patching. The process that imports the application causes the first request, by probing its ports.
 
 All workers send the same definition. The agent runs the checks and ends the registration
-(`raftreg.client.port_check`), so it does not depend on any one of them.
+(`raftreg.client.liveness.port_check`), so it does not depend on any one of them.
 """
 
 from __future__ import annotations
@@ -24,8 +24,12 @@ from typing import Annotated, Any, Final, Self
 import msgspec
 import psutil
 
-from raftreg.client.defaults import ADDRESS_VARIABLES, find_target
-from raftreg.client.forks import (
+from raftreg.client.access.defaults import ADDRESS_VARIABLES, find_target
+from raftreg.client.liveness.port_check import port_check
+from raftreg.client.records import duration_text
+from raftreg.client.registration import CONFIRM_EVERY_S
+from raftreg.client.sync import RegistryClient
+from raftreg.client.threads.forks import (
     call_in_uwsgi_workers,
     callers,
     forks,
@@ -33,11 +37,7 @@ from raftreg.client.forks import (
     uwsgi,
     will_fork,
 )
-from raftreg.client.greenlets import is_patched, reinit, stay_in
-from raftreg.client.port_check import port_check
-from raftreg.client.records import duration_text
-from raftreg.client.registration import CONFIRM_EVERY_S
-from raftreg.client.sync import RegistryClient
+from raftreg.client.threads.greenlets import is_patched, reinit, stay_in
 from raftreg.clock import SystemClock, pause
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.model import Status

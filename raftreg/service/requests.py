@@ -14,7 +14,7 @@ from requests.adapters import HTTPAdapter
 from urllib3 import HTTPResponse, Timeout
 from yarl import URL
 
-from raftreg.client.blocking import BackgroundLoop
+from raftreg.client.threads.blocking import BackgroundLoop
 from raftreg.dataplane.client.sync import MeshClient
 from raftreg.dataplane.client.threaded import async_body
 from raftreg.errors import InvalidRequest, RaftregError

@@ -13,7 +13,7 @@ import pytest
 
 from raftreg.client import LockLost, LockOptions, kv_op, sync
 from raftreg.client import RegistryClient as AsyncClient
-from raftreg.client.blocking import BackgroundLoop
+from raftreg.client.threads.blocking import BackgroundLoop
 from raftreg.clock import SystemClock
 from raftreg.errors import Conflict, InvalidRequest, Unreachable
 from tests.client.test_with_server import NODE
@@ -244,7 +244,7 @@ def test_calls_fail_when_their_thread_has_failed(monkeypatch):
 
 GREENLETS = """
 import asyncio, os, gevent.monkey, pytest
-from raftreg.client.blocking import BackgroundLoop
+from raftreg.client.threads.blocking import BackgroundLoop
 
 early = BackgroundLoop()
 early.run(asyncio.sleep(0))

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from raftreg import config
-from raftreg.client.client_file import read_client_file
+from raftreg.client.access.client_file import read_client_file
+from raftreg.client.access.tokens import token_from_environment, token_source
 from raftreg.client.tls import TlsOptions
-from raftreg.client.tokens import token_from_environment, token_source
 from raftreg.clock import SystemClock
 from raftreg.config.authority import read_pem
 from raftreg.config.certificates import client_context

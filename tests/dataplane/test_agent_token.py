@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.client.tokens import TOKEN_VARIABLES, token_source
+from raftreg.client.access.tokens import TOKEN_VARIABLES, token_source
 from raftreg.errors import ConfigurationError
 
 

@@ -11,8 +11,8 @@ from random import Random
 import msgspec
 import pytest
 
+from raftreg.client.access.tokens import TokenSource, token_source
 from raftreg.client.retry import Backoff
-from raftreg.client.tokens import TokenSource, token_source
 from raftreg.clock import ManualClock
 from raftreg.dataplane import follower as followers
 from raftreg.dataplane.agent_client import AgentClient

@@ -13,7 +13,7 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
-from raftreg.client import dead_peers
+from raftreg.client.transport import dead_peers
 from raftreg.errors import InvalidRequest
 from raftreg.mesh.proxy_config import Health
 from raftreg.schema.config.body import config_entry

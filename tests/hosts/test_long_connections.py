@@ -7,7 +7,7 @@ import shutil
 from functools import partial
 from pathlib import Path
 
-from raftreg.client.dead_peers import _RETRANSMIT_MS, probe_options
+from raftreg.client.transport.dead_peers import _RETRANSMIT_MS, probe_options
 
 KINDS = ("proxy", "envoy")
 #: Before Linux 6.15, Envoy can't limit its retransmits.

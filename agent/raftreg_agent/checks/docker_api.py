@@ -10,7 +10,7 @@ from collections.abc import Mapping
 import aiohttp
 import msgspec
 
-from raftreg.client.aiohttp_connector import tcp_connector
+from raftreg.client.transport.aiohttp_connector import tcp_connector
 
 HOST_DEFAULT = "unix:///var/run/docker.sock"
 BODY_BYTES_MAX = 65_536

@@ -9,7 +9,7 @@ from typing import Final
 
 import aiohttp
 
-from raftreg.client.aiohttp_connector import tcp_connector
+from raftreg.client.transport.aiohttp_connector import tcp_connector
 from raftreg.config import split_host_port
 from raftreg.errors import ConfigurationError
 from raftreg.http.metrics.exposition import Family, NoExposition, families, label, merged

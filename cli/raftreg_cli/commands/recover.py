@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 
 from raftreg import config
-from raftreg.client.client_file import DIRECTORY, DIRECTORY_VARIABLE
+from raftreg.client.access.client_file import DIRECTORY, DIRECTORY_VARIABLE
 from raftreg.clock import SystemClock
 from raftreg.config import ServerSettings
 from raftreg.errors import ConfigurationError, InvalidRequest

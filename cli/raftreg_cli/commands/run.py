@@ -11,9 +11,9 @@ from typing import Any
 import click
 import structlog
 
+from raftreg.client.access.remedies import UNKNOWN_TOKEN
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import transient
-from raftreg.client.remedies import UNKNOWN_TOKEN
 from raftreg.errors import RaftregError
 from raftreg.mesh.chaos.orders import ORDERS_PATH
 from raftreg_cli.call import Call, with_patient_client

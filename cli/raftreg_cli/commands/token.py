@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from raftreg.client.defaults import find_target
+from raftreg.client.access.defaults import find_target
 from raftreg_cli.call import with_output
 from raftreg_cli.output import Output, show
 

@@ -11,8 +11,8 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from raftreg.client.client_file import host_directory, read_client_file
-from raftreg.client.remedies import with_sudo
+from raftreg.client.access.client_file import host_directory, read_client_file
+from raftreg.client.access.remedies import with_sudo
 from raftreg.client.retry import base_url
 from raftreg.client.tls import ClientTls, TlsOptions, client_tls
 from raftreg.config import AgentSettings, ServerSettings, env_name

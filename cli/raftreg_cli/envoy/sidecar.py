@@ -14,10 +14,10 @@ from urllib.parse import urlsplit
 import msgspec
 import structlog
 
-from raftreg.client.defaults import Target
+from raftreg.client.access.defaults import Target
+from raftreg.client.access.tokens import TokenFile
 from raftreg.client.retry import base_url, socket_path
 from raftreg.client.tls import TlsOptions
-from raftreg.client.tokens import TokenFile
 from raftreg.clock import SystemClock
 from raftreg.config import is_loopback, join_host_port
 from raftreg.dataplane.agent_client import AgentClient

@@ -12,8 +12,8 @@ from typing import Any, Final
 import aiohttp
 import click
 
-from raftreg.client.aiohttp_connector import tcp_connector
 from raftreg.client.retry import base_url
+from raftreg.client.transport.aiohttp_connector import tcp_connector
 from raftreg.config.certificates import client_context
 from raftreg.errors import ConfigurationError
 from raftreg_cli.call import Call, with_patient_client

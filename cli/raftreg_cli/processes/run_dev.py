@@ -8,7 +8,7 @@ from random import SystemRandom
 import click
 import structlog
 
-from raftreg.client.client_file import read_client_file, user_directory
+from raftreg.client.access.client_file import read_client_file, user_directory
 from raftreg.clock import SystemClock, new_id
 from raftreg.config import (
     HTTP_PORT_DEFAULT,

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from raftreg.client import client_file
+from raftreg.client.access import client_file
 from raftreg.config import AgentSettings, Label
 from raftreg.config.values import converted
 from raftreg.schema.access.joining import Word, parse_word

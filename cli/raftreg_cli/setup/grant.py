@@ -14,8 +14,8 @@ from typing import Any
 
 import click
 
+from raftreg.client.access.client_file import TOKENS
 from raftreg.client.api import RegistryClient
-from raftreg.client.client_file import TOKENS
 from raftreg.client.options import segment
 from raftreg.clock import new_id
 from raftreg.config import token_in

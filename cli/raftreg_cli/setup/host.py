@@ -17,9 +17,9 @@ import click
 import msgspec
 
 from raftreg import config
-from raftreg.client import client_file
+from raftreg.client.access import client_file
+from raftreg.client.access.client_file import LOOKUP_TOKEN
 from raftreg.client.api import RegistryClient
-from raftreg.client.client_file import LOOKUP_TOKEN
 from raftreg.client.tls import TlsOptions
 from raftreg.config import AgentSettings, ServerSettings, is_wildcard, join_host_port, token_in
 from raftreg.config.acl import AclTokens

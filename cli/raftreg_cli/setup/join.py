@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 import structlog
 
-from raftreg.client.remedies import UNKNOWN_TOKEN
+from raftreg.client.access.remedies import UNKNOWN_TOKEN
 from raftreg.clock import new_id
 from raftreg.config import AgentSettings
 from raftreg.config.authority import HTTPS_CA, current_ca

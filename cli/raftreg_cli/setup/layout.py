@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from raftreg.client import client_file
-from raftreg.client.client_file import (
+from raftreg.client.access import client_file
+from raftreg.client.access.client_file import (
     AGENT_TOKEN,
     LOOKUP_TOKEN,
     SERVER_TOKEN,

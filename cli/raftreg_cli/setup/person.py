@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from raftreg.client import client_file
+from raftreg.client.access import client_file
+from raftreg.client.access.remedies import UNKNOWN_TOKEN
 from raftreg.client.api import RegistryClient
-from raftreg.client.remedies import UNKNOWN_TOKEN
 from raftreg.client.tls import TlsOptions
 from raftreg.clock import new_id
 from raftreg.config import token_in

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from raftreg.client.client_file import LOOKUP_TOKEN
+from raftreg.client.access.client_file import LOOKUP_TOKEN
 from raftreg.config import is_wildcard
 from raftreg.config.addresses import HTTPS_PORT_DEFAULT
 from raftreg.config.authority import HTTPS_CA

@@ -12,9 +12,9 @@ import click
 import msgspec
 
 from raftreg.client import records
+from raftreg.client.access.remedies import with_sudo
 from raftreg.client.http import Response
 from raftreg.client.options import flag
-from raftreg.client.remedies import with_sudo
 from raftreg.comparisons import ages_s
 from raftreg.config.addresses import is_loopback
 from raftreg.durations import parse_duration

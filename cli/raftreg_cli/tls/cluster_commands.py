@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from raftreg.client.client_file import read_client_file
+from raftreg.client.access.client_file import read_client_file
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, HTTPS_CA, RAFT_CA
 from raftreg.config.text_files import read_plain_pem
 from raftreg.durable import replacing

@@ -23,7 +23,7 @@ from typing import Any, Final, Self, TypedDict, Unpack, cast
 from aiohttp import ClientWebSocketResponse
 from yarl import URL
 
-from raftreg.client.defaults import find_target
+from raftreg.client.access.defaults import find_target
 from raftreg.clock import Clock, SystemClock
 from raftreg.dataplane.client import context
 from raftreg.dataplane.client.body import Body, Upload

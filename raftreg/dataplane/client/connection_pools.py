@@ -16,8 +16,8 @@ from typing import Any, Final
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
 
-from raftreg.client.aiohttp_connector import tcp_connector
-from raftreg.client.dead_peers import probing
+from raftreg.client.transport.aiohttp_connector import tcp_connector
+from raftreg.client.transport.dead_peers import probing
 from raftreg.dataplane.certificates import NoCertificate, ServiceCertificates
 from raftreg.dataplane.http.limits import Limits
 from raftreg.dataplane.http.unread import unread_bytes

@@ -6,7 +6,7 @@ import asyncio
 from random import Random
 from typing import Final
 
-from raftreg.client.defaults import Target
+from raftreg.client.access.defaults import Target
 from raftreg.clock import Clock, new_id
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.certificates import ServiceCertificates

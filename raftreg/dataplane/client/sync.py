@@ -19,7 +19,7 @@ from typing import Any, Self, TypeVar, Unpack, overload
 
 from yarl import URL
 
-from raftreg.client.blocking import BackgroundLoop
+from raftreg.client.threads.blocking import BackgroundLoop
 from raftreg.clock import SystemClock
 from raftreg.dataplane.client import api, context, response
 from raftreg.dataplane.client.api import Options

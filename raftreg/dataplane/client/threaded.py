@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from aiohttp import FormData
 
-from raftreg.client.blocking import BackgroundLoop, in_thread
-from raftreg.client.forks import forks
+from raftreg.client.threads.blocking import BackgroundLoop, in_thread
+from raftreg.client.threads.forks import forks
 from raftreg.dataplane.client.api import MeshClient
 
 _CHUNK_BYTES: Final = 64 * 1024

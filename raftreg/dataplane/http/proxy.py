@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from raftreg.client.dead_peers import is_dead
+from raftreg.client.transport.dead_peers import is_dead
 from raftreg.dataplane.certificates import ServiceCertificates
 from raftreg.dataplane.engine import MeshEngine
 from raftreg.dataplane.http.downstream import DownstreamConnection

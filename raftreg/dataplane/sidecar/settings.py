@@ -6,8 +6,8 @@ from typing import Annotated, Final
 
 import msgspec
 
-from raftreg.client.client_file import read_client_file
-from raftreg.client.defaults import LOCAL_AGENT, Target, find_target
+from raftreg.client.access.client_file import read_client_file
+from raftreg.client.access.defaults import LOCAL_AGENT, Target, find_target
 from raftreg.client.tls import TlsOptions
 from raftreg.config import Flag, LogFormat, LogLevel, OptionalPort, Port, Seconds
 from raftreg.mesh.local_upstreams import LocalUpstream, parse_upstreams

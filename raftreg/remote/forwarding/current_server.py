@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftreg.client import RegistryClient
-from raftreg.client.progress import Progress
+from raftreg.client.transport.progress import Progress
 from raftreg.errors import ConnectionLost, NoLeader
 from raftreg.http.reads.source_age import (
     AGING_S,

@@ -16,11 +16,11 @@ from typing import Final, Self
 import msgspec
 
 from raftreg.client import REQUEST_ID_HEADER, RegistryClient
-from raftreg.client.connection import Connection
 from raftreg.client.http import Request
-from raftreg.client.pool import ConnectionPool
-from raftreg.client.progress import PART_BYTES, Progress
-from raftreg.client.request_ids import RequestIds
+from raftreg.client.transport.connection import Connection
+from raftreg.client.transport.pool import ConnectionPool
+from raftreg.client.transport.progress import PART_BYTES, Progress
+from raftreg.client.transport.request_ids import RequestIds
 from raftreg.errors import InvalidRequest
 from raftreg.remote.forwarding.responses import PLAIN_HEAD, ServerResponse
 

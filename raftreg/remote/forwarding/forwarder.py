@@ -20,9 +20,9 @@ from raftreg.client import ANY_STATUS, REQUEST_ID_HEADER, RegistryClient
 from raftreg.client.failures import transient
 from raftreg.client.http import TOKEN_HEADER, Response
 from raftreg.client.options import Params
-from raftreg.client.progress import Progress
 from raftreg.client.records import duration_text
 from raftreg.client.retry import Backoff
+from raftreg.client.transport.progress import Progress
 from raftreg.config import HttpLimits
 from raftreg.config.descriptors import descriptor_limit
 from raftreg.errors import (

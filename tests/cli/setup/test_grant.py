@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftreg.client.client_file import user_name
+from raftreg.client.access.client_file import user_name
 from raftreg.errors import Forbidden
 from raftreg_cli.setup import join
 from raftreg_cli.setup.grant import Grants

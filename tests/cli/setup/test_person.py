@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftreg.client import RegistryClient
-from raftreg.client.defaults import find_target
+from raftreg.client.access.defaults import find_target
 from raftreg.core import levels
 from raftreg.errors import Conflict, Forbidden
 from raftreg_cli.setup import join

@@ -11,7 +11,7 @@ from typing import Final
 import aiohttp
 import msgspec
 
-from raftreg.client.aiohttp_connector import tcp_connector
+from raftreg.client.transport.aiohttp_connector import tcp_connector
 from raftreg.config import split_host_port
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError

@@ -9,7 +9,7 @@ import ipaddress
 from typing import Any, Final
 from urllib.parse import quote
 
-from raftreg.client.dead_peers import probe_options
+from raftreg.client.transport.dead_peers import probe_options
 from raftreg.mesh.proxy_config import ExposedPath
 
 Json = dict[str, Any]

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from importlib import import_module
 from typing import Any
 
-from raftreg.client.forks import call_in_uwsgi_workers, forks, is_uwsgi_master
+from raftreg.client.threads.forks import call_in_uwsgi_workers, forks, is_uwsgi_master
 from raftreg.clock import pause
 
 #: The running loop, its current task, and the hooks of async generators.

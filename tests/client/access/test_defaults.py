@@ -4,10 +4,10 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from raftreg.client.access.client_file import ClientFile, user_name
+from raftreg.client.access.defaults import find_target
+from raftreg.client.access.remedies import with_sudo
 from raftreg.client.api import RegistryClient
-from raftreg.client.client_file import ClientFile, user_name
-from raftreg.client.defaults import find_target
-from raftreg.client.remedies import with_sudo
 from raftreg.client.tls import TlsOptions
 from raftreg.dataplane.sidecar.settings import SidecarSettings
 from raftreg.errors import ConfigurationError

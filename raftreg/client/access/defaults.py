@@ -13,15 +13,15 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from raftreg.client.client_file import (
+from raftreg.client.access.client_file import (
     DIRECTORY_VARIABLE,
     ClientFile,
     read_client_file,
     user_directory,
 )
+from raftreg.client.access.tokens import TokenFile, TokenSource, token_source
 from raftreg.client.retry import base_url
 from raftreg.client.tls import ClientTls, TlsOptions
-from raftreg.client.tokens import TokenFile, TokenSource, token_source
 
 #: The first variable that is set wins.
 ADDRESS_VARIABLES: Final = ("RAFTREG_HTTP_ADDR", "CONSUL_HTTP_ADDR")

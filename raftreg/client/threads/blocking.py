@@ -10,8 +10,8 @@ from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import Any, TypeVar
 
-from raftreg.client import greenlets
-from raftreg.client.forks import forks, will_fork
+from raftreg.client.threads import greenlets
+from raftreg.client.threads.forks import forks, will_fork
 
 _T = TypeVar("_T")
 _END = object()

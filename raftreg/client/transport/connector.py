@@ -9,9 +9,9 @@ from typing import Any, Protocol, cast
 from urllib.parse import urlsplit
 
 from raftreg import resolver
-from raftreg.client.connection import Connection
 from raftreg.client.retry import socket_path
 from raftreg.client.tls import ClientTls
+from raftreg.client.transport.connection import Connection
 
 #: Returns a connected socket, for a server in this process.
 Dial = Callable[[], Awaitable[socket.socket]]

@@ -6,7 +6,7 @@ import re
 import shlex
 from typing import Final
 
-from raftreg.client.client_file import ClientFile, user_name
+from raftreg.client.access.client_file import ClientFile, user_name
 
 #: Part of each refusal that names a permission.
 LACKS: Final = "lacks permission"

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterable, AsyncIterator
 from typing import Final
 
-from raftreg.client.connection import Connection
+from raftreg.client.transport.connection import Connection
 
 #: A longer body is sent in parts of this size.
 PART_BYTES: Final = 32 * 1024

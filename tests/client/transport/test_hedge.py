@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftreg.client.hedge import Hedge, Late
+from raftreg.client.transport.hedge import Hedge, Late
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftreg.client.forks import forks
+from raftreg.client.threads.forks import forks
 from raftreg.clock import new_id
 
 

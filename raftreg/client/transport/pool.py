@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import sys
 
-from raftreg.client.connection import Connection
-from raftreg.client.connector import Connector
+from raftreg.client.transport.connection import Connection
+from raftreg.client.transport.connector import Connector
 
 
 class ConnectionPool:

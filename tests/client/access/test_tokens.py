@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from raftreg.client import RegistryClient, sync
-from raftreg.client.tokens import token_from_environment
+from raftreg.client.access.tokens import token_from_environment
 from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings
 from raftreg.errors import ConfigurationError, Forbidden
 from tests.server.conftest import running
 from tests.support.waiting import eventually
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 #: Programs that forward requests of others, or connect to addresses that others name.
 PROCESSES = ("agent/raftreg_agent", "raftreg/dataplane", "cli/raftreg_cli/processes")
 

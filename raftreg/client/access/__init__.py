@@ -1,0 +1,1 @@
+"""Address, CA and token of a client, and what it says when a permission is missing."""

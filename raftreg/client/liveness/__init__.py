@@ -1,0 +1,1 @@
+"""Signs that a registered program is alive: its processes, its port, its health function."""
