@@ -28,9 +28,9 @@ from raftreg_cli.suggestions import COMMAND_OPTIONS, with_advice
 
 #: Names of commands with "module:attribute".
 COMMANDS = {
-    "acl": "raftreg_cli.acl.command:acl",
+    "acl": "raftreg_cli.access.command:acl",
     "agent": "raftreg_cli.processes.serve:agent",
-    "bridge": "raftreg_cli.bridge.command:bridge",
+    "bridge": "raftreg_cli.migration.command:bridge",
     "chaos": "raftreg_cli.chaos.command:chaos",
     "completion": "raftreg_cli.commands.completion:completion",
     "config": "raftreg_cli.config.entry:config",
@@ -64,7 +64,7 @@ COMMANDS = {
     "server": "raftreg_cli.processes.serve:server",
     "services": "raftreg_cli.commands.services:services",
     "session": "raftreg_cli.commands.session:session",
-    "snapshot": "raftreg_cli.snapshot.command:snapshot",
+    "snapshot": "raftreg_cli.snapshots.command:snapshot",
     "status": "raftreg_cli.status.command:status",
     "template": "raftreg_cli.template.command:template",
     "tls": "raftreg_cli.tls.command:tls",

@@ -21,7 +21,7 @@ from raftreg_cli.template import spec
 from raftreg_cli.template.loop import Loop
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running
-from tests.cli.acl.test_commands import Shell
+from tests.cli.access.test_commands import Shell
 from tests.server.access_rig import MANAGEMENT, let_anonymous, put_policy, token, turn_on
 from tests.support.waiting import eventually
 

@@ -25,7 +25,7 @@ from raftreg.schema.config.files import read_entries
 from raftreg.server.access import bootstrap_reset
 from raftreg.tls.authority import Role, Validity, make_authority, make_certificate
 from raftreg.tls.reloading import CertificateFiles
-from raftreg_cli.acl.rows import rules_of
+from raftreg_cli.access.rows import rules_of
 from raftreg_cli.commands.definition import read_definitions
 from raftreg_cli.envoy.agent_tls import agent_tls
 from raftreg_cli.setup.join import read_word

@@ -11,7 +11,7 @@ from raftreg.config import AccessSettings
 from raftreg.model import NODE_MAINTENANCE
 from tests.agent.process.test_reloading import agent
 from tests.agent.registry import registry
-from tests.cli.acl.test_commands import Shell
+from tests.cli.access.test_commands import Shell
 from tests.server.access_rig import MANAGEMENT, token, turn_on
 from tests.support.waiting import eventually, until
 

@@ -29,8 +29,8 @@ from raftreg_cli.mesh.breaker import Failing, breaker_settings
 from raftreg_cli.mesh.proxies import state
 from raftreg_cli.mesh.text import bar, duration, heights, percent
 from raftreg_cli.output import plain_lines
+from tests.cli.config.test_commands import Raftreg
 from tests.cli.conftest import Dev, command_line
-from tests.cli.test_config_commands import Raftreg
 from tests.mesh.report_stand import BAD, OK, Proxy, breaker
 from tests.mesh.rollout.leg_rows import new, old
 

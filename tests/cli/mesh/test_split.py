@@ -14,7 +14,7 @@ from raftreg.mesh.rollout.rollback_plan import steps_back
 from raftreg.mesh.rollout.split_plan import plan
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
-from tests.cli.test_config_commands import Raftreg
+from tests.cli.config.test_commands import Raftreg
 
 V1, V2 = ({"Filter": f'Service.Meta.version == "v{number}"'} for number in (1, 2))
 BOTH = {"Subsets": {"v1": V1, "v2": V2}}

@@ -34,7 +34,7 @@ from raftreg_cli.doctor.facts import Unknown
 from raftreg_cli.status import command
 from tests.agent.registry import Registry, agent_of, registry
 from tests.agent.servers_rig import running
-from tests.cli.acl.test_commands import Shell
+from tests.cli.access.test_commands import Shell
 from tests.server.access_rig import MANAGEMENT, put_token, token, turn_on
 from tests.server.process_rig import server_process
 from tests.support.ports import free_port

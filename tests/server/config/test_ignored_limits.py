@@ -14,8 +14,8 @@ from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry
 from raftreg.schema.config.ignored_limits import in_rules
-from raftreg_cli.bridge.importing.objects import Kind, record_of
 from raftreg_cli.doctor.wide_rules import wide_rules
+from raftreg_cli.migration.importing.objects import Kind, record_of
 from tests.server.access_rig import MANAGEMENT, by, put_policy, turn_on
 from tests.server.config.test_intentions import PATH, allow, allowed
 from tests.server.conftest import running

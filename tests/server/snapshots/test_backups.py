@@ -28,7 +28,7 @@ from raftreg.server.machine import RegistryMachine
 from raftreg.server.snapshots import backup_files, backups
 from raftreg.server.snapshots.archive import read_backup
 from raftreg.server.snapshots.backups import CHANGES_S, OVERDUE_S, RETRY_S, BackupReport, Backups
-from tests.cli.founding_rig import files_of, servers_in
+from tests.cli.processes.founding_rig import files_of, servers_in
 from tests.server.conftest import running
 from tests.support.waiting import eventually, until
 

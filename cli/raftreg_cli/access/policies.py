@@ -1,0 +1,105 @@
+"""`raftreg acl policy`."""
+
+from __future__ import annotations
+
+import click
+
+from raftreg.client.options import Read
+from raftreg_cli.access.rows import find, policy_text, rules_of
+from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.lazy import LazyGroup
+from raftreg_cli.output import columns
+
+_datacenters = click.option(
+    "--datacenter",
+    "--valid-datacenter",
+    "datacenters",
+    multiple=True,
+    metavar="NAME",
+    help="Datacenter in which it is valid; a new policy is valid in all. Repeatable.",
+)
+_RULES = "Rules as text, @FILE, or - for stdin."
+
+
+@click.group(cls=LazyGroup)
+def policy() -> None:
+    """Manage policies: named sets of rules. POLICY is a name, an id, or an id prefix."""
+
+
+@policy.command("create")
+@click.argument("name")
+@click.option("--rules", default="", metavar="RULES", help=_RULES)
+@click.option("--description", default="", help="Purpose of the policy.")
+@_datacenters
+@with_client
+async def create(
+    call: Call, name: str, rules: str, description: str, datacenters: tuple[str, ...]
+) -> None:
+    """Create a policy."""
+    body = {
+        "Name": name,
+        "Description": description,
+        "Rules": rules_of(rules),
+        "Datacenters": datacenters,
+    }
+    made = await call.client.acl.create_policy(body)
+    call.show(made, policy_text(made))
+
+
+@policy.command("list")
+@reads
+@with_client
+async def list_(call: Call, read: Read) -> None:
+    """List all policies."""
+    found = await call.client.acl.policies(read=read)
+    rows = [(row["Name"], row["ID"], row["Description"]) for row in found]
+    call.show(found, columns(("NAME", "ID", "DESCRIPTION"), rows))
+
+
+@policy.command("read")
+@click.argument("policy")
+@with_client
+async def read(call: Call, policy: str) -> None:
+    """Show a policy with its rules."""
+    row = find(await call.client.acl.policies(), policy, "policy")
+    shown = await call.client.acl.policy(row["ID"]) or row
+    call.show(shown, policy_text(shown))
+
+
+@policy.command("update")
+@click.argument("policy")
+@click.option("--name", help="New name.")
+@click.option("--rules", metavar="RULES", help=_RULES)
+@click.option("--description", help="New description.")
+@_datacenters
+@with_client
+async def update(
+    call: Call,
+    policy: str,
+    name: str | None,
+    rules: str | None,
+    description: str | None,
+    datacenters: tuple[str, ...],
+) -> None:
+    """Update a policy. Fields that are not given keep their values."""
+    stub = find(await call.client.acl.policies(), policy, "policy")
+    row = await call.client.acl.policy(stub["ID"]) or stub
+    given = {
+        "Name": name,
+        "Rules": None if rules is None else rules_of(rules),
+        "Description": description,
+        "Datacenters": datacenters or None,
+    }
+    changes = {field: value for field, value in given.items() if value is not None}
+    updated = await call.client.acl.update_policy(row["ID"], {**row, **changes})
+    call.show(updated, policy_text(updated))
+
+
+@policy.command("delete")
+@click.argument("policy")
+@with_client
+async def delete(call: Call, policy: str) -> None:
+    """Delete a policy. Tokens and roles lose its permissions."""
+    row = find(await call.client.acl.policies(), policy, "policy")
+    await call.client.acl.delete_policy(row["ID"])
+    call.show({"Deleted": row["ID"]}, f"Deleted policy {row['Name']}.")

@@ -1,0 +1,156 @@
+"""`raftreg acl token`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from raftreg.client.options import Read
+from raftreg_cli.access.grants import change_options, changed, completed, with_grants
+from raftreg_cli.access.rows import Row, find, links, summary, templated_policies, token_text
+from raftreg_cli.call import Call, reads, with_client
+from raftreg_cli.lazy import LazyGroup
+from raftreg_cli.output import columns
+
+_SHOWN_ONCE = "The SecretID can only be read for five minutes: only a hash of it is stored."
+_roles = click.option(
+    "--role",
+    "--role-name",
+    "--role-id",
+    "roles",
+    multiple=True,
+    metavar="ROLE",
+    help="Name or id of a role. Repeatable.",
+)
+_id = click.argument("accessor", metavar="ID")
+
+
+@click.group(cls=LazyGroup)
+def token() -> None:
+    """Manage tokens. ID is an AccessorID, or its first characters."""
+
+
+@token.command("create")
+@click.option("--description", default="", help="Purpose of the token, for lists and denials.")
+@with_grants
+@_roles
+@click.option("--expires-ttl", metavar="DURATION", help="Time after which it expires, as in 24h.")
+@click.option("--local", is_flag=True, help="Mark it as a token of this datacenter.")
+@click.option("--accessor", default="", metavar="UUID", help="AccessorID; default: a random one.")
+@click.option("--lookups", is_flag=True, help="Also allow reading all services, nodes and queries.")
+@click.option("--secret-only", is_flag=True, help="Print only the SecretID, as for a token file.")
+@with_client
+async def create(  # noqa: PLR0913 (options of the command)
+    call: Call,
+    *,
+    description: str,
+    grants: Row,
+    roles: tuple[str, ...],
+    expires_ttl: str | None,
+    local: bool,
+    accessor: str,
+    lookups: bool,
+    secret_only: bool,
+) -> None:
+    """Create a token and show its SecretID, which programs send as X-Consul-Token.
+
+    A program's token replaces the look-up token of its host. To find services, the program needs
+    --lookups or --service-identity. raftreg reads the output as a token file; other programs need
+    --secret-only.
+    """
+    if lookups:
+        grants.setdefault("TemplatedPolicies", []).extend(templated_policies(("dns",)))
+    body: dict[str, Any] = {
+        "Description": description,
+        "AccessorID": accessor,
+        "Local": local,
+        "ExpirationTTL": expires_ttl or "0s",
+        "Roles": links(roles),
+        **await completed(call, grants),
+    }
+    made = await call.client.acl.create_token(body)
+    if secret_only:
+        call.show(made, made["SecretID"])
+    else:
+        _show_new(call, made)
+
+
+@token.command("clone")
+@_id
+@click.option("--description", default="", help="Purpose of the new token.")
+@with_client
+async def clone(call: Call, accessor: str, description: str) -> None:
+    """Create a token with the permissions of another one."""
+    row = find(await call.client.acl.tokens(), accessor, "token")
+    _show_new(call, await call.client.acl.clone_token(row["AccessorID"], description))
+
+
+def _show_new(call: Call, made: Row) -> None:
+    call.show(made, token_text(made))
+    click.echo(_SHOWN_ONCE, err=True)
+
+
+@token.command("list")
+@reads
+@with_client
+async def list_(call: Call, read: Read) -> None:
+    """List all tokens."""
+    found = await call.client.acl.tokens(read=read)
+    rows = [(row["AccessorID"], row["Description"], summary(row)) for row in found]
+    call.show(found, columns(("ACCESSORID", "DESCRIPTION", "RIGHTS"), rows))
+
+
+@token.command("read")
+@click.argument("accessor", metavar="[ID]", default="")
+@with_client
+async def read(call: Call, accessor: str) -> None:
+    """Show a token; without ID the one that this command uses."""
+    if accessor:
+        row = find(await call.client.acl.tokens(), accessor, "token")
+        row = await call.client.acl.token(row["AccessorID"]) or row
+    else:
+        row = await call.client.acl.own_token()
+    call.show(row, token_text(row))
+
+
+@token.command("update")
+@_id
+@click.option("--description", help="New description.")
+@with_grants
+@_roles
+@change_options
+@with_client
+async def update(
+    call: Call,
+    accessor: str,
+    description: str | None,
+    grants: Row,
+    roles: tuple[str, ...],
+    add: bool,
+    only: bool,
+) -> None:
+    """Change the permissions or the description of a token.
+
+    Each option that grants permissions replaces the current ones of its kind: --policy replaces all
+    policies.
+    """
+    row = find(await call.client.acl.tokens(), accessor, "token")
+    given = await completed(call, {**grants, **({"Roles": links(roles)} if roles else {})})
+    body = changed(row, given, add=add, only=only)
+    body["Description"] = row["Description"] if description is None else description
+    updated = await call.client.acl.update_token(row["AccessorID"], body)
+    call.show(updated, token_text(updated))
+
+
+@token.command("delete")
+@click.argument("accessors", metavar="ID...", nargs=-1, required=True)
+@with_client
+async def delete(call: Call, accessors: tuple[str, ...]) -> None:
+    """Delete tokens. Requests with them are refused at once."""
+    rows = await call.client.acl.tokens()
+    found = [find(rows, accessor, "token") for accessor in accessors]
+    for row in found:
+        await call.client.acl.delete_token(row["AccessorID"])
+    ids = [row["AccessorID"] for row in found]
+    call.show({"Deleted": ids}, "\n".join(f"Deleted token {each}." for each in ids))
