@@ -29,8 +29,9 @@ EXAMPLES ?= 200
 TREE_TESTS := tests/packaging/test_tree.py
 # Tests of code that depends on the version of Python: event loop, TLS, threads, processes, annotations.
 PYTHON_TESTS := $(addprefix tests/,client config dataplane e2e http released schema service test_listening.py \
-                  agent/test_agent.py agent/test_probes.py agent/test_runners.py cli/processes cli/supervise \
-                  cli/test_every_command.py dns/test_server.py raft/test_replica.py raft/test_transport*.py)
+                  agent/test_agent.py agent/checks/test_probes.py agent/checks/test_runners.py cli/processes \
+                  cli/supervise cli/test_every_command.py dns/test_server.py raft/test_replica.py \
+                  raft/network/test_transport*.py)
 PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal --ignore $(TREE_TESTS)
 
 .DEFAULT_GOAL := help

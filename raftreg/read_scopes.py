@@ -1,8 +1,8 @@
 """The permissions that the rows of a list need, by the path of its request. Pure.
 
 A list leaves out the rows that its caller may not read, so an empty list may say nothing about the
-registry. Servers and agents mark such a response (`raftreg.http.access.unreadable`), and clients can
-refuse it (`raftreg.client.access.hidden`).
+registry. Servers and agents mark such a response (`raftreg.http.access.unreadable`), and clients
+can refuse it (`raftreg.client.access.hidden`).
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 The layout is that of Consul's semaphores (`api/semaphore.go`, "Semaphore" guide, `consul lock -n`):
 each contender locks a key of its own, PREFIX/SESSION. The key PREFIX/.lock holds the limit and the
 sessions of the holders, and is only changed by check-and-set. A holder that no longer locks its own
-key is dead. The servers refuse its permit to others during its lock delay (`raftreg.core.sessions.permits`).
+key is dead. The servers refuse its permit to others during its lock delay
+(`raftreg.core.sessions.permits`).
 """
 
 from __future__ import annotations

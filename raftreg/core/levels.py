@@ -2,8 +2,8 @@
 
 Servers of two versions share one log and must reach the same state. A new rule therefore applies
 only after the log entry that raises the cluster's **feature level** to the rule's level. The leader
-raises the level when every member runs a version that knows it (`raftreg.raft.cluster.state`). A level is
-never lowered.
+raises the level when every member runs a version that knows it (`raftreg.raft.cluster.state`). A
+level is never lowered.
 
 To change the effect of a command:
 

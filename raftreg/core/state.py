@@ -1,6 +1,6 @@
 """The replicated state of the registry: its tables, the registry index, and cluster time.
 
-`apply` is the only writer, `reads` has the queries, and `snapshot` converts the state to bytes and
+`apply` is the only writer, `reads` has the queries, and `snapshots` converts the state to bytes and
 back.
 """
 

@@ -126,7 +126,7 @@ class EnginePort(Transport):
 
 
 class SnapshotPort(Protocol):
-    """PySyncObj's interface for sending and receiving snapshots (`snapshot_transfers.py`)."""
+    """PySyncObj's interface for sending and receiving snapshots (`snapshots/transfers.py`)."""
 
     is_storing: bool
 

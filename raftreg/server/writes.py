@@ -52,7 +52,8 @@ class RefusedByRules(RaftregError):
 class WritesInFlight:
     """Limits the writes that wait for the log, so that none waits long.
 
-    As for requests (`raftreg.http.overload.admission`), a short burst or a few clients are not limited.
+    As for requests (`raftreg.http.overload.admission`), a short burst or a few clients are not
+    limited.
     """
 
     def __init__(self) -> None:

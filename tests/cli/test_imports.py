@@ -43,7 +43,8 @@ _RUN = "from raftreg_cli.main import cli; cli.get_command(None, 'run')"
 _SIDECAR = """
 from raftreg_cli.main import cli
 cli.get_command(None, "proxy")
-import raftreg.dataplane.sidecar.app, raftreg_agent.process.stopping, raftreg_cli.supervise.chaos_orders
+import raftreg.dataplane.sidecar.app, raftreg_agent.process.stopping
+import raftreg_cli.supervise.chaos_orders
 """
 _RARE = ("cryptography", "greenlet", "psutil", "pygments", "rich.console")
 

@@ -52,7 +52,8 @@ ROWS = [
     "core.limits.rules.NODE_LOCKS_MAX",
     "core.events.EVENT_PAYLOAD_BYTES_MAX EVENT_NAME_BYTES_MAX EVENT_FILTER_BYTES_MAX",
     "EVENTS_MAX",
-    "core.prepared_queries.operations.QUERIES_MAX server.prepared_queries.json.BODY_BYTES_MAX LIST_ITEMS_MAX",
+    "core.prepared_queries.operations.QUERIES_MAX "
+    "server.prepared_queries.json.BODY_BYTES_MAX LIST_ITEMS_MAX",
     "core.config.entry_writes.ENTRIES_MAX schema.config.body.ENTRY_BYTES_MAX "
     "core.config.entry_writes.OPERATIONS_MAX",
     "STEPS_MAX",
@@ -68,7 +69,8 @@ ROWS = [
     "core.access.writes.TOKENS_MAX POLICIES_MAX ROLES_MAX",
     "core.access.rules.RULES_BYTES_MAX server.access.json.LINKS_MAX",
     "core.access.rule_limits.TOKEN_RULES_CHARS_MAX",
-    "core.access.invitation_writes.INVITATIONS_MAX schema.access.joining.ADDRESSES_MAX SERVICES_MAX",
+    "core.access.invitation_writes.INVITATIONS_MAX "
+    "schema.access.joining.ADDRESSES_MAX SERVICES_MAX",
     "core.access.host_writes.GRANTS_MAX schema.access.joining.SERVICES_MAX",
     "server.access.joining.REFUSALS_MAX",
     "http.access.denials.GROUPS_MAX",

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 
-from tests.packaging.test_tree import SHIPPED
+from tests.packaging.test_tree import ROOT, SHIPPED
 
-LIBRARIES = {("raftreg", "client"), ("raftreg", "service")}
+LIBRARIES = {ROOT / "raftreg" / "client", ROOT / "raftreg" / "service"}
 
 
 def test_log_events_are_named_in_snake_case() -> None:
@@ -16,7 +16,7 @@ def test_log_events_are_named_in_snake_case() -> None:
     and `raftreg.service` write sentences, for the log of the user's program.
     """
     call = re.compile(r'log\.(?:debug|info|warning|error|exception)\(\s*"([^"]+)"')
-    files = [file for file in SHIPPED if file.parts[-3:-1] not in LIBRARIES]
+    files = [file for file in SHIPPED if LIBRARIES.isdisjoint(file.parents)]
     events = {event for file in files for event in call.findall(file.read_text())}
     assert len(events) > 50
     sentences = {event for event in events if not re.fullmatch(r"[a-z0-9_]+", event)}

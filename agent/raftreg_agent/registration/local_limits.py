@@ -1,4 +1,4 @@
-"""The limits of the registry (`raftreg.core.limits.rules`) for the registrations of a host. Pure."""
+"""The limits of the registry (`raftreg.core.limits`) for the registrations of a host. Pure."""
 
 from __future__ import annotations
 

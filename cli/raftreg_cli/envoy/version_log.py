@@ -1,6 +1,7 @@
 """Reads Envoy's log of the calls to services in a rollout, and of blocked calls.
 
-`raftreg_agent.mesh.xds.resources.version_log` describes the log. What was read is removed from the file.
+`raftreg_agent.mesh.xds.resources.version_log` describes the log. What was read is removed from the
+file.
 """
 
 from __future__ import annotations

@@ -130,7 +130,7 @@ class StateFreshness:
 
 
 class ServerRegistry:
-    """Access of external checks to this server (a `raftreg_agent.checks.external.ExternalRegistry`).
+    """Access of external checks to this server (an `ExternalRegistry`).
 
     Args:
         name: Name of this server.

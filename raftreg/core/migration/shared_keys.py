@@ -1,8 +1,8 @@
 """Keys that raftreg and Consul share while hosts migrate.
 
 Each key has one owner, which alone decides about its writes and locks. raftreg's servers forward
-requests for Consul's keys (`raftreg.server.migration.shared_keys`). A bridge copies raftreg's keys to Consul,
-where they are only read.
+requests for Consul's keys (`raftreg.server.migration.shared_keys`). A bridge copies raftreg's keys
+to Consul, where they are only read.
 
 The owners are a configuration entry, so all servers agree on them at each index of the log. Only
 `SharedKeysSet` writes it: its kind is not in `KINDS`, so users can't. Without the entry all keys

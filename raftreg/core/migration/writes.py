@@ -1,4 +1,4 @@
-"""Changes of the owners of shared keys, and copies of Consul's keys; see `core.migration.shared_keys`."""
+"""Changes of the owners of shared keys, and copies of Consul's keys; see `shared_keys`."""
 
 from __future__ import annotations
 

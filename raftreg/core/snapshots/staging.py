@@ -30,7 +30,7 @@ class Decoding:
 
 
 class Staging:
-    """The parts of a restore received so far. `raftreg.core.snapshots.restore` adds them to the state.
+    """The parts of a restore received so far. `core.snapshots.restore` adds them to the state.
 
     Args:
         restore_id: Names the restore.

@@ -9,8 +9,8 @@ Each route declares what it needs (`raftreg.http.operation.operation`, `needs=â€
 
 Such a handler calls `require` for a named object, `shows` or `only` for rows of a list, and `has`
 to choose between two permissions. If the needed permission follows from present rows, such as the
-node of a session, it calls `raftreg.server.access.permissions.require_by_state`. It checks permissions
-before it validates a body (`raftreg.http.access.early_refusal`).
+node of a session, it calls `raftreg.server.access.permissions.require_by_state`. It checks
+permissions before it validates a body (`raftreg.http.access.early_refusal`).
 
 `raftreg.http.access.authorizer` finds the rights of a caller.
 """

@@ -65,7 +65,7 @@ class PreparedResponse:
 
 
 def prepared_error(error: RaftregError, head: bytes = b"") -> PreparedResponse:
-    """Return the response for an error, with the same text as `raftreg.http.error_responses.problem`.
+    """Return the response for an error, with the same text as `error_responses.problem`.
 
     Args:
         error: The error.

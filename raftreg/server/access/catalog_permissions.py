@@ -112,8 +112,8 @@ class _Rows:
 class CatalogPermissions:
     """Checks the operations of one request, in their order.
 
-    Names are those of the request, before `raftreg.server.catalog.spelling` has replaced them. The methods
-    `require_…` raise `PermissionDenied` if a permission is missing.
+    Names are those of the request, before `raftreg.server.catalog.spelling` has replaced them. The
+    methods `require_…` raise `PermissionDenied` if a permission is missing.
 
     Args:
         access: The caller.

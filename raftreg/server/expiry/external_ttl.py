@@ -65,7 +65,7 @@ class ExternalTtls:
         machine: Holds the catalog.
         clock: Source of time.
         enabled: Servers run the checks of nodes without an agent (`[external_checks]`).
-        delay_s: Returns the delay of expiries while many hosts are silent (`raftreg.core.expiry.hold`).
+        delay_s: Returns the delay of expiries while many hosts are silent (`core.expiry.hold`).
 
     Attributes:
         timer: Sleeps until the next expiry.

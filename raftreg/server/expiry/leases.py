@@ -9,7 +9,7 @@ Guarantees, and why they hold:
 * A renewal never races with an expiry. While the expiry is being replicated, the renewal waits for
   its outcome.
 * A leader that was stalled expires nothing before it could hear renewals again (`ExpiryTimer`).
-* While many hosts are silent, their leases end late (`raftreg.core.expiry.hold`). The TTL of a session is
+* While many hosts are silent, their leases end late (`core.expiry.hold`). The TTL of a session is
   not prolonged: its holder gives up the lock after that time anyway.
 * A leader at an address that the catalog does not list gives agents `SEARCH_S` to find it.
 * The longer lease of a planned restart holds under every leader. It is confirmed only once the

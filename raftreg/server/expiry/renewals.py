@@ -41,7 +41,7 @@ class NodeRenewal(msgspec.Struct, frozen=True):
     Attributes:
         name: Name of the node.
         id: UUID of the node.
-        digest: Hash of the rows that the agent believes to be registered (`raftreg.core.catalog.digest`).
+        digest: Hash of the rows that the agent believes to be registered (`core.catalog.digest`).
             Before a planned restart: `raftreg.core.expiry.lease.RESTART_DIGEST`.
         ttl_s: Requested term of the lease, in seconds.
         chaos: What the host agrees to; None: to no chaos experiments.

@@ -1,4 +1,4 @@
-"""Watches the fleet for mass silence on the leader, and reports the hold (`raftreg.core.expiry.hold`)."""
+"""Watches the fleet for mass silence on the leader, and reports the hold (`core.expiry.hold`)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The history of services: any server answers, the leader keeps it in memory.
 
-The calls come with the reports of proxies (`raftreg.server.mesh.call_records`). The health is read from
-the catalog, and computed again only for services that have changed.
+The calls come with the reports of proxies (`raftreg.server.mesh.call_records`). The health is read
+from the catalog, and computed again only for services that have changed.
 """
 
 from __future__ import annotations

@@ -27,7 +27,8 @@ from raftreg.http.request_options import query_of
 from raftreg.model import SERF_HEALTH, Session
 
 Json = dict[str, Any]
-#: End of the name of a copied node, and its check instead of `serfHealth` (`raftreg_cli.migration`).
+#: End of the name of a copied node, and its check instead of `serfHealth`
+#: (`raftreg_cli.migration`).
 _COPY: Final = "-raftreg"
 _HOST_CHECK: Final = "host-alive"
 #: Text of Consul for a session of an unknown node.

@@ -1,6 +1,7 @@
 """Finds the owner of keys, locks and sessions for each request: this cluster, or Consul.
 
-A cluster without shared keys (`raftreg.core.migration.shared_keys`) pays one look-up in a table for this.
+A cluster without shared keys (`raftreg.core.migration.shared_keys`) pays one look-up in a table for
+this.
 
 **Reads.** The handler reads the state of this server, after a majority has confirmed it. If Consul
 owns the keys in that state, Consul is asked. Its response counts only if a majority confirms then
