@@ -36,7 +36,7 @@ from raftreg.http.reply import AGENT_HEADER
 from raftreg.http.ui.routes import page_routes
 from raftreg.remote.forwarding.current_server import CurrentServer
 from raftreg.remote.forwarding.first_attempts import ForwardingClient
-from raftreg.remote.forwarding.forwarder import WATCH_BACKOFF, WATCHES_MAX, ServerProxy
+from raftreg.remote.forwarding.forwarder import WATCH_BACKOFF, WATCHES_MAX, Forwarder
 from raftreg.remote.links import Links
 from raftreg.remote.servers import ServerFinder
 from raftreg.remote.view.catalog_view import CatalogView
@@ -86,7 +86,7 @@ class AgentApp:
         links: Connections to the servers.
         servers: Finds the servers.
         access: Decides what callers may do.
-        proxy: Forwards all other requests to servers.
+        forwarder: Forwards all other requests to servers.
         readiness: Answers readiness probes.
         dns_ready: Set once the DNS listener is open.
 
@@ -177,7 +177,7 @@ class AgentApp:
             self.view, probe_client, clock.monotonic, settings.http.read_timeout_s
         )
         # The clients for forwarded requests have no token: those carry that of their callers.
-        self.proxy = ServerProxy(
+        self.forwarder = Forwarder(
             self._request_client,
             self._watch_client,
             self._current,
@@ -220,7 +220,7 @@ class AgentApp:
         """Register the collectors, and create the listener of `metrics_port`."""
         self.metrics.register(self._meter)
         self.metrics.register(CertificateCollector(self.settings))
-        self.metrics.register(AgentCollector(self.local, self.view, self.proxy, self.links))
+        self.metrics.register(AgentCollector(self.local, self.view, self.forwarder, self.links))
         sidecars = ProxyMetrics(self.proxy_configs.proxies, self.settings.address)
         return MetricsListener(
             self.settings, self.local.catalog, self._metrics_page.text, sidecars.page
@@ -379,7 +379,7 @@ class AgentApp:
             self.local,
             self.view,
             self._source,
-            self.proxy,
+            self.forwarder,
             self._meter,
             lambda work: tasks.create_task(run_logged("fast path", work)),
             self.access,
@@ -414,7 +414,7 @@ class AgentApp:
             await self._saved.save()  # while the lease runs: a large view takes seconds
         await self.local.stop()
         self.view.hub.close(NotProposed("the agent is stopping"))
-        self.proxy.end_watches()
+        self.forwarder.end_watches()
         await self._metrics_listener.stop()
         if self._http is not None:
             await self._http.stop()
@@ -443,9 +443,9 @@ class AgentApp:
         A refusal later on is only logged, as a registered host goes on serving its view.
         """
         lease = self.local.lease
-        await lease.admission.refused.wait()
-        if lease.renewed_at_s is None and lease.admission.refusal is not None:
-            raise lease.admission.refusal
+        await lease.claim.refused.wait()
+        if lease.renewed_at_s is None and lease.claim.refusal is not None:
+            raise lease.claim.refusal
 
     async def _serve_dns(self) -> None:
         """Serve DNS, also before a server was reached: this host may need it to find one."""
@@ -479,16 +479,16 @@ class AgentApp:
         )
         app.add_routes(self._metrics_page.routes())
         app.add_routes(self.readiness.routes())
-        app.router.add_post("/v1/internal/acl/authorize", self.proxy.handle)
-        app.router.add_route("*", "/v1/internal/ui/{tail:(?s:.*)}", self.proxy.handle)
+        app.router.add_post("/v1/internal/acl/authorize", self.forwarder.handle)
+        app.router.add_route("*", "/v1/internal/ui/{tail:(?s:.*)}", self.forwarder.handle)
         app.router.add_route("*", "/v1/agent/{tail:(?s:.*)}", _unknown)
         app.router.add_route("*", "/v1/internal/{tail:(?s:.*)}", _unknown)
         app.add_routes(
             agent_discovery_routes(
-                self.view, source, self.proxy.handle, self.settings.http.watchers_max
+                self.view, source, self.forwarder.handle, self.settings.http.watchers_max
             )
         )
-        app.router.add_route("*", "/v1/{tail:(?s:.*)}", self.proxy.handle)
+        app.router.add_route("*", "/v1/{tail:(?s:.*)}", self.forwarder.handle)
         app.add_routes(page_routes())
         return app
 

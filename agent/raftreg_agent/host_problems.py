@@ -84,17 +84,17 @@ def _no_leader(reason: str) -> Problem | None:
 
 
 def _not_admitted(local: LocalAgent) -> Problem | None:
-    admission, node = local.lease.admission, local.node.name
-    if admission.granted.is_set():
+    claim, node = local.lease.claim, local.node.name
+    if claim.granted.is_set():
         return None
-    if admission.obstacle:
+    if claim.obstacle:
         return Problem(
             "name_in_use",
-            f"This host is not registered: {admission.obstacle}.",
+            f"This host is not registered: {claim.obstacle}.",
             "Stop one of the two agents, or give this one another --node.",
         )
-    if admission.refusal is not None:
-        fact = f"{node} is not registered: {admission.refusal.message}."
+    if claim.refusal is not None:
+        fact = f"{node} is not registered: {claim.refusal.message}."
         return Problem("not_admitted", fact, "Correct the settings, and restart the agent.")
     return None
 

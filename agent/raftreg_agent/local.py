@@ -194,7 +194,7 @@ class LocalAgent:
             ttl_s=settings.lease_ttl_s,
             replace_id=None if settings.node_id else self._replace_id,
         )
-        self.problems.add_source(self.lease.admission.problems)
+        self.problems.add_source(self.lease.claim.problems)
         self.scheduler = CheckScheduler(
             default_runners(programs=settings.enable_script_checks) if runners is None else runners,
             clock,

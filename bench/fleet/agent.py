@@ -163,7 +163,7 @@ class Agent:
     def skip_start(self) -> None:
         """Become an agent that has registered its rows, and has run for long."""
         self._ledger.presume(self.rows, CLOCK.monotonic())
-        self._lease.admission.granted.set()
+        self._lease.claim.granted.set()
         self._is_new = False
 
     @property

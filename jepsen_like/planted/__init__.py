@@ -219,7 +219,7 @@ _ALL: Final[tuple[Bug, ...]] = (
     Bug(
         name="unnoticed-copy",
         what="the copy of a server is not refused",
-        patch=hosts.unnoticed_copy,
+        patch=hosts.unnoticed_server_clone,
         workload="register",
         nemesis="clone-server",
         kinds=frozenset({"clone-server"}),
@@ -228,7 +228,7 @@ _ALL: Final[tuple[Bug, ...]] = (
     Bug(
         name="unnoticed-twin",
         what="the copy of an agent is not refused",
-        patch=hosts.unnoticed_twin,
+        patch=hosts.unnoticed_agent_clone,
         workload="register",
         nemesis="clone-agent",
         kinds=frozenset({"clone-agent"}),

@@ -8,9 +8,9 @@ from jepsen_like.checkers.liveness import LEASE_S
 from jepsen_like.planted.bug import replace
 from raftreg.client.requester import Requester
 from raftreg.client.retry import AddressPool
-from raftreg.core.expiry.clones import TwinWatch
+from raftreg.core.expiry.clones import CloneWatch
 from raftreg.core.expiry.lease import LeaseTable
-from raftreg.raft.cluster.clones import Copies
+from raftreg.raft.cluster.clones import ServerClones
 from raftreg.raft.network import names
 from raftreg.remote.servers import ServerFinder
 from raftreg_agent.expiry.lease import LeaseKeeper
@@ -33,14 +33,14 @@ def resolved_once() -> None:
     replace(names, "look_up", look_up)
 
 
-def unnoticed_copy() -> None:
+def unnoticed_server_clone() -> None:
     """Let servers accept every process that has the id of a member."""
-    replace(Copies, "refusal", lambda *_: None)
+    replace(ServerClones, "refusal", lambda *_: None)
 
 
-def unnoticed_twin() -> None:
+def unnoticed_agent_clone() -> None:
     """Let every agent that has the name and the id of a node renew its lease."""
-    replace(TwinWatch, "observe", lambda *_: None)
+    replace(CloneWatch, "observe", lambda *_: None)
 
 
 def unrestarted_terms() -> None:

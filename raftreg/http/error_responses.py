@@ -56,7 +56,7 @@ def text_response(text: str, status: int, headers: Mapping[str, str] | None = No
     return web.Response(text=text, status=status, content_type="text/plain", headers=headers)
 
 
-def problem(error: RaftregError, headers: Mapping[str, str] | None = None) -> web.Response:
+def response_for(error: RaftregError, headers: Mapping[str, str] | None = None) -> web.Response:
     """Return the response for an error.
 
     `X-Raftreg-Error` contains the code of the error, for programs. If the outcome is unknown, the
@@ -66,10 +66,10 @@ def problem(error: RaftregError, headers: Mapping[str, str] | None = None) -> we
     extra["X-Raftreg-Error"] = error.code
     if isinstance(error, Overloaded):
         extra["Retry-After"] = str(RETRY_AFTER_S)
-    return text_response(problem_text(error), error.http_status, extra)
+    return text_response(text_for_client(error), error.http_status, extra)
 
 
-def problem_text(error: RaftregError) -> str:
+def text_for_client(error: RaftregError) -> str:
     """Return the text of an error for clients."""
     text = error.message
     if not error.definite and "may " not in text:

@@ -22,7 +22,7 @@ from raftreg.http.error_responses import (
     INTERNAL_ERROR_TEXT,
     method_not_allowed,
     path_not_found,
-    problem,
+    response_for,
     text_response,
 )
 from raftreg.http.reply import Reply
@@ -124,7 +124,7 @@ async def _call(
         response = await handler(request)
         status = response.status
     except RaftregError as error:
-        response = problem(error, _refused_token(error, authorizer, request))
+        response = response_for(error, _refused_token(error, authorizer, request))
         status = response.status
     except (web.HTTPException, web.RequestPayloadError) as error:
         response = _framework_problem(request, error)

@@ -17,7 +17,7 @@ from raftreg.clock import Clock, new_id, pause
 from raftreg.errors import InvalidRequest, NoLeader, NotProposed, RaftregError, UnknownOutcome
 from raftreg.model import Lineage
 from raftreg.raft.api import ReplicaStatus, RequestId, Role, Server, StateMachine
-from raftreg.raft.cluster.clones import Copies
+from raftreg.raft.cluster.clones import ServerClones
 from raftreg.raft.cluster.membership_changes import CHANNEL as MEMBERSHIP_CHANNEL
 from raftreg.raft.cluster.membership_changes import MembershipChanges
 from raftreg.raft.cluster.state import Cluster, PinFile
@@ -216,11 +216,13 @@ class Replica:
             log.warning("snapshot_passed_over", file=error.file, reason=error.message)
         self.node.on_role_change(self._role_changed)
         self.runner.start(self.node)
-        self._copies = Copies(run, self._disk, self.transport, self.runner, self.settings.transport)
+        self._clones = ServerClones(
+            run, self._disk, self.transport, self.runner, self.settings.transport
+        )
         self._cluster = Cluster(
             self.settings,
             pin,
-            self._copies,
+            self._clones,
             self.transport,
             self.runner,
             disk=self._disk,
@@ -256,7 +258,7 @@ class Replica:
             bind=Address(settings.bind_host, settings.bind_port),
             security=self._security,
             hello=lambda: self._cluster.hello() | self._changes.hello_fields(),
-            refusal=lambda hello: self._cluster.refusal(hello) or self._copies.refusal(hello),
+            refusal=lambda hello: self._cluster.refusal(hello) or self._clones.refusal(hello),
             on_message=self._on_message,
             on_progress=self._on_progress,
             on_connected=self._on_connected,
@@ -335,7 +337,7 @@ class Replica:
 
     def _on_message(self, sender: str, message: dict[str, Any]) -> None:
         """Process a message of a peer. An invalid one is counted, logged and dropped."""
-        if not self.runner.running or self._copies.is_copy:
+        if not self.runner.running or self._clones.is_clone:
             return
         try:
             received = self._detours.receive(sender, message)
@@ -350,7 +352,7 @@ class Replica:
         self.runner.wake()
 
     def _on_progress(self, sender: str) -> None:
-        if self.runner.running and not self._copies.is_copy:
+        if self.runner.running and not self._clones.is_clone:
             self._detours.heard(sender)
             self.node.receiving(sender)
 

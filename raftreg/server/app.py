@@ -98,7 +98,7 @@ from raftreg.server.snapshots.backups import Backups
 from raftreg.server.snapshots.routes import Snapshots
 from raftreg.server.txn.routes import Transactions
 from raftreg.server.ui.routes import UserInterface
-from raftreg.server.upkeep import BootstrapEntries, Maintenance
+from raftreg.server.upkeep import BootstrapEntries, Upkeep
 from raftreg.server.view import ViewFeed
 from raftreg.server.view.writer import ViewWriter
 from raftreg.server.writes import Writes
@@ -262,7 +262,7 @@ class RegistryServer:
         )
         bootstrap = BootstrapEntries(settings.config_entries_dir, replica, machine, clock)
         access = AccessUpkeep(settings.acl, machine, clock, make_id)
-        self._maintenance = Maintenance(replica, machine, clock, make_id, bootstrap, access)
+        self._upkeep = Upkeep(replica, machine, clock, make_id, bootstrap, access)
         self._context = Context(
             settings=settings,
             authorizer=self.authorizer,
@@ -281,12 +281,12 @@ class RegistryServer:
             leader=leader,
             overload=self.overload,
             renewals=RenewalQueue(leader, self.overload, settings.node),
-            feed=ViewFeed(machine, epoch=self._maintenance.epoch),
+            feed=ViewFeed(machine, epoch=self._upkeep.epoch),
             streams=DeltaStreams(
                 Followed(
                     hub=self.hub,
                     ready=self.reads.ready,
-                    epoch=self._maintenance.epoch,
+                    epoch=self._upkeep.epoch,
                     newest=lambda: machine.state.index,
                 ),
                 settings.http.watchers_max,
@@ -373,7 +373,7 @@ class RegistryServer:
         """Run the background tasks; see `raftreg.background` for their errors."""
         optional = {
             "waiting reads": self.reads.run,
-            "maintenance": self._maintenance.run,
+            "maintenance": self._upkeep.run,
             "call records": self.records.run,
             "service history": self.history.run,
             "disks": self._disks.run,

@@ -1,4 +1,4 @@
-"""Maintenance of the registry by its leader.
+"""Upkeep of the registry by its leader.
 
 It writes the cluster id and the first entries, deletes old tombstones, turns access control on, and
 deregisters the hosts of removed servers.
@@ -42,7 +42,7 @@ BOOTSTRAP_AUTHOR = "first entries"  #: shown in the history of the entries
 _log = structlog.get_logger("raftreg.server.maintenance")
 
 
-class Maintenance:
+class Upkeep:
     """Creates the cluster's id and bootstrap entries, and deletes old tombstones, as the leader.
 
     On other servers it does nothing.

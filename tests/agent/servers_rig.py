@@ -24,7 +24,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import Command, Deregister, NodeSync
 from raftreg.core.results import Refused
 from raftreg.errors import RaftregError
-from raftreg.http.error_responses import problem, text_response
+from raftreg.http.error_responses import response_for, text_response
 from raftreg.http.middleware import Handler
 from raftreg.http.params import ReadOptions
 from raftreg.http.reads.discovery import ReadHead, discovery_routes
@@ -167,7 +167,7 @@ class Server:
         try:
             response = await handler(request)
         except RaftregError as error:
-            return problem(error)
+            return response_for(error)
         if self.mood is Mood.FORGETFUL and request.method == "PUT":
             assert request.transport is not None
             request.transport.abort()

@@ -90,7 +90,7 @@ async def test_an_agent_answers_for_itself_and_stays_ready_without_servers() -> 
             await eventually(lambda: "n1" in app.view.catalog.nodes and app.local.lease.held)
             assert await probe(app.http_address) == (200, "ready")
             async with running(settings) as namesake:
-                await eventually(lambda: namesake.local.lease.admission.obstacle)
+                await eventually(lambda: namesake.local.lease.claim.obstacle)
                 await namesake.view.ready.wait()
                 status, text = await probe(namesake.http_address)
                 assert (status, "is not registered" in text) == (503, True)

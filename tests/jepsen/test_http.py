@@ -245,7 +245,7 @@ async def test_dns_distinguishes_unknown_names_from_errors(tmp_path: Path) -> No
 
 def _told(error: RaftregError) -> Response:
     """The answer of a server, or of an agent, to a request that failed so."""
-    response = error_responses.problem(error)
+    response = error_responses.response_for(error)
     headers = {name.lower(): value for name, value in response.headers.items()}
     return Response(response.status, headers, b"")
 
@@ -271,7 +271,7 @@ def test_a_failure_is_definite_if_raftreg_declares_it(name: str) -> None:
 
 def test_every_refusal_of_the_core_is_known_to_be_definite() -> None:
     """The test finds refusals that are added later."""
-    sources = Path(raftreg.core.__file__).parent.glob("*.py")
+    sources = Path(raftreg.core.__file__).parent.rglob("*.py")
     codes = {
         code
         for source in sources

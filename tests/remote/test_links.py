@@ -92,7 +92,7 @@ async def test_an_agent_needs_one_connection_for_everything():
             tasks.create_task(client.request("GET", "/v1/kv/large", params={**params, "n": number}))
             for number in range(20)
         ]
-        await eventually(lambda: app.proxy.watches == 20)
+        await eventually(lambda: app.forwarder.watches == 20)
         await client.kv.put("large", b"x" * 500_000)
         assert {each.body for each in await asyncio.gather(*waiting)} == {b"x" * 500_000}
         assert app.links.dials_total == 1

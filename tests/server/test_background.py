@@ -33,7 +33,7 @@ OF_SERVERS = (
     "raftreg.server.chaos.leader:ChaosLeader.run",
     "raftreg.server.coordinates.updates:CoordinateQueue.run",
     "raftreg.server.cluster.disks:Disks.run",
-    "raftreg.server.upkeep:Maintenance.run",
+    "raftreg.server.upkeep:Upkeep.run",
     "raftreg.server.rollout.leader:RolloutLeader.run",
     "raftreg.server.mesh.service_history:ServiceHistory.run",
     "raftreg_agent.checks.external:ExternalChecks.run",

@@ -1,11 +1,11 @@
 """The host's lease, renewed at any server every `renew_s` seconds.
 
 Each renewal carries a digest of the registrations. At the start, and when the registry holds
-something else, `admission` decides if this host may register. Without its permission nothing is
+something else, `claim` decides if this host may register. Without its permission nothing is
 registered, and no lease begins.
 
 After a restart the first request is a renewal (`LeaseKeeper.resume`). The digest covers name, id,
-address and datacenter. So if the registry confirms it, this host needs no admission and no sync.
+address and datacenter. So if the registry confirms it, this host needs no claim and no sync.
 Before a planned restart the last request is a renewal for a longer time (`LeaseKeeper.extend`).
 """
 
@@ -25,14 +25,14 @@ from raftreg.client import REQUEST_ID_HEADER
 from raftreg.client.api import RegistryClient
 from raftreg.client.failures import BadAnswer, transient
 from raftreg.clock import Clock, new_id
-from raftreg.core.expiry.clones import Twins
+from raftreg.core.expiry.clones import Clones
 from raftreg.core.expiry.lease import RESTART_DIGEST
 from raftreg.errors import RaftregError
 from raftreg.mesh.clock_offset import OFF_S, offset_text
 from raftreg_agent.chaos import HostChaos
 from raftreg_agent.expiry.outage import Outage
 from raftreg_agent.registration.ledger import HostRegistrations, SyncLedger
-from raftreg_agent.registration.node_claim import Admission
+from raftreg_agent.registration.node_claim import NodeClaim
 from raftreg_agent.registration.registrar import Registrar
 
 RENEW_PATH = "/v1/internal/renew"
@@ -57,7 +57,7 @@ class _Answer(msgspec.Struct, frozen=True):
 
     nodes: dict[str, Literal["ok", "sync", "unknown"]] = {}
     orders: object = None
-    twins: Twins | None = None
+    clones: Clones | None = msgspec.field(default=None, name="twins")
     id_taken: bool = False
 
 
@@ -107,10 +107,10 @@ class LeaseKeeper:
         rng: Source of jitter.
         renew_s: Seconds between renewals.
         ttl_s: Duration of the lease in seconds.
-        replace_id: Gives this host a new id; see `Admission`.
+        replace_id: Gives this host a new id; see `NodeClaim`.
 
     Attributes:
-        admission: Decides if this host may register.
+        claim: Decides if this host may register.
         renewed_at_s: Monotonic time of the last renewal; None before the first.
         chaos: Gets the orders that come with responses.
         is_in_large_fleet: Returns whether the agents together can overload the servers.
@@ -147,8 +147,8 @@ class LeaseKeeper:
         self.renewals_total = 0
         self.failures_total = 0
         self._clock_watch = ClockWatch(clock)
-        self.admission = Admission(client, clock, ttl_s, replace_id, self._ask_for_twins)
-        registrar.may_send = self.admission.granted
+        self.claim = NodeClaim(client, clock, ttl_s, replace_id, self._ask_for_clones)
+        registrar.may_send = self.claim.granted
         self.outage = Outage(
             log,
             clock,
@@ -178,29 +178,29 @@ class LeaseKeeper:
     async def run(self) -> None:
         """Renew every `renew_s` seconds until cancelled.
 
-        Without permission to register (`admission`) ask for it instead, in the same rhythm. Errors
+        Without permission to register (`claim`) ask for it instead, in the same rhythm. Errors
         are counted, and logged once per outage.
         """
         while True:
             started_s = self._clock.monotonic()
             try:
-                if self.admission.granted.is_set() or await self._is_admitted():
+                if self.claim.granted.is_set() or await self._may_register():
                     await self._renew_when_synced()
             except RaftregError as error:
                 self._failed(error)
             spent_s = self._clock.monotonic() - started_s
             await asyncio.sleep(self._pace.pause_s(spent_s, failed=self.failing))
 
-    async def _is_admitted(self) -> bool:
-        """Return whether this host may register; see `Admission.ask`."""
+    async def _may_register(self) -> bool:
+        """Return whether this host may register; see `NodeClaim.ask`."""
         if self._resumes:
             is_unchanged = await self._is_registered_unchanged()
             self._resumes = False
             if is_unchanged:
-                self.admission.granted.set()
+                self.claim.granted.set()
                 return True
             self._ledger.require_full()
-        return await self.admission.ask(self._host.node)
+        return await self.claim.ask(self._host.node)
 
     async def _is_registered_unchanged(self) -> bool:
         """Return whether the registry holds the rows of `resume`. A valid lease is renewed.
@@ -257,7 +257,7 @@ class LeaseKeeper:
         asked_s = self._clock.monotonic()
         answer = await self._send(claim)
         result = answer.nodes[node.name]
-        if not await self.admission.renewed(node, answer.twins, id_taken=answer.id_taken):
+        if not await self.claim.renewed(node, answer.clones, id_taken=answer.id_taken):
             return result
         if self.chaos is not None:
             self.chaos.take(answer.orders, asked_s)
@@ -268,7 +268,7 @@ class LeaseKeeper:
         # A difference counts only if nothing was in flight during the request.
         differs = result != "ok" and quiet and unchanged and self._registrar.quiet
         expected = result == "sync" and not self._ledger.is_exact
-        if differs and not expected and await self.admission.ask(node):
+        if differs and not expected and await self.claim.ask(node):
             log.info("registry_differs", result=result)
             self._registrar.require_full()
         return result
@@ -300,9 +300,9 @@ class LeaseKeeper:
             consequence=f"this host may lose its sessions unless it is back in {self._ttl_s:g} s",
         )
 
-    async def _ask_for_twins(self) -> Twins | None:
+    async def _ask_for_clones(self) -> Clones | None:
         """Ask the leader whether the registered address of this host renews its lease, too."""
-        return (await self._send({})).twins
+        return (await self._send({})).clones
 
     async def _send(self, claim: Mapping[str, object]) -> _Answer:
         """Send an ordinary renewal with these further fields.

@@ -47,7 +47,7 @@ ViewVersion = Callable[[], object]
 
 
 class ServerReader(Protocol):
-    """Sends reads to servers; `raftreg.remote.forwarding.forwarder.ServerProxy` implements it."""
+    """Sends reads to servers; `raftreg.remote.forwarding.forwarder.Forwarder` implements it."""
 
     async def read(self, target: str, secret: str) -> ServerResponse:
         """Send a read to a server, and to the next one if it fails; return any status.
@@ -70,7 +70,7 @@ class ServerReader(Protocol):
         ...
 
 
-class SharedRead:
+class CoalescedRead:
     """A read of the servers, for all clients that want it.
 
     Args:
@@ -127,7 +127,7 @@ class SharedRead:
         self._answers.clear()
 
 
-class SharedReads:
+class CoalescedReads:
     """Creates routes for reads that a server must answer, and shares their requests.
 
     Args:
@@ -152,7 +152,7 @@ class SharedReads:
         self.servers = servers
         self.spawn = spawn
         self.ready = ready
-        self._reads: OrderedDict[tuple[str, str], SharedRead] = OrderedDict()
+        self._reads: OrderedDict[tuple[str, str], CoalescedRead] = OrderedDict()
         self._polls = 0
         self._timer: asyncio.TimerHandle | None = None
 
@@ -178,9 +178,9 @@ class SharedReads:
         """Create the route of a request line (a `fastpath.catalog.MakeRemoteRoute`)."""
         params = query_from(query_string)
         all_params = {name: list(params.all(name)) for name in params}
-        return SharedReadRoute(self, label, options, query, (path, all_params))
+        return CoalescedReadRoute(self, label, options, query, (path, all_params))
 
-    def read(self, route: SharedReadRoute, secret: str) -> SharedRead:
+    def read(self, route: CoalescedReadRoute, secret: str) -> CoalescedRead:
         """Return the read for a route and a token.
 
         Request lines that differ only in `index` and `wait` share one. At `READS_MAX` the oldest
@@ -189,7 +189,7 @@ class SharedReads:
         found = self._reads.get((route.key, secret))
         if found is None:
             version = self._view_version(route.query)
-            found = SharedRead(self.servers, route.key, secret, version, self.spawn)
+            found = CoalescedRead(self.servers, route.key, secret, version, self.spawn)
             self._reads[route.key, secret] = found
             if len(self._reads) > READS_MAX:
                 self._reads.popitem(last=False)
@@ -204,7 +204,7 @@ class SharedReads:
         )
 
 
-class SharedReadRoute:
+class CoalescedReadRoute:
     """The route of one request line.
 
     Args:
@@ -217,7 +217,7 @@ class SharedReadRoute:
 
     def __init__(
         self,
-        shared: SharedReads,
+        shared: CoalescedReads,
         label: str,
         options: ReadOptions,
         query: CatalogQuery,
@@ -266,7 +266,7 @@ class _PendingRead:
     )
 
     def __init__(
-        self, route: SharedReadRoute, read: SharedRead, access: Authorization, until_s: float
+        self, route: CoalescedReadRoute, read: CoalescedRead, access: Authorization, until_s: float
     ) -> None:
         self._route = route
         self._read = read

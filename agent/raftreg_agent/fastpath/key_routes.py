@@ -17,7 +17,7 @@ from raftreg.http.fastpath.responses import INTERNAL_ERROR, PreparedResponse, pr
 from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute
 from raftreg.http.params import Consistency
 from raftreg.remote.forwarding.first_attempts import FirstAttempt, ShortRequest
-from raftreg.remote.forwarding.forwarder import KV_PREFIX, ServerProxy
+from raftreg.remote.forwarding.forwarder import KV_PREFIX, Forwarder
 
 _LABEL: Final = "/v1/{tail}"  #: in metrics, as for the ordinary route
 #: Requests with other options may wait, or have a long response. They are left to aiohttp.
@@ -34,16 +34,16 @@ class KeyRoutes:
     """Creates the routes, and forwards their requests.
 
     Args:
-        proxy: Sends the requests.
+        forwarder: Sends the requests.
         context: Clock and metrics.
         spawn: Runs a coroutine in the agent's task group.
         datacenter: Name of this datacenter.
     """
 
     def __init__(
-        self, proxy: ServerProxy, context: ReadContext, spawn: Spawn, datacenter: str
+        self, forwarder: Forwarder, context: ReadContext, spawn: Spawn, datacenter: str
     ) -> None:
-        self._proxy = proxy
+        self._forwarder = forwarder
         self._context = context
         self._spawn = spawn
         self._datacenter = datacenter
@@ -64,15 +64,15 @@ class KeyRoutes:
 
     def forward(self, route: _KeyRoute, caller: Caller) -> bool:
         """Begin to forward a request; see `FastRoute.serve`."""
-        proxy, fields, body = self._proxy, caller.fields, caller.body
+        forwarder, fields, body = self._forwarder, caller.fields, caller.body
         request_id = request_id_in(caller.block) if fields.has_request_id else ""
-        body_bytes_max = 0 if route.method == "GET" else proxy.limits.body_bytes_max
+        body_bytes_max = 0 if route.method == "GET" else forwarder.limits.body_bytes_max
         if request_id is None or len(body) > body_bytes_max:
             return False
         token, address = fields.token, fields.forwarded_for or caller.client
-        headers = proxy.headers_for(token.token, address, is_local=token.is_local)
+        headers = forwarder.headers_for(token.token, address, is_local=token.is_local)
         request = ShortRequest(route.method, route.target, headers, body, request_id)
-        proxy.begin(request, partial(self._attempt_ended, route, caller))
+        forwarder.begin(request, partial(self._attempt_ended, route, caller))
         return True
 
     def _attempt_ended(self, route: _KeyRoute, caller: Caller, attempt: FirstAttempt) -> None:
@@ -89,7 +89,7 @@ class KeyRoutes:
             with attempt:
                 if not caller.wait(task.cancel):
                     task.cancel()
-                response = await self._proxy.finish(attempt, is_stale=route.is_stale)
+                response = await self._forwarder.finish(attempt, is_stale=route.is_stale)
         except RaftregError as error:
             self._send(route, caller, prepared_error(error))
         except asyncio.CancelledError:

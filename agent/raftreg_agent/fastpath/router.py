@@ -26,7 +26,7 @@ from raftreg.http.fastpath.router import Caller, FastEndpoint, FastRoute, FastRo
 from raftreg.http.middleware import RequestMeter
 from raftreg.http.params import query_from
 from raftreg.model import Status
-from raftreg.remote.forwarding.forwarder import ServerProxy
+from raftreg.remote.forwarding.forwarder import Forwarder
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.schema import json
 from raftreg.schema.catalog.registration_warnings import service_warnings
@@ -40,7 +40,7 @@ from raftreg_agent.access.decisions import AgentAuthorizer
 from raftreg_agent.access.permissions import may_change_check, require_registration
 from raftreg_agent.api.checks import CHECK_VERBS, check_update
 from raftreg_agent.catalog.discovery import ViewSource, allows
-from raftreg_agent.fastpath.coalesced_reads import SharedReads
+from raftreg_agent.fastpath.coalesced_reads import CoalescedReads
 from raftreg_agent.fastpath.key_routes import KeyRoutes
 from raftreg_agent.local import LocalAgent
 
@@ -62,7 +62,7 @@ def agent_router(
     local: LocalAgent,
     view: CatalogView,
     source: ViewSource,
-    servers: ServerProxy,
+    servers: Forwarder,
     meter: RequestMeter,
     spawn: Spawn,
     access: AgentAuthorizer,
@@ -82,7 +82,7 @@ def agent_router(
     authorizer = FastAuthorizer(access)
     view.on_access(authorizer.forget)
     context = ReadContext(source.hub, meter, source.now, source.jitter, authorizer)
-    shared = SharedReads(
+    shared = CoalescedReads(
         context, source, servers, spawn, lambda: view.ready.is_set() and view.is_current
     )
     reads = catalog_endpoints(

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from raftreg.remote.forwarding.forwarder import ServerProxy
+from raftreg.remote.forwarding.forwarder import Forwarder
 from raftreg.remote.links import Links
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg_agent.checks.external import ExternalChecks
@@ -47,7 +47,7 @@ class AgentCollector(Collector):
     Args:
         local: Services and checks of this host.
         view: Copy of the catalog; None inside a server.
-        proxy: Forwards requests to servers; None inside a server.
+        forwarder: Forwards requests to servers; None inside a server.
         links: Connections to servers; None inside a server.
     """
 
@@ -55,12 +55,12 @@ class AgentCollector(Collector):
         self,
         local: LocalAgent,
         view: CatalogView | None = None,
-        proxy: ServerProxy | None = None,
+        forwarder: Forwarder | None = None,
         links: Links | None = None,
     ) -> None:
         self._local = local
         self._view = view
-        self._proxy = proxy
+        self._forwarder = forwarder
         self._links = links
 
     def collect(self) -> Iterator[Metric]:
@@ -69,8 +69,10 @@ class AgentCollector(Collector):
         yield from self._sync()
         if self._view is not None:
             yield from _view(self._view)
-        if self._proxy is not None:
-            yield _gauge("proxied_watches", "Blocking queries held at servers", self._proxy.watches)
+        if self._forwarder is not None:
+            yield _gauge(
+                "proxied_watches", "Blocking queries held at servers", self._forwarder.watches
+            )
         if self._links is not None:
             yield _gauge("links", "Open links to servers", self._links.count)
             yield _counter("link_dials", "Attempts to open a link", self._links.dials_total)

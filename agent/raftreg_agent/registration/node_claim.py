@@ -24,7 +24,7 @@ from raftreg.client.failures import transient
 from raftreg.client.http import Response
 from raftreg.clock import Clock
 from raftreg.core.changes import fold
-from raftreg.core.expiry.clones import Twins
+from raftreg.core.expiry.clones import Clones
 from raftreg.core.expiry.lease import restart_lease_s
 from raftreg.errors import ConfigurationError, RaftregError
 from raftreg.model import SERF_HEALTH, Check, Node, Status
@@ -36,13 +36,13 @@ COPY_REMEDY: Final = "give the copy another --node, and an empty data directory"
 log = structlog.get_logger("raftreg_agent.admission")
 
 
-class NotAdmitted(ConfigurationError):
+class ClaimRefused(ConfigurationError):
     """This host can't register with its present settings."""
 
     code = "not_admitted"
 
 
-class Admission:
+class NodeClaim:
     """Asks the registry if this host may register.
 
     Args:
@@ -50,7 +50,7 @@ class Admission:
         clock: Source of time.
         lease_ttl_s: Duration of a lease in seconds.
         replace_id: Gives this host a new id; None if the settings fix it.
-        ask_for_twins: Asks the leader whether another address renews this host's lease.
+        ask_for_clones: Asks the leader whether another address renews this host's lease.
 
     Attributes:
         granted: Set while this host may register.
@@ -66,19 +66,19 @@ class Admission:
         clock: Clock,
         lease_ttl_s: float,
         replace_id: Callable[[], Awaitable[None]] | None,
-        ask_for_twins: Callable[[], Awaitable[Twins | None]],
+        ask_for_clones: Callable[[], Awaitable[Clones | None]],
     ) -> None:
         self._client = client
         self._clock = clock
         self._replace_id = replace_id
-        self._ask_for_twins = ask_for_twins
+        self._ask_for_clones = ask_for_clones
         # A lease that is not renewed ends within this time, even if the leader changes meanwhile.
         self._patience_s = 1.5 * lease_ttl_s + 1.0
         self._taken_since_s: float | None = None
         self._overwritten = ""
         self.granted = asyncio.Event()
         self.refused = asyncio.Event()
-        self.refusal: NotAdmitted | None = None
+        self.refusal: ClaimRefused | None = None
         self.copy = ""
         self.obstacle = ""
 
@@ -99,10 +99,10 @@ class Admission:
         if not await self._is_name_free(node):
             self.granted.clear()
             return False
-        twin = await other_with_id(self._client, node)
-        if twin is not None:
+        clone = await other_with_id(self._client, node)
+        if clone is not None:
             self.granted.clear()
-            await self._wait_for_id(node, *twin)
+            await self._wait_for_id(node, *clone)
             return False
         if self._taken_since_s is not None:
             log.info("node_name_free", node=node.name)
@@ -112,18 +112,18 @@ class Admission:
         self.granted.set()
         return True
 
-    async def renewed(self, node: Node, twins: Twins | None, *, id_taken: bool) -> bool:
+    async def renewed(self, node: Node, clones: Clones | None, *, id_taken: bool) -> bool:
         """Act on the response to a renewal; return False if the lease is not that of this host.
 
         Args:
             node: This host.
-            twins: The two addresses that renew the lease; None if there is only one.
+            clones: The two addresses that renew the lease; None if there is only one.
             id_taken: Another node has the id, and this agent may not replace that node.
         """
         if id_taken:
             await self._take_new_id(f"another node has the id {node.id}")
             return False
-        return self._holds_name(node, twins)
+        return self._holds_name(node, clones)
 
     def problems(self) -> Iterator[Problem]:
         """Yield the problem that there is a copy of this host, if there is one."""
@@ -131,19 +131,19 @@ class Admission:
             fact = f"{self.copy} is a copy of this host, with its name and id. It is refused."
             yield Problem("host_cloned", fact, f"{COPY_REMEDY.capitalize()}.")
 
-    def _holds_name(self, node: Node, twins: Twins | None) -> bool:
+    def _holds_name(self, node: Node, clones: Clones | None) -> bool:
         """Return False, and end the permission, if a copy of this host holds the name."""
-        if twins is None or twins.holder == node.address:
-            copy = "" if twins is None or not twins.certain else twins.other
+        if clones is None or clones.holder == node.address:
+            copy = "" if clones is None or not clones.certain else clones.other
             if copy and not self.copy:
                 log.warning("host_cloned", node=node.name, copy=copy, remedy=COPY_REMEDY)
             self.copy = copy
             return True
         self.granted.clear()
-        self.obstacle = f"{twins.holder} has the name and the id of this host and is alive"
-        if twins.certain:
+        self.obstacle = f"{clones.holder} has the name and the id of this host and is alive"
+        if clones.certain:
             self._refuse(
-                f"this host is a copy of {node.name!r} at {twins.holder}, which is alive: "
+                f"this host is a copy of {node.name!r} at {clones.holder}, which is alive: "
                 f"{COPY_REMEDY}"
             )
         return False
@@ -162,7 +162,7 @@ class Admission:
                 self._wait_for_name(node, holder, lease)
             return lease is None
         if holder.address != node.address:
-            if not self._holds_name(node, await self._ask_for_twins()):
+            if not self._holds_name(node, await self._ask_for_clones()):
                 return False
             self._log_overwritten(node, holder)
         return True
@@ -226,15 +226,15 @@ class Admission:
                 "--node",
             )
 
-    async def _wait_for_id(self, node: Node, twin: Node, lease: Check) -> None:
+    async def _wait_for_id(self, node: Node, clone: Node, lease: Check) -> None:
         """Record that another host has the id; replace the id if it has it for too long."""
-        self.obstacle = f"{twin.name} ({twin.address}) has the id of this host and is alive"
+        self.obstacle = f"{clone.name} ({clone.address}) has the id of this host and is alive"
         now_s = self._clock.monotonic()
         if self._taken_since_s is None:
             self._taken_since_s = now_s
         elif now_s - self._taken_since_s > self._patience_s + restart_lease_s(lease):
             await self._take_new_id(
-                f"{twin.name!r} ({twin.address}) has the same id {node.id} and is alive"
+                f"{clone.name!r} ({clone.address}) has the same id {node.id} and is alive"
             )
 
     async def _take_new_id(self, reason: str) -> None:
@@ -256,7 +256,7 @@ class Admission:
     def _refuse(self, reason: str) -> None:
         if not self.refused.is_set():
             log.error("registration_refused", reason=reason)
-            self.refusal = NotAdmitted(reason)
+            self.refusal = ClaimRefused(reason)
             self.refused.set()
 
 

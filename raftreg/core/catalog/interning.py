@@ -25,7 +25,7 @@ _JSON_OF_INSTANCE = ("proxy", "connect")
 _JSON_OF_CHECK = ("definition",)
 
 
-def share_node(row: Node, like: Node | None) -> None:
+def intern_node(row: Node, like: Node | None) -> None:
     """Replace values of a node by equal ones of another row, or by its own address."""
     _share(row, like, _NODE)
     for tag, address in row.tagged_addresses.items():
@@ -33,7 +33,7 @@ def share_node(row: Node, like: Node | None) -> None:
             row.tagged_addresses[tag] = row.address
 
 
-def share_instance(row: ServiceInstance, node: Node | None, like: ServiceInstance | None) -> None:
+def intern_instance(row: ServiceInstance, node: Node | None, like: ServiceInstance | None) -> None:
     """Replace values of an instance by equal ones of its node and of an instance of its service."""
     _share(row, like, _INSTANCE)
     _share(row, None, _JSON_OF_INSTANCE)
@@ -41,7 +41,7 @@ def share_instance(row: ServiceInstance, node: Node | None, like: ServiceInstanc
         _share_text(row, "node", node.name)
 
 
-def share_check(row: Check, instance: ServiceInstance | None, like: Check | None) -> None:
+def intern_check(row: Check, instance: ServiceInstance | None, like: Check | None) -> None:
     """Replace values of a check by equal ones of its instance and of a similar check."""
     _share(row, like, _CHECK)
     _share(row, like if _holds_texts_alone(row.definition) else None, _JSON_OF_CHECK)

@@ -18,7 +18,7 @@ import msgspec
 
 from raftreg.core.catalog.addresses import bucket, canonical
 from raftreg.core.catalog.frozen import writable
-from raftreg.core.catalog.interning import share_check, share_instance, share_node
+from raftreg.core.catalog.interning import intern_check, intern_instance, intern_node
 from raftreg.core.changes import fold
 from raftreg.core.limits.sizes import size_of
 from raftreg.model import Check, Node, ServiceInstance, Status
@@ -282,7 +282,7 @@ class CatalogRows:
             self.nodes.pop(name, None)
             self._note_spelling(name)
             return
-        share_node(row, old or next(reversed(self.nodes.values()), None))
+        intern_node(row, old or next(reversed(self.nodes.values()), None))
         self.nodes[row.name] = row
         self._note_spelling(name)
         if row.id:
@@ -310,7 +310,7 @@ class CatalogRows:
         old = self._services.get(node, {}).get(service_id)
         self.size_bytes += size_of(row) - size_of(old)
         if row is not None:
-            share_instance(row, self.nodes.get(node), old or self._neighbour(row.name))
+            intern_instance(row, self.nodes.get(node), old or self._neighbour(row.name))
             node, service_id = row.node, row.id
         _put(self._services, node, service_id, row)
         _note_id(self._service_ids, node, service_id, exists=row is not None)
@@ -370,7 +370,7 @@ class CatalogRows:
         self.size_bytes += size_of(row) - size_of(old)
         if row is not None:
             instance = self.service(node, row.service_id) if row.service_id else None
-            share_check(row, instance, old or self._neighbouring_check(row))
+            intern_check(row, instance, old or self._neighbouring_check(row))
             node, check_id = row.node, row.check_id
         _put(self._checks, node, check_id, row)
         _note_id(self._check_ids, node, check_id, exists=row is not None)

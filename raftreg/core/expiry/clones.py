@@ -12,11 +12,11 @@ from typing import Final
 
 import msgspec
 
-#: Seconds for which the holder of a name is told of a twin that has stopped renewing.
+#: Seconds for which the holder of a name is told of a clone that has stopped renewing.
 TOLD_FOR_S: Final = 60.0
 
 
-class Twins(msgspec.Struct, frozen=True):
+class Clones(msgspec.Struct, frozen=True):
     """Two addresses that renew one lease.
 
     Attributes:
@@ -39,7 +39,7 @@ class _Contest(msgspec.Struct):
     certain: bool = False
 
 
-class TwinWatch:
+class CloneWatch:
     """Follows the addresses in renewals during one term of a leader.
 
     Args:
@@ -54,7 +54,7 @@ class TwinWatch:
 
     def observe(
         self, node: str, registered: str, address: str, ttl_s: float, now_s: float
-    ) -> Twins | None:
+    ) -> Clones | None:
         """Record a renewal, and return what its sender has to be told; None: nothing.
 
         Args:
@@ -68,7 +68,7 @@ class TwinWatch:
         if address in (registered, ""):
             self._heard[node] = (registered, now_s)
             if contest and contest.certain and now_s - contest.last_s < TOLD_FOR_S:
-                return Twins(registered, contest.other, certain=True)
+                return Clones(registered, contest.other, certain=True)
             return None
         heard, heard_s = self._heard.get(node, (registered, self._began_s))
         if now_s - (heard_s if heard == registered else -math.inf) >= ttl_s:
@@ -79,7 +79,7 @@ class TwinWatch:
         contest.other, contest.last_s = address, now_s
         # Not at once: the last renewal of a process that has ended may arrive late.
         contest.certain = heard_s - contest.since_s > ttl_s
-        return Twins(registered, address, contest.certain)
+        return Clones(registered, address, contest.certain)
 
     def forget(self, node: str) -> None:
         """Drop what is known of a node that was removed."""

@@ -15,7 +15,7 @@ import msgspec
 
 from raftreg.core.catalog.addresses import bucket, canonical
 from raftreg.core.catalog.frozen import writable
-from raftreg.core.catalog.interning import share_check
+from raftreg.core.catalog.interning import intern_check
 from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Changes, Topic, fold
@@ -241,7 +241,7 @@ class PackedCatalog(Catalog):
     def _link_own_check(self, node: str, row: Check) -> None:
         row = msgspec.structs.replace(row, node=node)
         like = next(reversed(self._checks_of.values()), None)
-        share_check(row, None, like if isinstance(like, Check) else None)
+        intern_check(row, None, like if isinstance(like, Check) else None)
         self._link_check((node, ""), row)
 
     def _shared_name(self, node: str) -> str:

@@ -13,7 +13,7 @@ from typing import Final
 from aiohttp.helpers import rfc822_formatted_time
 
 from raftreg.errors import RaftregError
-from raftreg.http.error_responses import INTERNAL_ERROR_TEXT, problem_text
+from raftreg.http.error_responses import INTERNAL_ERROR_TEXT, text_for_client
 from raftreg.http.overload.signs import RETRY_AFTER_S, Overloaded
 from raftreg.http.reads.discovery import INDEX_LINE
 from raftreg.http.reply import TEXT, head_bytes
@@ -65,7 +65,7 @@ class PreparedResponse:
 
 
 def prepared_error(error: RaftregError, head: bytes = b"") -> PreparedResponse:
-    """Return the response for an error, with the same text as `error_responses.problem`.
+    """Return the response for an error, with the same text as `error_responses.response_for`.
 
     Args:
         error: The error.
@@ -74,7 +74,7 @@ def prepared_error(error: RaftregError, head: bytes = b"") -> PreparedResponse:
     if isinstance(error, Overloaded):
         head += b"Retry-After: %d\r\n" % RETRY_AFTER_S
     head += b"X-Raftreg-Error: %b\r\n" % error.code.encode("ascii")
-    return PreparedResponse(problem_text(error).encode(), error.http_status, TEXT, head)
+    return PreparedResponse(text_for_client(error).encode(), error.http_status, TEXT, head)
 
 
 def refusal(reason: str, *, is_last: bool, has_body: bool) -> bytes:

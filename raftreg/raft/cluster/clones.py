@@ -1,17 +1,18 @@
 """Keeps a second process with the id of a server out of the cluster (ADR 0005).
 
-A copy of a data directory has the id of its original. Hellos tell the two apart by these fields:
+A clone, which runs on a copied data directory, has the id of its original. Hellos tell the two
+apart by these fields:
 
 - `run`: random id of the process.
 - `peers`: advertised addresses of the processes that the sender is connected to, by server id. Two
   servers that have reached different processes notice it, and one of them disconnects its process.
 - `rivals`: processes that the sender has refused lately, by run; see `Rival`.
 - `outlived`: runs of the sender's own rivals, repeated from the hellos of its peers.
-- `copy`: the sender knows that it is a copy.
+- `copy`: the sender knows that it is a clone.
 
 A refused process may be a restart whose former connection is still half open. So only an answer
-proves a copy, and no clock: a process that repeats the run of its rival was alive after the rival
-had started. The copy then marks its data directory and never takes part again, since it lacks what
+proves a clone, and no clock: a process that repeats the run of its rival was alive after the rival
+had started. The clone then marks its data directory and never takes part again, since it lacks what
 the original has acknowledged.
 """
 
@@ -60,7 +61,7 @@ class Rival(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Fields(msgspec.Struct, frozen=True):
-    """Fields of a hello about copies; see the module. Versions before 0.3 send none."""
+    """Fields of a hello about clones; see the module. Versions before 0.3 send none."""
 
     run: str = ""
     peers: dict[str, str] = {}
@@ -69,8 +70,8 @@ class _Fields(msgspec.Struct, frozen=True):
     copy: bool = False
 
 
-class Copies:
-    """Refuses and reports copies of servers, and notices if this server is one.
+class ServerClones:
+    """Refuses and reports clones of servers, and notices if this server is one.
 
     Args:
         run: Random id of this process.
@@ -80,7 +81,7 @@ class Copies:
         limits: Limits of the transport.
 
     Attributes:
-        is_copy: This server must not process any message.
+        is_clone: This server must not process any message.
     """
 
     def __init__(
@@ -91,7 +92,7 @@ class Copies:
         runner: NodeRunner,
         limits: TransportLimits,
     ) -> None:
-        self.is_copy = COPIED_FILE in disk.list()
+        self.is_clone = COPIED_FILE in disk.list()
         self._run = run
         self._disk = disk
         self._transport = transport
@@ -102,7 +103,7 @@ class Copies:
         #: Times of the first and the last refusal, by run.
         self._refused_s: dict[str, tuple[float, float]] = {}
         self._logged: set[str] = set()
-        if self.is_copy:
+        if self.is_clone:
             self._log(run, self._node.server.id, self._node.server.address)
 
     def hello_fields(self) -> dict[str, Any]:
@@ -114,11 +115,11 @@ class Copies:
             if transport.connected(peer)
         }
         outlived = sorted({run for run, rival in self._known() if rival.kept == self._run})
-        fields = _Fields(self._run, peers, self._rivals, outlived[:_RIVALS_MAX], self.is_copy)
+        fields = _Fields(self._run, peers, self._rivals, outlived[:_RIVALS_MAX], self.is_clone)
         return dict(msgspec.to_builtins(fields))
 
     def addresses(self) -> dict[str, list[str]]:
-        """Return the addresses of the copies that this server or a peer reports, by server id."""
+        """Return the addresses of the clones that this server or a peer reports, by server id."""
         found: dict[str, set[str]] = {}
         for _, rival in self._known():
             if rival.reported:
@@ -132,7 +133,7 @@ class Copies:
         if run == self._run:
             return None
         if is_own_id or _fields(hello).copy:
-            # A member that hears no leader may itself be the copy, and must not blame the other.
+            # A member that hears no leader may itself be the clone, and must not blame the other.
             if not (is_own_id and self._node.configuration.servers and not self._node.leader_id):
                 self._note(hello, kept, evident=True)
             return f"two processes have the id of server {hello['name']!r}: {REMEDY}"
@@ -142,17 +143,17 @@ class Copies:
         return None
 
     def on_hello(self, hello: Hello) -> None:
-        """Act on what an accepted hello says about copies.
+        """Act on what an accepted hello says about clones.
 
         Raises:
-            OSError: This server is a copy, and its data directory can't be marked.
+            OSError: This server is a clone, and its data directory can't be marked.
         """
         own = _fields(hello).rivals.get(self._run)
         if own and own.reported:
             self._log(self._run, own.id, own.address)
         # A server that hears a leader is the one that counts, whatever a copied cluster says.
-        if own and own.proved and not self.is_copy and self._node.leader_id is None:
-            self.is_copy = True
+        if own and own.proved and not self.is_clone and self._node.leader_id is None:
+            self.is_clone = True
             self._disk.write_durably(COPIED_FILE, b"")
         for peer, kept in self._transport.hellos().items():
             if self._must_yield(kept):
@@ -215,7 +216,7 @@ class Copies:
         )
 
     def _log(self, run: str, server_id: str, address: str) -> None:
-        """Log a copy, once for each process."""
+        """Log a clone, once for each process."""
         if run in self._logged:
             return
         self._logged.add(run)

@@ -16,7 +16,7 @@ import structlog
 from raftreg.errors import ConfigurationError, Excluded, NoLeader
 from raftreg.model import Lineage
 from raftreg.raft.cluster.bootstrap import Begin, Candidate, Pin, Wait, next_step
-from raftreg.raft.cluster.clones import REMEDY, Copies
+from raftreg.raft.cluster.clones import REMEDY, ServerClones
 from raftreg.raft.cluster.membership import (
     Configuration,
     decode_configuration,
@@ -104,7 +104,7 @@ class Cluster:
     Args:
         settings: Settings of this server.
         pin: The pin file.
-        copies: Knows the copies of servers.
+        clones: Knows the clones of servers.
         transport: Connections to the other servers.
         runner: Runs this server's node.
         disk: The data directory.
@@ -120,7 +120,7 @@ class Cluster:
         self,
         settings: ReplicaSettings,
         pin: PinFile,
-        copies: Copies,
+        clones: ServerClones,
         transport: PeerTransport,
         runner: NodeRunner,
         *,
@@ -131,7 +131,7 @@ class Cluster:
         self._lineage = lineage
         self._settings = settings
         self._pin = pin
-        self._copies = copies
+        self._clones = clones
         self._transport = transport
         self._runner = runner
         self._node = runner.node
@@ -153,7 +153,7 @@ class Cluster:
 
     def hello(self) -> dict[str, Any]:
         """Return the hello that this server sends to its peers."""
-        hello = self._own_hello() | self._copies.hello_fields()
+        hello = self._own_hello() | self._clones.hello_fields()
         if self._lineage().recovered_ms:
             # A replaced server of version 0.2 would refuse the level before it sees its removal.
             # This server still refuses every peer that is too old.
@@ -271,7 +271,7 @@ class Cluster:
             if not self.removed:
                 log.error("server_removed", told_by=hello["name"], remedy=self._rejoin_advice())
             self._removed_at = max(self._removed_at, number(hello, "members_at"))
-        self._copies.on_hello(hello)
+        self._clones.on_hello(hello)
         if before != self.hellos[peer]:
             self.connect_known()
 
@@ -360,10 +360,10 @@ class Cluster:
         return changed
 
     def _sweep(self) -> None:
-        """Forget copies that have gone, and servers that are neither members nor connected."""
+        """Forget clones that have gone, and servers that are neither members nor connected."""
         self._sweep_at_s = self._runner.now() + self._settings.transport.ping_s
-        self._copies.sweep()
-        self.copies_at, self.replacements = self._copies.addresses(), self._find_replacements()
+        self._clones.sweep()
+        self.copies_at, self.replacements = self._clones.addresses(), self._find_replacements()
         self.announce()
         configuration, in_contact = self._node.configuration, self._transport.hellos()
         for peer in list(self.hellos) if configuration.servers else ():
@@ -387,7 +387,7 @@ class Cluster:
         Raises:
             Excluded: The cluster has removed this server, or it is a copy.
         """
-        if self.removed or self._copies.is_copy:
+        if self.removed or self._clones.is_clone:
             raise Excluded(self.why_no_leader())
 
     def no_leader(self) -> NoLeader:
@@ -398,7 +398,7 @@ class Cluster:
         """Return the reason for a missing leader; "" if an election should succeed."""
         if self.removed:
             return f"this server was removed from the cluster; {self._rejoin_advice()}"
-        if self._copies.is_copy:
+        if self._clones.is_clone:
             return f"{self._settings.data_dir} is a copy of another server's data: {REMEDY}"
         if not self._is_member():
             return self._why_no_cluster()

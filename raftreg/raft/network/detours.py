@@ -166,7 +166,7 @@ class Detours:
         return detour if detour and self._tick - detour.tick < SILENT_TICKS else None
 
     def _has_rival(self, peer: str, run: str) -> bool:
-        """Return whether this server talks to another process with a peer's id (`copies.py`)."""
+        """Return whether this server talks to another process with a peer's id (ADR 5)."""
         detour, hello = self._confirmed(peer), self._transport.hellos().get(peer)
         return bool((detour and detour.run != run) or (hello and hello.get("run") != run))
 

@@ -6,7 +6,7 @@ the ids of its `non_voters`, and `members_at`, a log index that is higher for a 
 configuration. A server without a cluster sends `met`, the addresses of the servers it is connected
 to, so that new servers find each other through any one of them. `lineage` tells which clusters its
 own has replaced; a recovered cluster adds `led` (it has a leader) and `alone` (it has one member).
-`copies.py` adds fields of its own. Version 0.1 sends only the required fields.
+`cluster/clones.py` adds fields of its own. Version 0.1 sends only the required fields.
 """
 
 from __future__ import annotations

@@ -118,7 +118,7 @@ class _Read(NamedTuple):
         return self._replace(params={**self.params, "wait": duration_text(wait_s)}, wait_s=wait_s)
 
 
-class ServerProxy:
+class Forwarder:
     """Forwards requests to servers.
 
     Args:
@@ -245,7 +245,7 @@ class ServerProxy:
         return ServerResponse.of(await sent)
 
     async def read(self, target: str, secret: str) -> ServerResponse:
-        """Send a read that many clients share; see `shared_reads.ServerReader`."""
+        """Send a read that many clients share."""
         ended = asyncio.Event()
         request = ShortRequest("GET", target, self._shared_headers(secret))
         with self.begin(request, lambda _: ended.set()) as attempt:
@@ -253,7 +253,7 @@ class ServerProxy:
             return attempt.response or await self.finish(attempt)
 
     async def watch(self, path: str, params: Params, secret: str, wait_s: float) -> ServerResponse:
-        """Send a blocking query, which counts in `watches`; see `shared_reads.ServerReader`."""
+        """Send a blocking query, which counts in `watches`."""
         read = _Read(path, params, dict(self._shared_headers(secret)), wait_s, needs_current=True)
         async with self._watch():
             return ServerResponse.of(await self._read(read, Progress()))

@@ -34,7 +34,7 @@ from raftreg.core.catalog.digest import node_digest
 from raftreg.core.catalog.registration import SERF_FAILED_OUTPUT
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import Command, Deregister, SessionDestroy, SetLiveness
-from raftreg.core.expiry.clones import Twins, TwinWatch
+from raftreg.core.expiry.clones import Clones, CloneWatch
 from raftreg.core.expiry.hold import MASS_HOSTS
 from raftreg.core.expiry.lease import (
     RESTART_DIGEST,
@@ -137,7 +137,7 @@ class Leases:
         self._decided = asyncio.Event()
         #: Only of nodes with a lease.
         self._digests: dict[str, str] = {}
-        self._twins = TwinWatch(clock.monotonic())
+        self._clones = CloneWatch(clock.monotonic())
         self.silence = SilenceWatch(self._nodes, self.overload, clock)
         self._log_lost = HostLog(_log.warning, "lease_lost", clock.monotonic)
         self._log_back = HostLog(_log.info, "hosts_are_back", clock.monotonic)
@@ -213,7 +213,7 @@ class Leases:
         self._nodes.promote(nodes, now)
         self._stopped.promote(stopped, now)
         self._dead.promote(dead, now)
-        self._twins = TwinWatch(now)
+        self._clones = CloneWatch(now)
         self._sessions.promote(sessions, now)
         self._returning.clear()
         self._notify()
@@ -262,7 +262,7 @@ class Leases:
             self._dead.renew(name, after_s, now)
         if status is None:
             self._node_ttls_s.pop(name, None)
-            self._twins.forget(name)
+            self._clones.forget(name)
         self._stopped.forget(name)
         if status is None and (after_s := absence_s_max(state, name)):
             self._stopped.renew(name, after_s, now)
@@ -400,7 +400,7 @@ class Leases:
         now_s, state = self._clock.monotonic(), self._machine.state
         rows, digests, ttls_s = state.catalog.nodes, self._digests, self._node_ttls_s
         nodes: dict[str, LeaseStatus] = {}
-        twins: dict[str, Twins] = {}
+        clones: dict[str, Clones] = {}
         for node in batch.nodes:
             name = node.name
             if name in undecided:
@@ -408,8 +408,8 @@ class Leases:
             row = rows.get(name)
             if row is not None and row.id == node.id:
                 ttl_s = ttls_s.get(name, self._node_ttl_s)
-                if found := self._twins.observe(name, row.address, node.address, ttl_s, now_s):
-                    twins[name] = found
+                if found := self._clones.observe(name, row.address, node.address, ttl_s, now_s):
+                    clones[name] = found
                 if digests.get(name) == node.digest:
                     nodes[name] = "ok"
                     continue
@@ -418,7 +418,7 @@ class Leases:
             session: session in state.sessions and session not in self._sessions.pending
             for session in batch.sessions
         }
-        return RenewalResponse(nodes, sessions, state.index, twins=twins, undecided=undecided)
+        return RenewalResponse(nodes, sessions, state.index, clones=clones, undecided=undecided)
 
     def _lease_status(self, row: Node | None, node: NodeRenewal) -> LeaseStatus:
         """Return the status for the response; see `RenewalResponse`."""

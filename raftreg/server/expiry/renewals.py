@@ -15,7 +15,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 import structlog
 
-from raftreg.core.expiry.clones import Twins
+from raftreg.core.expiry.clones import Clones
 from raftreg.errors import NoLeader, NotProposed, RaftregError
 from raftreg.http.overload.signs import OverloadSigns
 from raftreg.mesh.chaos.orders import HostReport, Order
@@ -93,7 +93,7 @@ class RenewalResponse(msgspec.Struct, frozen=True):
         sessions: By id: the session exists.
         index: Registry index of the leader.
         orders: Faults that hosts must carry out now, by name of the node. Missing: none.
-        twins: Nodes whose lease is renewed from two addresses, by name.
+        clones: Nodes whose lease is renewed from two addresses, by name.
         undecided: Nodes and sessions without a result, since their expiry or revival is being
             replicated. `RenewalQueue` repeats their renewals.
     """
@@ -102,7 +102,7 @@ class RenewalResponse(msgspec.Struct, frozen=True):
     sessions: dict[str, bool] = {}
     index: int = 0
     orders: dict[str, tuple[Order, ...]] = {}
-    twins: dict[str, Twins] = {}
+    clones: dict[str, Clones] = msgspec.field(default={}, name="twins")
     undecided: frozenset[str] = frozenset()
 
 

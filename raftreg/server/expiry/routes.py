@@ -189,7 +189,7 @@ def _response(
 ) -> bytes:
     """Encode the part of a batch's result that a renewal has asked for.
 
-    `orders`, `twins` and `id_taken` are for agents.
+    `orders`, `twins` (clones) and `id_taken` are for agents.
     """
     nodes: dict[str, str] = {}
     sessions: dict[str, bool] = {}
@@ -201,8 +201,8 @@ def _response(
         status = nodes[name] = answer.nodes.get(name, "unknown")
         if name in answer.orders:
             body.setdefault("orders", []).extend(answer.orders[name])
-        if name in answer.twins:
-            body["twins"] = answer.twins[name]
+        if name in answer.clones:
+            body["twins"] = answer.clones[name]
         elif status == "unknown" and _is_id_taken(state, access, claim):
             body["id_taken"] = True
     return _to_json(body)

@@ -82,11 +82,11 @@ async def test_another_host_waits_for_the_name_while_the_extended_lease_lasts() 
             await first.local.prepare_restart()
         assert restart_lease_s(catalog.check("n1", SERF_HEALTH)) == 3600
         async with running(agent_of(found, bind="127.0.0.2")) as second:
-            admission = second.local.lease.admission
-            admission._patience_s = 0.0
+            claim = second.local.lease.claim
+            claim._patience_s = 0.0
             for _ in range(3):
-                assert not await admission.ask(second.local.node)
-            assert admission.refusal is None
+                assert not await claim.ask(second.local.node)
+            assert claim.refusal is None
             await found.local.client.catalog.deregister("n1")
             await eventually(lambda: second.local.lease.renewals_total)
 
@@ -136,5 +136,5 @@ async def test_a_forwarded_blocking_query_does_not_delay_the_stop() -> None:
                 return await answer.text()
 
         asking = tasks.create_task(ask())
-        await eventually(lambda: app.proxy.watches)
+        await eventually(lambda: app.forwarder.watches)
     assert asking.result() == "the agent is stopping"

@@ -35,7 +35,7 @@ async def test_after_a_failure_renewals_wait_until_one_is_quick_again(monkeypatc
     parts = Mock(request=request), Mock(synced=0, revision=0), host, Mock()
     lease = LeaseKeeper(*parts, clock, Random(1), renew_s=1.0, ttl_s=3.0, replace_id=None)
     lease.is_in_large_fleet = lambda: is_large
-    lease.admission.granted.set()
+    lease.claim.granted.set()
     pauses = [None] * (len(durations_s) - 1) + [asyncio.CancelledError]
     monkeypatch.setattr(
         "raftreg_agent.expiry.lease.asyncio", Mock(sleep=AsyncMock(side_effect=pauses))

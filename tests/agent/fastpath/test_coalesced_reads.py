@@ -32,7 +32,7 @@ from raftreg.http.reads.discovery import CatalogSource
 from raftreg.http.reads.rendered import RenderedCache
 from raftreg.http.reads.watch import WatchHub
 from raftreg.remote.forwarding.responses import ServerResponse
-from raftreg_agent.fastpath.coalesced_reads import SharedReadRoute, SharedReads
+from raftreg_agent.fastpath.coalesced_reads import CoalescedReadRoute, CoalescedReads
 
 PATH = "/v1/health/service/web"
 TOPIC = ("service", "web")
@@ -158,14 +158,14 @@ class Rig:
         def spawn(work: Coroutine[Any, Any, None]) -> object:
             return tasks.create_task(work)
 
-        self._shared = SharedReads(context, source, self.servers, spawn, lambda: self.ready)
+        self._shared = CoalescedReads(context, source, self.servers, spawn, lambda: self.ready)
 
-    def route(self, text: str) -> SharedReadRoute:
+    def route(self, text: str) -> CoalescedReadRoute:
         """Return the route of a request line."""
         options = read_options(query_from(text))
         sent = CatalogQuery(("web",), (TOPIC,), lambda _: [])
         made = self._shared.route(f"{PATH}/{{name}}", PATH, text, options, sent)
-        return cast(SharedReadRoute, made)
+        return cast(CoalescedReadRoute, made)
 
     def change_token(self, secret: str, index: int, *policies: str) -> None:
         """Write a token while access control is on."""

@@ -18,7 +18,7 @@ from raftreg.core.access.records import Mode
 from raftreg.model import ServiceInstance
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.expiry.lease import RENEW_PATH
-from raftreg_agent.registration.node_claim import NotAdmitted
+from raftreg_agent.registration.node_claim import ClaimRefused
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running
 from tests.server.access_rig import token, turn_on
@@ -41,7 +41,7 @@ async def test_a_second_agent_ends_and_leaves_the_first_alone(eventually: Any, l
             catalog = found.machine.state.catalog
             before, syncs = catalog.nodes["n1"], first.local.registrar.syncs_total
             namesake = agent_of(found, bind="127.0.0.2", lease_ttl_s=1.0)  # gives up soon
-            with pytest.RaisesGroup(NotAdmitted, flatten_subgroups=True) as refused:
+            with pytest.RaisesGroup(ClaimRefused, flatten_subgroups=True) as refused:
                 async with running(namesake, leave=True) as second:
                     await eventually(lambda: False)
             assert refused.value.exceptions[0].args == (
@@ -78,7 +78,7 @@ async def test_an_agent_that_replaces_another_waits_for_its_end(eventually: Any)
         with capture_logs() as logs:
             app = await new.enter_async_context(running(agent_of(found, bind="127.0.0.2")))
             await eventually(lambda: any(row["event"] == "node_name_in_use" for row in logs))
-        assert not app.local.lease.admission.refused.is_set()
+        assert not app.local.lease.claim.refused.is_set()
         await old.aclose()
         nodes = found.machine.state.catalog.nodes
         await eventually(lambda: "n1" in nodes and nodes["n1"].id == app.local.node.id)
@@ -87,7 +87,7 @@ async def test_an_agent_that_replaces_another_waits_for_its_end(eventually: Any)
 async def test_an_agent_of_another_datacenter_ends(eventually: Any) -> None:
     """The reason names both; nothing of it is registered."""
     async with registry() as found:
-        with pytest.RaisesGroup(NotAdmitted, flatten_subgroups=True) as refused:
+        with pytest.RaisesGroup(ClaimRefused, flatten_subgroups=True) as refused:
             async with running(agent_of(found, datacenter="dc2"), leave=True):
                 await eventually(lambda: False)
         assert str(refused.value.exceptions[0]) == (
@@ -108,7 +108,7 @@ async def test_a_copied_data_directory_gets_an_id_of_its_own(
             shutil.copytree(tmp_path / "a", tmp_path / "b", ignore=BEING_WRITTEN)
             copy = agent_of(found, node="n2", data_dir=str(tmp_path / "b"))
             async with running(copy) as second:
-                second.local.lease.admission._patience_s = 0.0
+                second.local.lease.claim._patience_s = 0.0
                 await eventually(lambda: "n2" in nodes)
                 assert "n1" in nodes
                 renewed = first.local.lease.renewals_total
@@ -131,7 +131,7 @@ async def test_a_copy_with_the_same_name_ends_and_leaves_the_original_alone(
         await eventually(lambda: first.local.lease.renewals_total >= 2)
         shutil.copytree(tmp_path / "a", tmp_path / "b", ignore=BEING_WRITTEN)
         copy = agent_of(found, lease_ttl_s=1.0, data_dir=str(tmp_path / "b"), bind="127.0.0.2")
-        with pytest.RaisesGroup(NotAdmitted, flatten_subgroups=True) as refused:
+        with pytest.RaisesGroup(ClaimRefused, flatten_subgroups=True) as refused:
             async with running(copy, leave=True) as second:
                 await eventually(lambda: False)
         assert "a copy of 'n1' at 127.0.0.1" in str(refused.value.exceptions[0])
@@ -178,7 +178,7 @@ async def test_an_id_from_the_settings_is_never_replaced(eventually: Any) -> Non
         nodes = found.machine.state.catalog.nodes
         await eventually(lambda: "n1" in nodes)
         with pytest.RaisesGroup(
-            pytest.RaisesExc(NotAdmitted, match="another node_id"), flatten_subgroups=True
+            pytest.RaisesExc(ClaimRefused, match="another node_id"), flatten_subgroups=True
         ):
             async with running(agent_of(found, node="n2", node_id=node_id, lease_ttl_s=1.0)):
                 await eventually(lambda: False)

@@ -26,7 +26,7 @@ from raftreg.schema.catalog.checks import check_definition
 from raftreg.schema.catalog.service_definition import service_definition
 from raftreg_agent.app import AgentApp
 from raftreg_agent.expiry.lease import RENEW_PATH, RenewalPace
-from raftreg_agent.registration.node_claim import NotAdmitted
+from raftreg_agent.registration.node_claim import ClaimRefused
 from raftreg_agent.registration.registrar import SYNC_PATH
 from tests.agent.registry import Registry, agent_of, registry
 from tests.agent.servers_rig import running
@@ -154,7 +154,7 @@ async def test_a_known_host_with_another_datacenter_ends(tmp_path: Path) -> None
     async with registry() as found:
         async with renewing(found, tmp_path):
             pass
-        with pytest.RaisesGroup(NotAdmitted, flatten_subgroups=True):
+        with pytest.RaisesGroup(ClaimRefused, flatten_subgroups=True):
             async with renewing(found, tmp_path, datacenter="dc2"):
                 pass
         assert found.machine.state.catalog.nodes["n1"].datacenter == "dc1"

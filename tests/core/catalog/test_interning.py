@@ -6,7 +6,7 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.core.catalog.interning import share_check, share_instance, share_node
+from raftreg.core.catalog.interning import intern_check, intern_instance, intern_node
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.view.delta import CatalogDelta, decode_deltas, encode_deltas
 from raftreg.model import Check, Node, ServiceAddress, ServiceInstance, Status
@@ -43,9 +43,9 @@ def test_sharing_changes_no_value(
     """Whatever a row shares with, it says what it said before; so does the other one."""
     rows = (node, other_node, instance, other_instance, check, other_check)
     before = msgspec.msgpack.encode(rows)
-    share_node(node, other_node)
-    share_instance(instance, node, other_instance)
-    share_check(check, instance, other_check)
+    intern_node(node, other_node)
+    intern_instance(instance, node, other_instance)
+    intern_check(check, instance, other_check)
     assert msgspec.msgpack.encode(rows) == before
 
 

@@ -11,7 +11,7 @@ from raftreg.config import HttpLimits
 from raftreg.errors import InvalidRequest, UnknownOutcome
 from raftreg.http.fastpath.responses import PreparedResponse
 from raftreg.remote.forwarding.first_attempts import ForwardingClient, ShortRequest
-from raftreg.remote.forwarding.forwarder import ServerProxy
+from raftreg.remote.forwarding.forwarder import Forwarder
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -63,7 +63,7 @@ class Server:
 
 @asynccontextmanager
 async def forwarding(*steps):
-    """Yield a proxy with an idle connection to the first of two servers, and these."""
+    """Yield a forwarder with an idle connection to the first of two servers, and these."""
     first, second = Server(), Server()
     async with AsyncExitStack() as stack:
         for server in (first, second):
@@ -80,7 +80,7 @@ async def forwarding(*steps):
                 client.prefer(second.url)
 
         current = Mock(address=second.url, reads={}, steer=steer)
-        yield ServerProxy(client, client, current, HttpLimits(), "h"), first, second
+        yield Forwarder(client, client, current, HttpLimits(), "h"), first, second
         assert not client._transport.pool._busy
         assert not client._ids._awaited
         assert not client._waiting
@@ -89,13 +89,13 @@ async def forwarding(*steps):
     await asyncio.gather(*first.tasks, *second.tasks)
 
 
-async def send(proxy, request, meanwhile=lambda: None):
+async def send(forwarder, request, meanwhile=lambda: None):
     """Return the body of the response, and whether it needed no more than the first attempt."""
     ended = asyncio.get_running_loop().create_future()
-    with proxy.begin(request, ended.set_result) as attempt:
+    with forwarder.begin(request, ended.set_result) as attempt:
         meanwhile()
         await ended
-        return (attempt.response or await proxy.finish(attempt)).body, bool(attempt.response)
+        return (attempt.response or await forwarder.finish(attempt)).body, bool(attempt.response)
 
 
 @pytest.mark.parametrize("request_", [READ, WRITE])
@@ -115,9 +115,9 @@ async def send(proxy, request, meanwhile=lambda: None):
     ],
 )
 async def test_a_request_is_sent_once_however_its_response_arrives(request_, steps, is_plain):
-    async with forwarding(*steps) as (proxy, first, second):
+    async with forwarding(*steps) as (forwarder, first, second):
         for _ in range(3):
-            assert await send(proxy, request_) == (b"first", is_plain)
+            assert await send(forwarder, request_) == (b"first", is_plain)
         assert (len(first.requests), second.requests) == (3, [])
 
 
@@ -126,57 +126,65 @@ async def test_a_request_is_sent_once_however_its_response_arrives(request_, ste
     "steps", [[CLOSE], [], [NO_LEADER], [response()[:-2]], [response()[:-2], CLOSE], [b"nonsense"]]
 )
 async def test_a_failed_attempt_is_repeated_elsewhere_with_its_id(request_, steps):
-    async with forwarding(*steps) as (proxy, first, second):
-        assert await send(proxy, request_) == (b"second", False)
+    async with forwarding(*steps) as (forwarder, first, second):
+        assert await send(forwarder, request_) == (b"second", False)
         assert first.ids == second.ids
         assert len(first.ids) == (request_ is WRITE)
-        assert await send(proxy, request_) == (b"second", True)
+        assert await send(forwarder, request_) == (b"second", True)
 
 
 @pytest.mark.parametrize(("delay_s", "is_plain"), [(0.3, True), (1.0, False)])
 async def test_an_attempt_waits_longer_while_others_get_responses(delay_s, is_plain):
-    async with forwarding(delay_s, response()) as (proxy, first, _), asyncio.TaskGroup() as tasks:
-        slow = tasks.create_task(send(proxy, READ))
+    async with (
+        forwarding(delay_s, response()) as (forwarder, first, _),
+        asyncio.TaskGroup() as tasks,
+    ):
+        slow = tasks.create_task(send(forwarder, READ))
         await asyncio.sleep(0.001)
         first.steps = [0.005, response(b"other")]
         while not slow.done():
-            await send(proxy, READ)
+            await send(forwarder, READ)
         assert slow.result() == (b"first", is_plain)
 
 
 async def test_a_lost_write_has_an_unknown_outcome_even_if_its_server_was_removed():
-    async with forwarding(CLOSE) as (proxy, _, second):
+    async with forwarding(CLOSE) as (forwarder, _, second):
         second.steps = [NO_LEADER]
         with pytest.raises(UnknownOutcome):
-            await send(proxy, WRITE, lambda: proxy._client.use([second.url]))
+            await send(forwarder, WRITE, lambda: forwarder._client.use([second.url]))
 
 
 async def test_a_removed_server_gets_no_request():
-    async with forwarding(response()) as (proxy, _, second):
-        proxy._client.use([second.url])
-        assert await send(proxy, READ) == (b"second", False)
+    async with forwarding(response()) as (forwarder, _, second):
+        forwarder._client.use([second.url])
+        assert await send(forwarder, READ) == (b"second", False)
 
 
 @pytest.mark.parametrize(("age_ms", "body"), [(999, b"first"), (2000, b"first"), (4000, b"second")])
 async def test_old_data_is_read_again_at_the_current_server(age_ms, body):
-    async with forwarding(response(head=b"X-Consul-LastContact: %d\r\n" % age_ms)) as (proxy, *_):
-        assert (await send(proxy, READ))[0] == body
+    async with forwarding(response(head=b"X-Consul-LastContact: %d\r\n" % age_ms)) as (
+        forwarder,
+        *_,
+    ):
+        assert (await send(forwarder, READ))[0] == body
 
 
 @pytest.mark.parametrize("after_s", [0.0, 0.5])
 async def test_the_response_to_a_cancelled_request_reaches_no_other_one(after_s):
-    async with forwarding(1.0, response(b"late")) as (proxy, first, _):
+    async with forwarding(1.0, response(b"late")) as (forwarder, first, _):
         async with asyncio.TaskGroup() as tasks:
-            sending = tasks.create_task(send(proxy, WRITE))
+            sending = tasks.create_task(send(forwarder, WRITE))
             await eventually(lambda: first.requests)
             await asyncio.sleep(after_s)
             sending.cancel()
         first.steps = [response()]
-        assert await send(proxy, READ) == (b"first", False)
+        assert await send(forwarder, READ) == (b"first", False)
 
 
 async def test_a_line_break_in_a_default_token_is_not_sent():
-    async with forwarding(response()) as (proxy, first, _):
+    async with forwarding(response()) as (forwarder, first, _):
         with pytest.raises(InvalidRequest):
-            await send(proxy, ShortRequest("GET", "/v1/kv/k", (("X-Consul-Token", "a\r\nB: c"),)))
+            await send(
+                forwarder, ShortRequest("GET", "/v1/kv/k", (("X-Consul-Token", "a\r\nB: c"),))
+            )
         assert not first.requests

@@ -16,7 +16,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.config import HttpLimits
 from raftreg.core.changes import Topic
 from raftreg.http.error_responses import TooManyWatches
-from raftreg.remote.forwarding.forwarder import WATCHES_MAX, ServerProxy
+from raftreg.remote.forwarding.forwarder import WATCHES_MAX, Forwarder
 from raftreg_agent.process.notify import sd_notify
 from tests.agent.servers_rig import Mood, running, servers, settings_for
 
@@ -106,7 +106,7 @@ async def test_a_blocking_query_survives_the_death_of_its_server(
             (second,) = (server for server in mesh if server is not first)
             await first.stop()
             await eventually(lambda: "wait=60s" in _all(second))
-            await eventually(lambda: app.proxy.watches == 1)
+            await eventually(lambda: app.forwarder.watches == 1)
             second.hub.publish([waiting])
             assert await watching == 404
 
@@ -121,9 +121,9 @@ async def test_a_client_that_goes_away_is_forgotten(session: Any, eventually: An
         url = f"http://{app.http_address}/v1/kv/k?index=7&wait=60s"
         async with asyncio.TaskGroup() as tasks:
             watching = tasks.create_task(session.get(url))
-            await eventually(lambda: app.proxy.watches == 1)
+            await eventually(lambda: app.forwarder.watches == 1)
             watching.cancel()
-        await eventually(lambda: app.proxy.watches == 0)
+        await eventually(lambda: app.forwarder.watches == 0)
 
 
 async def test_a_write_whose_answer_is_lost_acts_once(session: Any) -> None:
@@ -178,11 +178,11 @@ async def test_bad_options_and_large_bodies_are_refused_here(session: Any) -> No
 async def test_long_reads_for_many_are_bounded_too() -> None:
     """Requests on behalf of waiting clients count like theirs."""
     client = RegistryClient(["127.0.0.1:1"])
-    proxy = ServerProxy(client, client, Mock(address="", reads={}), HttpLimits(), "h1")
-    proxy.watches = WATCHES_MAX
+    forwarder = Forwarder(client, client, Mock(address="", reads={}), HttpLimits(), "h1")
+    forwarder.watches = WATCHES_MAX
     with pytest.raises(TooManyWatches):
-        await proxy.watch("/v1/health/service/web", {"index": "9"}, "", 60.0)
-    assert proxy.watches == WATCHES_MAX
+        await forwarder.watch("/v1/health/service/web", {"index": "9"}, "", 60.0)
+    assert forwarder.watches == WATCHES_MAX
 
 
 def test_systemd_is_told(tmp_path: Any) -> None:

@@ -14,23 +14,23 @@ from aiohttp import web
 from raftreg.config import HttpLimits
 from raftreg.http.middleware import answer_errors
 from raftreg.listening import AppRunner
-from raftreg.remote.forwarding.forwarder import ServerProxy
+from raftreg.remote.forwarding.forwarder import Forwarder
 from tests.client.rigs import Handler, Server, client_of, drops, running, says
 
 
 @asynccontextmanager
 async def _agent(*script: Handler) -> AsyncIterator[tuple[str, Server, Server]]:
-    """Run a proxy with two servers; yield it and its URL."""
+    """Run a forwarder with two servers; yield it and its URL."""
     async with (
         running(*script) as one,
         running(*script) as two,
         client_of(one.address, two.address, attempt_timeout_s=0.05) as client,
     ):
-        proxy = ServerProxy(
+        forwarder = Forwarder(
             client, client, Mock(address=one.address, reads={}), HttpLimits(), "host-1"
         )
         app = web.Application(middlewares=[answer_errors(Mock(), lambda: 0.0)])
-        app.router.add_route("*", "/{path:.*}", proxy.handle)
+        app.router.add_route("*", "/{path:.*}", forwarder.handle)
         runner = AppRunner(app)
         await runner.setup()
         await web.TCPSite(runner, "127.0.0.1", 0).start()

@@ -10,7 +10,6 @@ from unittest.mock import Mock
 
 import msgspec
 import pytest
-from raftreg.server.viewfeed import ViewFeed
 
 from raftreg.clock import SystemClock
 from raftreg.core import levels
@@ -26,7 +25,7 @@ from raftreg.remote.view.catalog_view import CatalogView, Frame
 from raftreg.schema import view_frames
 from raftreg.schema.view_frames import content_frames, reset_frame
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.view import feed
+from raftreg.server.view import ViewFeed, feed
 from tests.core.registry_rig import web
 from tests.support.views import whole_content
 

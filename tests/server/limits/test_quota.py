@@ -31,7 +31,7 @@ SERVICE = {"node": "n1", "id": "web", "name": "web", "port": 80}
 async def small(request):
     """A server with a small quota."""
     async with running(SystemClock(), fast_path=request.param, quota_bytes=QUOTA_BYTES) as api:
-        await eventually(api.server._maintenance.epoch)
+        await eventually(api.server._upkeep.epoch)
         yield api
 
 
