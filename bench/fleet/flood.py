@@ -14,7 +14,8 @@ import uvloop
 
 from bench.fleet.network import CLOCK
 from bench.fleet.wire import Wire, encode, status_of
-from raftreg.client.http import TOKEN_HEADER, Request
+from raftreg.client.http import TOKEN_HEADER
+from raftreg.client.transport.request import Request
 
 _VALUE: Final = b"x" * 200
 _STEP_S: Final = 0.005

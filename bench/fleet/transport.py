@@ -11,8 +11,9 @@ from typing import cast
 from bench.fleet.network import CLOCK, Network
 from bench.fleet.wire import Wire, encode, headers_of, status_of
 from raftreg.client.api import RegistryClient
-from raftreg.client.http import IDLE_S, HttpTransport, Request, Response
+from raftreg.client.http import IDLE_S, HttpTransport, Response
 from raftreg.client.tls import ClientTls
+from raftreg.client.transport.request import Request
 from raftreg.errors import ConnectionLost, Unreachable
 from raftreg.remote.links import CONNECT_S
 

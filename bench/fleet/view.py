@@ -14,8 +14,8 @@ from bench.fleet.network import CLOCK, Network
 from bench.fleet.timers import TIMERS
 from bench.fleet.transport import WireClient, WireTransport
 from bench.fleet.wire import encode, headers_of, status_of
-from raftreg.client.http import Request
 from raftreg.client.stream import Stream
+from raftreg.client.transport.request import Request
 from raftreg.errors import ConnectionLost
 from raftreg.model import Node
 from raftreg.remote.view.catalog_view import SILENCE_S, CatalogView

@@ -8,7 +8,7 @@ from typing import Protocol, cast
 from multidict import CIMultiDict
 
 from bench.generator.http_response import CHUNKED, body_bytes, end_of_head
-from raftreg.client.http import Request
+from raftreg.client.transport.request import Request
 
 #: The headers that aiohttp adds to the requests of an agent.
 _USUAL = {"Accept": "*/*", "Accept-Encoding": "gzip", "User-Agent": "raftreg-bench"}

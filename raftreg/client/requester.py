@@ -32,21 +32,14 @@ from raftreg.client.access.client_file import ClientFile
 from raftreg.client.access.hidden import refuse_if_hidden
 from raftreg.client.access.remedies import token_remedy
 from raftreg.client.failures import classify, transient
-from raftreg.client.http import (
-    FILTERED_HEADER,
-    SAFE_METHODS,
-    Body,
-    HttpTransport,
-    Request,
-    Response,
-    failure_of,
-)
+from raftreg.client.http import FILTERED_HEADER, HttpTransport, Response
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
 from raftreg.client.retry import AddressPool, Backoff
 from raftreg.client.stream import Stream
 from raftreg.client.transport.hedge import Hedge, Late
 from raftreg.client.transport.progress import Progress
+from raftreg.client.transport.request import SAFE_METHODS, Body, Request, failure_of
 from raftreg.client.transport.request_ids import RequestIds
 from raftreg.client.watch import Change, Cursor
 from raftreg.clock import Clock, new_id

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 
 from raftreg.client.failures import BadAnswer
-from raftreg.client.http import failure_of
 from raftreg.client.transport.connection import Answer
+from raftreg.client.transport.request import failure_of
 from raftreg.errors import ConnectionLost
 
 FRAME_BYTES_MAX = 16 * 1024 * 1024

@@ -17,11 +17,12 @@ from raftreg.client.access.defaults import Target
 from raftreg.client.access.remedies import token_remedy
 from raftreg.client.access.tokens import TokenSource
 from raftreg.client.failures import classify
-from raftreg.client.http import TOKEN_HEADER, HttpTransport, Request, Response
+from raftreg.client.http import TOKEN_HEADER, HttpTransport, Response
 from raftreg.client.options import Params, encode_params
 from raftreg.client.records import duration_text
 from raftreg.client.retry import base_url
 from raftreg.client.tls import client_tls
+from raftreg.client.transport.request import Request
 from raftreg.errors import DeadlineExceeded
 
 CONNECT_S = 1.0

@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager, closing
 import aiohttp
 from yarl import URL
 
-from raftreg.client.http import SAFE_METHODS, Request, failure_of
 from raftreg.client.tls import ClientTls
 from raftreg.client.transport.connection import Answer, MalformedHead
+from raftreg.client.transport.request import SAFE_METHODS, Request, failure_of
 
 
 @asynccontextmanager

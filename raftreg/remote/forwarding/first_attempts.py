@@ -16,10 +16,10 @@ from typing import Final, Self
 import msgspec
 
 from raftreg.client import REQUEST_ID_HEADER, RegistryClient
-from raftreg.client.http import Request
 from raftreg.client.transport.connection import Connection
 from raftreg.client.transport.pool import ConnectionPool
 from raftreg.client.transport.progress import PART_BYTES, Progress
+from raftreg.client.transport.request import Request
 from raftreg.client.transport.request_ids import RequestIds
 from raftreg.errors import InvalidRequest
 from raftreg.remote.forwarding.responses import PLAIN_HEAD, ServerResponse

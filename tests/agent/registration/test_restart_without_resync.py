@@ -14,7 +14,8 @@ import pytest
 from msgspec.structs import replace
 
 from raftreg.client.api import RegistryClient
-from raftreg.client.http import HttpTransport, Request, Response
+from raftreg.client.http import HttpTransport, Response
+from raftreg.client.transport.request import Request
 from raftreg.clock import ManualClock
 from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens

@@ -16,9 +16,10 @@ import aiohttp
 import pytest
 
 from raftreg.client import BadAnswer, http
-from raftreg.client.http import HttpTransport, Request
+from raftreg.client.http import HttpTransport
 from raftreg.client.tls import TlsOptions, client_tls
 from raftreg.client.transport.connection import HEAD_BYTES_MAX, PIECE_BYTES_MAX
+from raftreg.client.transport.request import Request
 from raftreg.errors import ConnectionLost, InvalidRequest, TooLarge, Unreachable
 from tests.client.rigs import NOBODY, client_of, drops, fails, running, says
 from tests.support.streams import stream_server
