@@ -45,7 +45,7 @@ def shared_lock() -> None:
             return refused
         old = state.kv.rows.get(op.key)
         locks = 1 if old is None else old.lock_index + 1
-        return kv._store(state, op, changes, old, op.session, locks)
+        return kv.store(state, op, changes, old, op.session, locks)
 
     kv._WRITES[KVVerb.LOCK] = lock
 
@@ -59,7 +59,7 @@ def standing_token() -> None:
         outcome = real(state, op, changes)
         if outcome is True and old is not None:
             row = state.kv.rows[op.key]
-            kv._store(state, op, changes, row, op.session, old.lock_index)
+            kv.store(state, op, changes, row, op.session, old.lock_index)
         return outcome
 
     kv._WRITES[KVVerb.LOCK] = lock

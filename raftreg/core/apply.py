@@ -66,6 +66,7 @@ from raftreg.core.kv import writes as kv
 from raftreg.core.limits import rules as limits
 from raftreg.core.mesh import connect_ca
 from raftreg.core.mesh.connect_ca import AuthoritySet
+from raftreg.core.migration import owners
 from raftreg.core.migration import writes as migration_writes
 from raftreg.core.prepared_queries import operations as prepared_queries
 from raftreg.core.results import Refused, Result
@@ -109,7 +110,7 @@ def apply(state: State, command: Command, time_ms: int) -> Applied:
     kind = type(command)
     changes = Changes(reversible=kind is Txn)
     refused = limits.refusal(state, command) if state.level >= levels.LIMITS else None
-    result = refused or _HANDLERS[kind](state, command, changes)
+    result = refused or owners.refusal(state, command) or _HANDLERS[kind](state, command, changes)
     if changes.deltas:
         state.catalog.commit(changes, index)
     elif state.catalog.index < index:

@@ -17,7 +17,6 @@ from raftreg.core.changes import Changes
 from raftreg.core.commands import CatalogVerb, CheckOp, KVOp, KVVerb, NodeOp, ServiceOp, Txn
 from raftreg.core.kv import writes as kv
 from raftreg.core.kv.sorted_entries import Selection
-from raftreg.core.migration.shared_keys import shared_keys
 from raftreg.core.results import Refused, TxnItem, TxnResult, quoted
 from raftreg.core.sessions import writes as sessions
 from raftreg.core.state import State
@@ -44,11 +43,12 @@ def operations_max(state: State) -> int:
 def run(state: State, command: Txn, changes: Changes) -> TxnResult | Refused:
     """Run a transaction. `changes` must be reversible: a failed operation reverts all of them.
 
-    Refused if there are too many operations, or one is on a key that belongs to Consul.
+    Refused if there are too many operations.
     """
-    refused = _refusal(state, command)
-    if refused is not None:
-        return refused
+    count, count_max = len(command.operations), operations_max(state)
+    if count > count_max:
+        message = f"Transaction contains too many operations ({count} > {count_max})"
+        return Refused("too_large", message, 413)
     answers: list[_Rows] = []
     errors: list[tuple[int, str]] = []
     left_bytes = ANSWER_BYTES_MAX
@@ -66,18 +66,6 @@ def run(state: State, command: Txn, changes: Changes) -> TxnResult | Refused:
         changes.roll_back()
         return TxnResult(ok=False, errors=tuple(errors))
     return TxnResult(ok=True, results=tuple(chain.from_iterable(map(_items, answers))))
-
-
-def _refusal(state: State, command: Txn) -> Refused | None:
-    """Return why a transaction can't run as a whole; None if it can."""
-    count, count_max = len(command.operations), operations_max(state)
-    if count > count_max:
-        message = f"Transaction contains too many operations ({count} > {count_max})"
-        return Refused("too_large", message, 413)
-    if shared_keys(state) is None:
-        return None
-    keys = (operation for operation in command.operations if isinstance(operation, KVOp))
-    return next(filter(None, (kv.owner_refusal(state, operation) for operation in keys)), None)
 
 
 def _size_bytes(rows: _Rows, level: int) -> int:

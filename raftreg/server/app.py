@@ -86,7 +86,7 @@ from raftreg.server.mesh.service_history import ServiceHistory
 from raftreg.server.metrics import BackupCollector, QuotaCollector, ServerCollector, counters_of
 from raftreg.server.migration.consul import Consul
 from raftreg.server.migration.routes import SharedKeyRoutes
-from raftreg.server.migration.shared_keys import SharedKeyRequests
+from raftreg.server.migration.shared_keys import SharedStore
 from raftreg.server.openapi import OpenApi
 from raftreg.server.prepared_queries.execution import QueryRunner
 from raftreg.server.prepared_queries.routes import PreparedQueries
@@ -99,6 +99,7 @@ from raftreg.server.snapshots.routes import Snapshots
 from raftreg.server.txn.routes import Transactions
 from raftreg.server.ui.routes import UserInterface
 from raftreg.server.upkeep import BootstrapEntries, Upkeep
+from raftreg.server.upkeep import Upkeep
 from raftreg.server.view import ViewFeed
 from raftreg.server.view.writer import ViewWriter
 from raftreg.server.writes import Writes
@@ -183,8 +184,7 @@ class RegistryServer:
             timeout_s=settings.http.read_timeout_s,
         )
 
-        def make_id() -> str:
-            return new_id(rng)
+        make_id = partial(new_id, rng)
 
         def own_principal(secret: str) -> Principal | None:
             is_own = own_token and hash_secret(secret) == own_hash
@@ -263,6 +263,13 @@ class RegistryServer:
         bootstrap = BootstrapEntries(settings.config_entries_dir, replica, machine, clock)
         access = AccessUpkeep(settings.acl, machine, clock, make_id)
         self._upkeep = Upkeep(replica, machine, clock, make_id, bootstrap, access)
+        self._store = SharedStore(
+            Consul(settings.consul, settings.http, clock, rng),
+            self.reads,
+            writes,
+            make_id,
+            settings.http.write_timeout_s,
+        )
         self._context = Context(
             settings=settings,
             authorizer=self.authorizer,
@@ -271,13 +278,7 @@ class RegistryServer:
             machine=machine,
             reads=self.reads,
             writes=writes,
-            shared_keys=SharedKeyRequests(
-                Consul(settings.consul, settings.http, clock, rng),
-                self.reads,
-                writes,
-                make_id,
-                settings.http.write_timeout_s,
-            ),
+            store=self._store,
             leader=leader,
             overload=self.overload,
             renewals=RenewalQueue(leader, self.overload, settings.node),
@@ -295,7 +296,6 @@ class RegistryServer:
             new_id=make_id,
         )
         self._views = ViewWriter(self._context.feed, replica.status, self.authorizer)
-        self._near = NearSorter(machine, settings.node)
         self._coordinates = CoordinateQueue(self._context.writes)
         self._extra_routes = list(extra_routes)
         self._extra_endpoints = tuple(extra_endpoints)
@@ -367,7 +367,7 @@ class RegistryServer:
             await asyncio.wait((self._work,))
             self._work = None
         self.records.close()
-        await self._context.shared_keys.close()
+        await self._store.close()
 
     async def _run(self) -> None:
         """Run the background tasks; see `raftreg.background` for their errors."""
@@ -401,10 +401,12 @@ class RegistryServer:
         )
         app[AUTHORIZER] = self.authorizer
         context = self._context
+        # During a migration, Consul answers for the keys and sessions that it owns.
+        app.router.add_routes(
+            map(self._store.wrap, KV(context).routes() + Sessions(context).routes())
+        )
         for part in (
-            KV(context),
             Catalog(context, self.external_ttls),
-            Sessions(context),
             Renewals(context),
             SharedKeyRoutes(context),
             PreparedQueries(context, self.queries),
@@ -436,7 +438,8 @@ class RegistryServer:
         ):
             app.router.add_routes(part.routes())
         follow = catalog_follower(context.streams, self.reads)
-        app.router.add_routes(discovery_routes(self.reads, follow, self._near))
+        near = NearSorter(context.machine, self.settings.node)
+        app.router.add_routes(discovery_routes(self.reads, follow, near))
         app.router.add_routes(service_pages_routes(self.reads, context.streams))
         app.router.add_routes(page_routes())
         app.router.add_routes(self._extra_routes)

@@ -33,8 +33,8 @@ from raftreg.server.access.reports import AccessReports
 from raftreg.server.cluster.leader_channel import LeaderChannel
 from raftreg.server.expiry.renewals import RenewalQueue
 from raftreg.server.machine import RegistryMachine
-from raftreg.server.migration.shared_keys import SharedKeyRequests
 from raftreg.server.reads import Reads
+from raftreg.server.store import Store
 from raftreg.server.view import ViewFeed
 from raftreg.server.writes import Writes
 
@@ -56,7 +56,7 @@ class Context:
     machine: RegistryMachine
     reads: Reads
     writes: Writes
-    shared_keys: SharedKeyRequests
+    store: Store
     leader: LeaderChannel
     overload: OverloadSigns
     renewals: RenewalQueue

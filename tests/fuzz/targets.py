@@ -66,10 +66,9 @@ from raftreg.server.config.json import config_entry_json
 from raftreg.server.kv.routes import decoded
 from raftreg.server.prepared_queries.json import query_json, query_of
 from raftreg.server.prepared_queries.templates import render as render_template
-from raftreg.server.sessions.json import session_json
-from raftreg.server.sessions.routes import session_of
+from raftreg.server.sessions.json import session_json, session_of
 from raftreg.server.snapshots.archive import extract_state
-from raftreg.server.txn.routes import operations_of
+from raftreg.server.txn.operations import operations_of
 from tests.dataplane.http.memory import got, passed
 from tests.dns.catalogs import sample
 

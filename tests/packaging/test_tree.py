@@ -8,7 +8,10 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Callable, Iterator, Sequence
+from graphlib import TopologicalSorter
 from pathlib import Path
+
+import grimp
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = [ROOT / "raftreg", ROOT / "agent" / "raftreg_agent", ROOT / "cli" / "raftreg_cli"]
@@ -60,6 +63,13 @@ def test_the_import_rules_hold() -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_no_modules_import_each_other() -> None:
+    """Imports in functions, and those only for types, count too."""
+    graph = grimp.build_graph(*(each.name for each in PACKAGES), "jepsen_like", cache_dir=None)
+    imports = {each: graph.find_modules_directly_imported_by(each) for each in graph.modules}
+    assert len(list(TopologicalSorter(imports).static_order())) > len(SHIPPED)  # names a circle
 
 
 def offenders(files: Sequence[Path], offends: Callable[[str], object]) -> list[str]:

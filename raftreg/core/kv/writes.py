@@ -23,7 +23,6 @@ from raftreg.core import levels
 from raftreg.core.changes import Changes
 from raftreg.core.commands import KVExpire, KVOp, KVVerb
 from raftreg.core.kv.table import EXPIRED_TOGETHER_MAX
-from raftreg.core.migration.shared_keys import KeyCopies, shared_keys
 from raftreg.core.results import Refused, quoted
 from raftreg.core.sessions import permits
 from raftreg.core.state import State
@@ -38,13 +37,7 @@ ALL_KEYS = ""
 
 
 def write(state: State, op: KVOp, changes: Changes) -> WriteResult:
-    """Run a write operation. Read operations are refused: they are only allowed in transactions.
-
-    Refused if the key belongs to Consul.
-    """
-    refused = owner_refusal(state, op)
-    if refused is not None:
-        return refused
+    """Run a write operation. Read operations are refused: only transactions allow them."""
     verb = _WRITES.get(op.verb)
     if verb is None:
         message = f"KV verb {quoted(op.verb.value)} works inside a transaction only"
@@ -57,24 +50,9 @@ def write(state: State, op: KVOp, changes: Changes) -> WriteResult:
     return verb(state, op, changes)
 
 
-def owner_refusal(state: State, op: KVOp) -> Refused | None:
-    """Refuse an operation on a key that belongs to Consul, and a write while its owner changes."""
-    shared = shared_keys(state)
-    if shared is None:
-        return None
-    if op.verb not in _WRITES and shared.is_own(op.key):
-        return None
-    is_tree, locks = op.verb is KVVerb.DELETE_TREE, op.verb in _LOCK_VERBS
-    return shared.write_refusal(op.key, is_tree=is_tree, locks=locks)
-
-
-def copy(state: State, copies: KeyCopies, changes: Changes) -> None:
-    """Write and delete copies of Consul's keys."""
-    for row in copies.written:
-        op = KVOp(verb=KVVerb.SET, key=row.key, value=row.value, flags=row.flags)
-        _store(state, op, changes, state.kv.rows.get(row.key), None, row.lock_index)
-    for key in copies.deleted:
-        _delete(state, KVOp(verb=KVVerb.DELETE, key=key), changes)
+def is_write(op: KVOp) -> bool:
+    """Return whether an operation can change a key."""
+    return op.verb in _WRITES
 
 
 def expire(state: State, command: KVExpire, changes: Changes) -> bool:
@@ -93,7 +71,7 @@ def is_lock_delayed(state: State, key: str) -> bool:
     return any(state.lock_delays.get(each, 0) > state.time_ms for each in delayed)
 
 
-def _store(
+def store(
     state: State,
     op: KVOp,
     changes: Changes,
@@ -152,8 +130,8 @@ def _set(state: State, op: KVOp, changes: Changes) -> WriteResult:
     """Write a value; keep the lock."""
     old = state.kv.rows.get(op.key)
     if old is None:
-        return _store(state, op, changes, None, None, 0)
-    return _store(state, op, changes, old, old.session, old.lock_index)
+        return store(state, op, changes, None, None, 0)
+    return store(state, op, changes, old, old.session, old.lock_index)
 
 
 def _cas(state: State, op: KVOp, changes: Changes) -> WriteResult:
@@ -174,11 +152,11 @@ def _lock(state: State, op: KVOp, changes: Changes) -> WriteResult:
         return refused
     old = state.kv.rows.get(op.key)
     if old is not None and old.session == op.session:
-        return _store(state, op, changes, old, op.session, old.lock_index)
+        return store(state, op, changes, old, op.session, old.lock_index)
     if (old is not None and old.session is not None) or is_lock_delayed(state, op.key):
         return False
     lock_index = 1 if old is None else old.lock_index + 1
-    return _store(state, op, changes, old, op.session, lock_index)
+    return store(state, op, changes, old, op.session, lock_index)
 
 
 def _unlock(state: State, op: KVOp, changes: Changes) -> WriteResult:
@@ -188,7 +166,7 @@ def _unlock(state: State, op: KVOp, changes: Changes) -> WriteResult:
     old = state.kv.rows.get(op.key)
     if old is None or old.session != op.session:
         return False
-    return _store(state, op, changes, old, None, old.lock_index)
+    return store(state, op, changes, old, None, old.lock_index)
 
 
 def _check_session(state: State, op: KVOp) -> Refused | None:
@@ -243,7 +221,6 @@ def _delete_tree(state: State, op: KVOp, changes: Changes) -> WriteResult:
     return True
 
 
-_LOCK_VERBS = frozenset({KVVerb.LOCK, KVVerb.UNLOCK})
 _WRITES: dict[KVVerb, Callable[[State, KVOp, Changes], WriteResult]] = {
     KVVerb.SET: _set,
     KVVerb.CAS: _cas,

@@ -11,16 +11,12 @@ are raftreg's.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from raftreg.core import levels
 from raftreg.core.results import Refused, quoted
 from raftreg.model import ConfigEntry
-
-if TYPE_CHECKING:  # it imports the commands, which import this module
-    from raftreg.core.state import State
 
 KIND: Final = "raftreg-shared-keys"
 ENTRY: Final = (KIND, "consul")
@@ -104,20 +100,6 @@ class KeyCopies(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
     written: tuple[KeyCopy, ...] = ()
     deleted: tuple[str, ...] = ()
-
-
-def shared_keys(state: State) -> SharedKeys | None:
-    """Return the owners of keys; None if all keys are raftreg's and no bridge copies them."""
-    entry = state.config.get(ENTRY)
-    if entry is None or state.level < levels.SHARED_KEYS:
-        return None
-    return msgspec.convert(entry.body, SharedKeys)
-
-
-def owners_index(state: State) -> int:
-    """Return the ModifyIndex of the owners' entry; 0 if there is none."""
-    entry = state.config.get(ENTRY)
-    return 0 if entry is None else entry.modify_index
 
 
 def owners_after_restore(present: SharedKeys | None, then: SharedKeys | None) -> SharedKeys | None:

@@ -5,18 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftreg.core.changes import Changes
-from raftreg.core.commands import KeysCopy, RequestClaim, SharedKeysSet
+from raftreg.core.commands import KeysCopy, KVOp, KVVerb, RequestClaim, SharedKeysSet
 from raftreg.core.config import entry_writes
 from raftreg.core.config.entry_history import UNSIGNED
 from raftreg.core.kv import writes as kv
-from raftreg.core.migration.shared_keys import (
-    ENTRY,
-    RESERVED,
-    SharedKeys,
-    entry_of,
-    owners_index,
-    shared_keys,
-)
+from raftreg.core.migration.owners import owners_index, shared_keys
+from raftreg.core.migration.shared_keys import ENTRY, RESERVED, SharedKeys, entry_of
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
 from raftreg.model import KVEntry
@@ -80,7 +74,11 @@ def copy(state: State, command: KeysCopy, changes: Changes) -> bool | Refused:
         if not key or shared.is_own(key):
             return Refused("invalid_request", f"key {quoted(key)} can't be a copy", 400)
     state.index = max(state.index, command.index_min + 1)
-    kv.copy(state, copies, changes)
+    for row in copies.written:
+        op = KVOp(verb=KVVerb.SET, key=row.key, value=row.value, flags=row.flags)
+        kv.store(state, op, changes, state.kv.rows.get(row.key), None, row.lock_index)
+    for key in copies.deleted:
+        kv.write(state, KVOp(verb=KVVerb.DELETE, key=key), changes)
     return True
 
 

@@ -9,7 +9,6 @@ import msgspec
 
 from raftreg.core.changes import Changes, fold
 from raftreg.core.commands import SessionCreate, SessionDestroy
-from raftreg.core.migration.shared_keys import MOVED, shared_keys
 from raftreg.core.results import Refused, quoted
 from raftreg.core.sessions import permits
 from raftreg.core.state import State
@@ -24,13 +23,11 @@ _LOCK_DELAYS_SWEPT_ABOVE = 1_024
 def create(state: State, command: SessionCreate, changes: Changes) -> str | Refused:
     """Create a session and return its id.
 
-    Refused if its id is taken, its TTL is out of range, its node or a check is missing, a check is
-    critical, or sessions belong to Consul.
+    Refused if its id is taken, its TTL is out of range, its node or a check is missing, or a check
+    is critical.
     """
     session = command.session
-    refused = (
-        _owner_refusal(state) or _shape_refusal(state, session) or _health_refusal(state, session)
-    )
+    refused = _shape_refusal(state, session) or _health_refusal(state, session)
     if refused is not None:
         return refused
     index = state.index
@@ -40,13 +37,12 @@ def create(state: State, command: SessionCreate, changes: Changes) -> str | Refu
     return session.id
 
 
-def destroy(state: State, command: SessionDestroy, changes: Changes) -> bool | Refused:
-    """End a session. A missing one is no error, but refused if sessions belong to Consul."""
+def destroy(state: State, command: SessionDestroy, changes: Changes) -> bool:
+    """End a session. A missing one is no error."""
     session = state.sessions.get(command.id)
     if session is not None:
         end(state, session, changes)
-        return True
-    return _owner_refusal(state) or True
+    return True
 
 
 def end(state: State, session: Session, changes: Changes) -> None:
@@ -64,14 +60,6 @@ def end(state: State, session: Session, changes: Changes) -> None:
     # Sorted, because the order of tombstones is part of the replicated state.
     for key in sorted(state.kv.held.get(session.id, ())):
         _free_key(state, session, key, changes)
-
-
-def _owner_refusal(state: State) -> Refused | None:
-    """Refuse an operation while sessions belong to Consul; None if they are raftreg's."""
-    shared = shared_keys(state)
-    if shared is None or shared.has_sessions:
-        return None
-    return Refused(MOVED, "sessions belong to Consul: try again")
 
 
 def end_of_node(state: State, node: str, changes: Changes) -> None:

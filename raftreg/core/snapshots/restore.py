@@ -15,7 +15,8 @@ from raftreg.core.changes import ALL, Changes
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.identity import IDENTITY, identity_entry
 from raftreg.core.levels import PERMIT_DELAYS, RECOVERY, RESTORE_DELAYS
-from raftreg.core.migration.shared_keys import ENTRY, entry_of, owners_after_restore, shared_keys
+from raftreg.core.migration.owners import shared_keys
+from raftreg.core.migration.shared_keys import ENTRY, entry_of, owners_after_restore
 from raftreg.core.results import Refused
 from raftreg.core.sessions import permits
 from raftreg.core.sessions.writes import lock_delay_ms

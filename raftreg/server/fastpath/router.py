@@ -10,7 +10,6 @@ from typing import Final
 from raftreg.core import reads as core_reads
 from raftreg.core.access.rights import Level, Resource, Rights
 from raftreg.core.changes import ACL, ALL, Topic
-from raftreg.core.migration.shared_keys import ENTRY, KIND
 from raftreg.errors import NotProposed
 from raftreg.http.access.permissions import Authorization
 from raftreg.http.fastpath.access import FastAuthorizer
@@ -40,7 +39,6 @@ from raftreg.server.kv.routes import NOSNIFF, PREFIX, ROUTE, expires_in_header
 
 #: Responses with larger values are not cached.
 KEPT_VALUE_BYTES_MAX: Final = 512
-SHARED_KEYS: Final = core_reads.topics_config(KIND)[0]
 _READ_OPTIONS: Final = frozenset({"stale", "consistent", "raw", "index", "wait", "dc"})
 _WRITE_OPTIONS: Final = frozenset({"dc"})
 #: Keys that need no decoding, and are below the length limit.
@@ -92,7 +90,9 @@ def server_router(
         ),
         lambda: context.authorizer.awaits_tables() or not reads.has_data(),
     )
-    context.machine.on_change(partial(_forget, router, authorizer))
+    context.machine.on_change(
+        partial(_forget, router, authorizer, frozenset({ALL, *context.store.topics}))
+    )
     return router
 
 
@@ -103,7 +103,7 @@ def _data_endpoints(
     datacenter = context.settings.datacenter
 
     def is_fast(key: str) -> bool:
-        return bool(_KEY.fullmatch(key)) and context.shared_keys.shared is None
+        return bool(_KEY.fullmatch(key)) and context.store.is_local(context.machine.state)
 
     def read(key: str, text: str) -> FastRoute | None:
         options = fast_options(text, _READ_OPTIONS, datacenter)
@@ -131,13 +131,17 @@ def _data_endpoints(
 
 
 def _forget(
-    router: FastRouter, authorizer: FastAuthorizer, topics: tuple[Topic, ...], *_: object
+    router: FastRouter,
+    authorizer: FastAuthorizer,
+    of_routes: frozenset[Topic],
+    topics: tuple[Topic, ...],
+    *_: object,
 ) -> None:
-    """Forget rights and routes that a change has outdated."""
+    """Forget rights and routes that a change has outdated. Routes depend on `of_routes`."""
     if ACL in topics or ALL in topics:
         authorizer.forget()
-    if SHARED_KEYS in topics or ALL in topics:
-        router.forget_routes()  # the framework answers requests for keys while they are shared
+    if not of_routes.isdisjoint(topics):
+        router.forget_routes()
 
 
 class ReadKey(ReadRoute):
@@ -188,8 +192,8 @@ class ReadKey(ReadRoute):
     def answer(self, access: Authorization, *, gzip: bool) -> tuple[PreparedResponse, int]:
         """Return the current response; see `ReadRoute.answer`."""
         state = self._context.machine.state
-        if ENTRY in state.config:
-            raise NotProposed("keys are shared with Consul from now on: ask again")
+        if not self._context.store.is_local(state):
+            raise NotProposed("these keys move to another owner: ask again")
         found = core_reads.kv_get(state, self._key)
         head = self._context.reads.head(self._options)
         if (

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Hashable, Iterator
-from functools import partial
 from urllib.parse import unquote_to_bytes
 
 from aiohttp import web
@@ -17,10 +16,9 @@ from raftreg.core.kv.sorted_entries import Selection
 from raftreg.core.reads import Found
 from raftreg.core.results import Outcome
 from raftreg.core.sessions import permits
-from raftreg.core.state import State
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, TooLarge
-from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, Authorization, authorization_of
+from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, authorization_of
 from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import BYTES, DATACENTER, Flag, Param, Unsigned, operation
 from raftreg.http.params import (
@@ -40,8 +38,7 @@ from raftreg.schema.fields import Duration, key_ttl_ms_of
 from raftreg.schema.json import dumps, pieces
 from raftreg.server.handlers import Context, Endpoints, ReadRequest, read_body
 from raftreg.server.kv.json import KVJson, kv_json
-from raftreg.server.kv.reserved_keys import check_not_reserved, users_ranges
-from raftreg.server.migration.shared_keys import check_keys
+from raftreg.server.kv.reserved_keys import check_not_reserved
 from raftreg.server.writes import write_head
 from raftreg.slices import awaited, then
 
@@ -89,10 +86,6 @@ class KV(Endpoints):
     )
     async def get(self, request: web.Request) -> web.StreamResponse:
         """Return a key, all keys with a prefix (`?recurse`), or key names (`?keys`)."""
-        return await self._context.shared_keys.read(request, partial(self._read, request))
-
-    async def _read(self, request: web.Request) -> web.StreamResponse:
-        """Read the state of this server. Raises `OwnedByConsul` if Consul has to answer."""
         key, params = split_target(request, PREFIX)
         options = read_options(params)
         check_datacenter(options.dc, self._datacenter)
@@ -111,12 +104,7 @@ class KV(Endpoints):
         """Return one key, or with `raw` its value only; 404 if it does not exist."""
         _check_key(key)
         reading.require(Resource.KEY, key)
-
-        def find(state: State) -> Found[KVEntry | None]:
-            check_keys(state, key)
-            return reads.kv_get(state, key)
-
-        found = await reading.find(reads.topics_kv(key), find)
+        found = await reading.find(reads.topics_kv(key), lambda _: self._context.store.key(key))
         head = reading.head(found.index)
         entry = found.value
         if entry is None:
@@ -132,7 +120,7 @@ class KV(Endpoints):
 
         Blocking queries share the encoded body, unless it is very long.
         """
-        found = await _find_tree(reading, prefix)
+        found = await self._find_tree(reading, prefix)
         entries, pretty = found.value, reading.options.pretty
         if not entries:
             return Reply(b"", 404, TEXT, reading.head(found.index))
@@ -155,7 +143,7 @@ class KV(Endpoints):
         context, access = self._context, authorization_of(request)
 
         def find() -> tuple[int, Iterator[tuple[Hashable, KVEntry]]]:
-            found = _visible_tree(context.machine.state, access, prefix)
+            found = context.store.tree(prefix, access)
             return found.index, zip(found.value.names(), found.value, strict=True)
 
         query = DeltaQuery(
@@ -179,10 +167,14 @@ class KV(Endpoints):
         """
         # Clients of Consul's first versions send the misspelt name.
         separator = params.get("separator") or params.get("seperator", "")
-        found = await _find_tree(reading, prefix)
+        found = await self._find_tree(reading, prefix)
         if prefix and not found.value:
             return Reply(b"", 404, TEXT, reading.head(found.index))
         return reading.reply(found.index, found.value.names(prefix, separator))
+
+    async def _find_tree(self, reading: ReadRequest, prefix: str) -> Found[Selection]:
+        store, topics = self._context.store, reads.topics_kv_prefix(prefix)
+        return await reading.find(topics, lambda _: store.tree(prefix, reading.access))
 
     @operation(
         "Writes a key",
@@ -222,11 +214,11 @@ class KV(Endpoints):
         check_datacenter(params.get("dc", ""), self._datacenter)
         value = await read_value(request)
         if "renew" in params:
-            outcome = await self._context.shared_keys.run(request, _renew_op(key, params, value))
+            outcome = await self._context.store.write(request, _renew_op(key, params, value))
             # No index header: a renewal does not change the key's ModifyIndex.
             return Reply(TRUE if outcome.result is True else FALSE)
         op = _put_op(key, params, value)
-        outcome = await self._context.shared_keys.run(request, op)
+        outcome = await self._context.store.write(request, op)
         if outcome.result is False and permits.takes_delayed(self._context.machine.state, op):
             await asyncio.sleep(DELAYED_PERMIT_PAUSE_S)
         return _write_reply(outcome)
@@ -262,23 +254,7 @@ class KV(Endpoints):
         else:
             _check_key(key)
             op = KVOp(verb=KVVerb.DELETE, key=key)
-        return _write_reply(await self._context.shared_keys.run(request, op))
-
-
-async def _find_tree(reading: ReadRequest, prefix: str) -> Found[Selection]:
-    return await reading.find(
-        reads.topics_kv_prefix(prefix), lambda state: _visible_tree(state, reading.access, prefix)
-    )
-
-
-def _visible_tree(state: State, access: Authorization, prefix: str) -> Found[Selection]:
-    """Return the keys with a prefix that a caller may see.
-
-    Raises:
-        OwnedByConsul: Consul has to answer.
-    """
-    check_keys(state, prefix)
-    return reads.kv_list(state, prefix, access.key_ranges(state.kv, users_ranges(prefix)))
+        return _write_reply(await self._context.store.write(request, op))
 
 
 def expires_in_header(context: Context, entry: KVEntry) -> bytes:

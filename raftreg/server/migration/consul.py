@@ -119,11 +119,6 @@ class Consul:
             settings.watches_max,
         )
 
-    @property
-    def is_known(self) -> bool:
-        """True if the settings have Consul's addresses."""
-        return self._client is not None
-
     async def close(self) -> None:
         """Close all connections."""
         if self._client is not None:
@@ -151,7 +146,7 @@ class Consul:
             wait_s=wait_s if index else 0.0,
         )
 
-    async def write(self, request: web.Request, body: Json | None = None) -> Response:
+    async def _write(self, request: web.Request, body: Json | None = None) -> Response:
         """Forward a change of a session, with another body if one is given."""
         return await self._send(
             request,
@@ -197,16 +192,19 @@ class Consul:
             errors=tuple((number - 1, text) for number, text in outcome.errors),
         )
 
-    async def create_session(self, request: web.Request, session: Session) -> Response:
-        """Create a session for the copy of its host, or else for the host itself.
+    async def change_session(self, request: web.Request, session: Session | None) -> Response:
+        """Forward the creation of a session, or (None) another change of one.
 
-        The copy has no agent in Consul, but a check that fails with the host. So Consul frees the
-        locks then. Programs need no permission to see nodes, so it is not looked up.
+        A session is created for the copy of its host, or else for the host itself. The copy has no
+        agent in Consul, but a check that fails with the host. So Consul frees the locks then.
+        Programs need no permission to see nodes, so it is not looked up.
         """
-        response = await self.write(request, _session_json(session, is_copied=True))
+        if session is None:
+            return await self._write(request)
+        response = await self._write(request, _session_json(session, is_copied=True))
         if response.status == 200 or _NO_NODE not in response.body:
             return response
-        return await self.write(request, _session_json(session, is_copied=False))
+        return await self._write(request, _session_json(session, is_copied=False))
 
     async def _send(
         self,

@@ -11,15 +11,8 @@ from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import KeysCopy, SharedKeysSet
 from raftreg.core.kv.sorted_entries import Selection
-from raftreg.core.migration.shared_keys import (
-    ENTRY,
-    KIND,
-    RESERVED,
-    KeyCopies,
-    SharedKeys,
-    owners_index,
-    shared_keys,
-)
+from raftreg.core.migration.owners import owners_index, shared_keys
+from raftreg.core.migration.shared_keys import ENTRY, KIND, RESERVED, KeyCopies, SharedKeys
 from raftreg.core.reads import Found
 from raftreg.core.state import State
 from raftreg.errors import Conflict, InvalidRequest, TooLarge
@@ -73,7 +66,7 @@ class SharedKeyRoutes(Endpoints):
         """Change the owners, or end the sharing with null; false if `?cas` does not match."""
         _require_all(request)
         shared = await self._decoded(request, SharedKeys | None)
-        if shared is not None and not self._context.shared_keys.knows_consul:
+        if shared is not None and not self._context.settings.consul.addresses:
             raise Conflict(UNKNOWN)
         if shared is not None and len(shared.own) > _PREFIXES_MAX:
             raise InvalidRequest(f"at most {_PREFIXES_MAX} prefixes can belong to raftreg")

@@ -1,7 +1,7 @@
 """Finds the owner of keys, locks and sessions for each request: this cluster, or Consul.
 
-A cluster without shared keys (`raftreg.core.migration.shared_keys`) pays one look-up in a table for
-this.
+`SharedStore` takes the place of the plain `Store`, and wraps the routes that use it. A cluster
+without shared keys (`raftreg.core.migration.shared_keys`) pays a few look-ups in a table for this.
 
 **Reads.** The handler reads the state of this server, after a majority has confirmed it. If Consul
 owns the keys in that state, Consul is asked. Its response counts only if a majority confirms then
@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from functools import partial, wraps
 from typing import Final
 
 from aiohttp import web
@@ -28,17 +28,20 @@ from raftreg.client.http import Response
 from raftreg.client.records import TxnOutcome, kv_entry
 from raftreg.core import reads as core_reads
 from raftreg.core.commands import (
-    CheckOp,
     KVOp,
     KVVerb,
-    NodeOp,
     RequestClaim,
-    ServiceOp,
+    SessionCreate,
+    SessionDestroy,
     Txn,
 )
-from raftreg.core.migration.shared_keys import KIND, MOVED, SharedKeys, owners_index, shared_keys
+from raftreg.core.kv.sorted_entries import Selection
+from raftreg.core.migration.owners import owners_index, shared_keys
+from raftreg.core.migration.shared_keys import ENTRY, KIND, MOVED, SharedKeys
+from raftreg.core.reads import Found
 from raftreg.core.results import Outcome, TxnItem, TxnResult, quoted
 from raftreg.core.state import State
+from raftreg.core.txn import Operation
 from raftreg.errors import (
     Conflict,
     Forbidden,
@@ -48,15 +51,15 @@ from raftreg.errors import (
     Rejected,
     UnknownOutcome,
 )
+from raftreg.http.access.permissions import Authorization
 from raftreg.http.params import DEFAULT_READ, Consistency, read_options
 from raftreg.http.reads.watch import ALL
 from raftreg.http.request_options import query_of
-from raftreg.model import Session
+from raftreg.model import KVEntry, Session
 from raftreg.server.migration.consul import Consul, Json, check_not_forwarded, consul_reply
 from raftreg.server.reads import Reads
+from raftreg.server.store import SessionQuery, Store, StoreCommand
 from raftreg.server.writes import RefusedByRules, Writes
-
-Operation = KVOp | NodeOp | ServiceOp | CheckOp
 
 #: Begin of Consul's texts for a condition that does not hold.
 _UNFULFILLED: Final = ("failed to set", "failed to lock", "failed to unlock", "failed to delete")
@@ -75,26 +78,12 @@ class OwnedByConsul(RaftregError):
         self.index = index
 
 
-def check_keys(state: State, prefix: str) -> None:
-    """Check before a read that the keys with a prefix are raftreg's.
+class _SessionOfConsul(Exception):
+    """A request changes a session of Consul. `created` is the new session, if it creates one."""
 
-    Raises:
-        OwnedByConsul: They are not.
-    """
-    shared = shared_keys(state)
-    if shared is not None and not shared.is_own(prefix):
-        raise OwnedByConsul(owners_index(state))
-
-
-def check_sessions(state: State) -> None:
-    """Check before a read that sessions are raftreg's.
-
-    Raises:
-        OwnedByConsul: They are not.
-    """
-    shared = shared_keys(state)
-    if shared is not None and not shared.has_sessions:
-        raise OwnedByConsul(owners_index(state))
+    def __init__(self, created: Session | None = None) -> None:
+        super().__init__()
+        self.created = created
 
 
 class MixedOwners(Conflict):
@@ -120,7 +109,7 @@ class _OwnerChange:
         self.wake()
 
 
-class SharedKeyRequests:
+class SharedStore(Store):
     """Lets the owner of keys and sessions answer requests.
 
     Args:
@@ -131,6 +120,8 @@ class SharedKeyRequests:
         timeout_s: Longest time in which a write waits for a change of the owners.
     """
 
+    topics = core_reads.topics_config(KIND)
+
     def __init__(
         self,
         consul: Consul,
@@ -139,9 +130,8 @@ class SharedKeyRequests:
         new_id: Callable[[], str],
         timeout_s: float,
     ) -> None:
+        super().__init__(reads, writes)
         self._consul = consul
-        self._reads = reads
-        self._writes = writes
         self._new_id = new_id
         self._timeout_s = timeout_s
         self._newest = 0  #: highest index that Consul has sent
@@ -150,11 +140,6 @@ class SharedKeyRequests:
     def shared(self) -> SharedKeys | None:
         """Owners of keys in the state of this server."""
         return shared_keys(self._reads.state)
-
-    @property
-    def knows_consul(self) -> bool:
-        """True if this server can forward requests."""
-        return self._consul.is_known
 
     @property
     def has_sessions(self) -> bool:
@@ -166,27 +151,65 @@ class SharedKeyRequests:
         """Close the connections to Consul."""
         await self._consul.close()
 
+    def wrap(self, route: web.RouteDef) -> web.RouteDef:
+        """Return a route that Consul answers whenever its handler needs data of Consul."""
+
+        @wraps(route.handler)
+        async def handle(request: web.Request) -> web.StreamResponse:
+            response = None
+            while response is None:
+                before = self._index()
+                try:
+                    return await route.handler(request)
+                except OwnedByConsul as found:
+                    # The index of a query that has waited for a change here is not Consul's.
+                    response = await self._read(request, found.index, blocks=found.index == before)
+                except _SessionOfConsul as change:
+                    response = await self._consul.change_session(request, change.created)
+            return consul_reply(request, response)
+
+        return web.route(route.method, route.path, handle, **route.kwargs)
+
     # -- reads ---------------------------------------------------------------------------------
 
-    async def read(
-        self, request: web.Request, locally: Callable[[], Awaitable[web.StreamResponse]]
-    ) -> web.StreamResponse:
-        """Answer a read.
+    def is_local(self, state: State) -> bool:
+        """Return False while keys are shared."""
+        return ENTRY not in state.config
 
-        Args:
-            request: The request.
-            locally: Answers it from the state of this server, or raises `OwnedByConsul`.
-        """
-        while True:
-            before = self._index()
-            try:
-                return await locally()
-            except OwnedByConsul as found:
-                index = found.index
-            # The index of a query that has waited for a change here is not Consul's.
-            response = await self._read(request, index, blocks=index == before)
-            if response is not None:
-                return consul_reply(request, response)
+    def key(self, key: str) -> Found[KVEntry | None]:
+        """See `Store.key`. Raises `OwnedByConsul` if Consul has to answer."""
+        self._check_keys(key)
+        return super().key(key)
+
+    def tree(self, prefix: str, access: Authorization) -> Found[Selection]:
+        """See `Store.tree`. Raises `OwnedByConsul` if Consul has to answer."""
+        self._check_keys(prefix)
+        return super().tree(prefix, access)
+
+    def session(self, session_id: str) -> Session | None:
+        """See `Store.session`. Raises `_SessionOfConsul` if Consul may have a missing one."""
+        session = super().session(session_id)
+        if session is None and not self.has_sessions:
+            raise _SessionOfConsul
+        return session
+
+    def sessions(self, query: SessionQuery) -> Found[list[Session]]:
+        """See `Store.sessions`. Raises `OwnedByConsul` if Consul has to answer."""
+        if not self.has_sessions:
+            raise OwnedByConsul(self._index())
+        return super().sessions(query)
+
+    async def read_txn(self, request: web.Request, command: Txn) -> Outcome:
+        """See `Store.read_txn`. A transaction on Consul's keys needs the fence, as a write does."""
+        shared = self.shared
+        if shared is not None and _of_consul(shared, command.operations):
+            return await self.write(request, command)
+        return await super().read_txn(request, command)
+
+    def _check_keys(self, prefix: str) -> None:
+        shared = self.shared
+        if shared is not None and not shared.is_own(prefix):
+            raise OwnedByConsul(self._index())
 
     async def _read(self, request: web.Request, index: int, *, blocks: bool) -> Response | None:
         """Return Consul's response; None if the owners have changed since an index.
@@ -235,11 +258,34 @@ class SharedKeyRequests:
     async def _changed(self, index: int, wait_s: float) -> None:
         """Wait until the owners have changed since an index, or for a time."""
         if self._index() == index:
-            await self._reads.hub.wait(core_reads.topics_config(KIND), wait_s)
+            await self._reads.hub.wait(self.topics, wait_s)
 
     # -- writes --------------------------------------------------------------------------------
 
-    async def run(self, request: web.Request, command: KVOp | Txn) -> Outcome:
+    async def write(self, request: web.Request, command: StoreCommand) -> Outcome:
+        """Run a command by its owner. A transaction on rows of both owners fails; see `_run`."""
+        if isinstance(command, SessionCreate | SessionDestroy):
+            return await self._change_session(request, command)
+        try:
+            return await self._run(request, command)
+        except MixedOwners as error:
+            if isinstance(command, KVOp):
+                raise
+            failed = TxnResult(ok=False, errors=((0, error.message),))
+            return Outcome(self._reads.state.index, failed)
+
+    async def _change_session(
+        self, request: web.Request, command: SessionCreate | SessionDestroy
+    ) -> Outcome:
+        """Propose a command. Raises `_SessionOfConsul` if the state machine leaves it to Consul."""
+        try:
+            return await super().write(request, command)
+        except RefusedByRules as refused:
+            if refused.code != MOVED:
+                raise
+        raise _SessionOfConsul(command.session if isinstance(command, SessionCreate) else None)
+
+    async def _run(self, request: web.Request, command: KVOp | Txn) -> Outcome:
         """Run an operation or a transaction by the owner of its keys.
 
         See `Writes.run` for further errors.
@@ -299,11 +345,6 @@ class SharedKeyRequests:
             raise UnknownOutcome("this write was sent to Consul before: it may take effect")
         return outcome
 
-    def are_consuls(self, command: Txn) -> bool:
-        """Return whether the keys of a transaction belong to Consul; see `run` for errors."""
-        shared = self.shared
-        return shared is not None and _are_consuls(shared, command.operations)
-
     async def _next_owner(self, index: int, until_s: float) -> None:
         """Wait until the owners have changed since an index. Raises `NotProposed` if too late."""
         left_s = until_s - self._reads.now()
@@ -331,14 +372,6 @@ class SharedKeyRequests:
             return Outcome(index, result=False)
         raise (Forbidden if _DENIED in reason else Rejected)(reason)
 
-    async def change_session(
-        self, request: web.Request, session: Session | None = None
-    ) -> web.StreamResponse:
-        """Forward the creation of a session, or (None) another change of one."""
-        if session is None:
-            return consul_reply(request, await self._consul.write(request))
-        return consul_reply(request, await self._consul.create_session(request, session))
-
 
 def _waits(shared: SharedKeys, operations: Sequence[Operation]) -> bool:
     """Return whether the owner of any of these keys changes now."""
@@ -349,6 +382,10 @@ def _waits(shared: SharedKeys, operations: Sequence[Operation]) -> bool:
     )
 
 
+def _of_consul(shared: SharedKeys, operations: Sequence[Operation]) -> list[KVOp]:
+    return [op for op in operations if isinstance(op, KVOp) and not shared.is_own(op.key)]
+
+
 def _are_consuls(shared: SharedKeys, operations: Sequence[Operation]) -> bool:
     """Return whether operations are for Consul.
 
@@ -356,7 +393,7 @@ def _are_consuls(shared: SharedKeys, operations: Sequence[Operation]) -> bool:
         MixedOwners: They are for both registries.
         InvalidRequest: They need a function that Consul does not have.
     """
-    found = [op for op in operations if isinstance(op, KVOp) and not shared.is_own(op.key)]
+    found = _of_consul(shared, operations)
     if not found:
         return False
     mixed = [op for op in found if op.verb is KVVerb.DELETE_TREE and shared.is_mixed(op.key)]

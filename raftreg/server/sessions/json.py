@@ -6,8 +6,16 @@ from typing import Annotated, Literal, TypedDict
 
 from msgspec import Meta as Limit
 
-from raftreg.model import Session
-from raftreg.schema.fields import Duration
+from raftreg.durations import format_duration, parse_duration
+from raftreg.errors import InvalidRequest, Rejected
+from raftreg.model import SERF_HEALTH, Session, SessionBehavior
+from raftreg.schema.fields import Duration, Fields, name_of
+
+TTL_MAX_S = 86_400.0
+LOCK_DELAY_DEFAULT_S = 15.0
+LOCK_DELAY_MAX_S = 60.0
+#: A smaller number in `LockDelay` is in seconds, not nanoseconds, as in Consul.
+LOCK_DELAY_SECONDS_BELOW = 1000
 
 
 class ServiceCheckJson(TypedDict):
@@ -64,3 +72,85 @@ def session_json(session: Session) -> SessionJson:
         "CreateIndex": session.create_index,
         "ModifyIndex": session.modify_index,
     }
+
+
+def session_of(fields: Fields, *, session_id: str, node: str, ttl_min_s: float = 10.0) -> Session:
+    """Parse the body of a session's creation.
+
+    Args:
+        fields: The body.
+        session_id: Id of the session.
+        node: Node of the session if the body names none.
+        ttl_min_s: Smallest TTL in seconds.
+
+    Raises:
+        InvalidRequest: A field is invalid.
+        Rejected: The TTL is out of range.
+    """
+    ttl = fields.get("TTL")
+    return Session(
+        id=session_id,
+        node=fields.text("Node") or node,
+        name=name_of(fields.text("Name"), "session name"),
+        behavior=_behavior(fields.text("Behavior")),
+        ttl_s=_ttl_s(ttl, ttl_min_s),
+        ttl=ttl if isinstance(ttl, str) else "",
+        lock_delay_s=_lock_delay_s(fields),
+        node_checks=_node_checks(fields),
+        service_checks=_service_checks(fields),
+    )
+
+
+def _behavior(text: str) -> SessionBehavior:
+    """Return what happens to the session's locks at its end. By default they are released."""
+    if not text:
+        return SessionBehavior.RELEASE
+    try:
+        return SessionBehavior(text)
+    except ValueError:
+        raise InvalidRequest(
+            f"Invalid Behavior setting {text[:32]!r}: it must be release or delete"
+        ) from None
+
+
+def _ttl_s(ttl: object, min_s: float) -> float:
+    """Parse the TTL into seconds; 0 without one."""
+    if ttl is None or ttl == "":
+        return 0.0
+    try:
+        seconds = parse_duration(ttl)
+    except InvalidRequest as error:
+        raise InvalidRequest(f"Session TTL {ttl!r} invalid: {error.message}") from error
+    if seconds and not min_s <= seconds <= TTL_MAX_S:
+        bounds = f"[{format_duration(min_s)}={format_duration(TTL_MAX_S)}]"
+        raise Rejected(f"Invalid Session TTL '{round(seconds * 1e9)}', must be between {bounds}")
+    return seconds
+
+
+def _lock_delay_s(fields: Fields) -> float:
+    """Parse `LockDelay`: a duration as text, nanoseconds, or seconds if the number is small."""
+    value = fields.get("LockDelay")
+    if isinstance(value, int) and not isinstance(value, bool) and value < LOCK_DELAY_SECONDS_BELOW:
+        seconds = float(value)
+    else:
+        seconds = fields.duration_s("LockDelay", default=LOCK_DELAY_DEFAULT_S)
+    if seconds < 0:
+        raise InvalidRequest("Invalid LockDelay: it must not be negative")
+    return min(seconds, LOCK_DELAY_MAX_S)
+
+
+def _node_checks(fields: Fields) -> tuple[str, ...]:
+    """Return `NodeChecks` or the older `Checks`, even if empty; `serfHealth` without both."""
+    if "NodeChecks" in fields:
+        return fields.texts("NodeChecks")
+    if "Checks" in fields:
+        return fields.texts("Checks")
+    return (SERF_HEALTH,)
+
+
+def _service_checks(fields: Fields) -> tuple[str, ...]:
+    """Return the ids in `ServiceChecks`, which holds objects with an `ID`, or strings."""
+    return tuple(
+        item if isinstance(item, str) else Fields(item, "ServiceChecks").text("ID")
+        for item in fields.items("ServiceChecks")
+    )

@@ -19,14 +19,8 @@ from raftreg.core.commands import (
     SharedKeysSet,
     Txn,
 )
-from raftreg.core.migration.shared_keys import (
-    ENTRY,
-    MOVED,
-    KeyCopies,
-    KeyCopy,
-    SharedKeys,
-    shared_keys,
-)
+from raftreg.core.migration.owners import shared_keys
+from raftreg.core.migration.shared_keys import ENTRY, MOVED, KeyCopies, KeyCopy, SharedKeys
 from raftreg.core.results import Refused, Result
 from raftreg.core.snapshots import encoding as snapshot
 from raftreg.model import Session

@@ -116,6 +116,19 @@ async def test_a_lock_is_held_in_both_registries(both: Both) -> None:
     assert (status, "invalid session" in text) == (500, True)
 
 
+@pytest.mark.parametrize("is_checked", [False, True])
+async def test_a_session_is_renewed_and_destroyed_in_consul(both: Both, is_checked: bool) -> None:
+    """With access control the handlers look for the session first; without, the log decides."""
+    raftreg, consul = both.raftreg, both.consul
+    await consul.register("h1", Check={"CheckID": "serfHealth", "Status": "passing"})
+    session = (await consul.json("PUT", "/v1/session/create", json={"Node": "h1"}))["ID"]
+    if is_checked:
+        await turn_on(raftreg)
+    assert (await raftreg.json("PUT", f"/v1/session/renew/{session}"))[0]["ID"] == session
+    assert await raftreg.json("PUT", f"/v1/session/destroy/{session}") is True
+    assert await consul.json("GET", "/v1/session/list") == []
+
+
 async def test_blocking_queries_see_changes_in_consul_and_of_the_owner(
     both: Both, tasks: asyncio.TaskGroup
 ) -> None:
@@ -282,9 +295,10 @@ async def test_transactions_go_to_the_owner_of_all_their_keys(both: Both) -> Non
     assert (status, failed["Errors"][0]["OpIndex"]) == (409, 1)
     await raftreg.json("PUT", "/v1/txn", json=[write("config/a")])
     assert await value(consul, "config/a") == ""
-    mixed = [write("config/b"), write("apps/b")]
-    status, failed, _ = await raftreg.ask("PUT", "/v1/txn", json=mixed)
-    assert (status, "send two requests" in failed["Errors"][0]["What"]) == (409, True)
+    own = {"KV": {"Verb": "get", "Key": "config/a"}}
+    for mixed in ([write("config/b"), write("apps/b")], [own, read]):
+        status, failed, _ = await raftreg.ask("PUT", "/v1/txn", json=mixed)
+        assert (status, "send two requests" in failed["Errors"][0]["What"]) == (409, True)
     status, text, _ = await raftreg.ask("DELETE", "/v1/kv/?recurse")
     assert (status, "send two requests" in text) == (409, True)
 

@@ -1,0 +1,208 @@
+"""Reader of the operations of a transaction. Pure."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from binascii import Error as Base64Error
+from typing import TypeVar
+
+from raftreg.core.access.rights import EVERYTHING, Level, Resource, Rights
+from raftreg.core.catalog.registration import MISSING_NODE
+from raftreg.core.commands import CatalogVerb, CheckOp, KVOp, KVVerb, NodeOp, ServiceOp, Txn
+from raftreg.core.results import TxnResult, quoted
+from raftreg.core.txn import Operation
+from raftreg.errors import InvalidRequest, TooLarge
+from raftreg.model import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, TXN_OPERATIONS_MAX, Node
+from raftreg.schema.fields import Fields, key_ttl_ms_of
+from raftreg.server.catalog.json import check_row, node_row, service_row
+from raftreg.server.kv.reserved_keys import check_not_reserved
+
+_Verb = TypeVar("_Verb", KVVerb, CatalogVerb)
+_READ_VERBS = frozenset(
+    {
+        KVVerb.GET,
+        KVVerb.GET_TREE,
+        KVVerb.CHECK_INDEX,
+        KVVerb.CHECK_SESSION,
+        KVVerb.CHECK_NOT_EXISTS,
+        CatalogVerb.GET,
+    }
+)
+_KEYLESS_VERBS = frozenset({KVVerb.GET_TREE, KVVerb.DELETE_TREE})
+
+
+class _Unfit(Exception):
+    """An operation that can't take effect in any state. The text gives the reason.
+
+    The client gets it in the list of errors, with status 409, like an operation that failed.
+    """
+
+
+def is_read_only(command: Txn) -> bool:
+    """Return whether a transaction changes nothing."""
+    return all(operation.verb in _READ_VERBS for operation in command.operations)
+
+
+def operations_of(
+    body: object, datacenter: str, count_max: int = TXN_OPERATIONS_MAX, rights: Rights = EVERYTHING
+) -> tuple[Operation, ...] | TxnResult:
+    """Parse the operations of a transaction. Returns a failed result if one can't take effect.
+
+    Args:
+        body: The JSON body.
+        datacenter: This datacenter.
+        count_max: Largest number of operations.
+        rights: Rights of the caller. Of an instance that they refuse, only the names are read.
+
+    Raises:
+        InvalidRequest: An operation is malformed; the text gives its number.
+        TooLarge: There are too many operations, or a value is over 512 KiB.
+    """
+    if not isinstance(body, list):
+        raise InvalidRequest("Failed to parse body: a transaction is a list of operations")
+    if len(body) > count_max:
+        raise TooLarge(f"Transaction contains too many operations ({len(body)} > {count_max})")
+    operations: list[Operation] = []
+    errors: list[tuple[int, str]] = []
+    for number, item in enumerate(body):
+        try:
+            operations.append(_operation(item, number, datacenter, rights))
+        except _Unfit as unfit:
+            errors.append((number, str(unfit)))
+    return TxnResult(ok=False, errors=tuple(errors)) if errors else tuple(operations)
+
+
+def _operation(item: object, number: int, datacenter: str, rights: Rights) -> Operation:
+    """Parse one operation."""
+    fields = Fields(item, f"operation {number}")
+    kinds = [kind for kind in ("KV", "Node", "Service", "Check") if kind in fields]
+    if len(kinds) != 1:
+        raise InvalidRequest(
+            f"Failed to parse body: operation {number} must hold exactly one of KV, Node, "
+            "Service, Check"
+        )
+    inner = Fields(fields.get(kinds[0]), f"operation {number}.{kinds[0]}")
+    match kinds[0]:
+        case "KV":
+            return _kv_operation(inner, number)
+        case "Node":
+            return _node_operation(inner, number, datacenter)
+        case "Service":
+            return _service_operation(inner, number, rights)
+        case _:
+            return _check_operation(inner, number)
+
+
+def _kv_operation(fields: Fields, number: int) -> KVOp:
+    """Parse an operation on a key."""
+    verb = _verb(KVVerb, fields, "KV")
+    key = fields.text("Key")
+    if not key and verb not in _KEYLESS_VERBS:
+        raise _Unfit("Must provide key")
+    if verb not in _READ_VERBS:
+        try:
+            check_not_reserved(key)
+        except InvalidRequest as error:
+            raise _Unfit(error.message) from None
+    if len(key.encode()) > KV_KEY_BYTES_MAX:
+        raise TooLarge(f"operation {number}: Key name too long, max size: {KV_KEY_BYTES_MAX} bytes")
+    return KVOp(
+        verb=verb,
+        key=key,
+        value=_value(fields, key, number),
+        flags=fields.integer("Flags", low=0),
+        index=fields.integer("Index", low=0),
+        session=fields.text("Session"),
+        ttl_ms=_ttl_ms(fields, number),
+    )
+
+
+def _ttl_ms(fields: Fields, number: int) -> int:
+    """Return the `TTL` of a key in milliseconds; 0 without it.
+
+    An error gives the operation's number.
+    """
+    if "TTL" not in fields:
+        return 0
+    seconds = fields.duration_s("TTL")
+    try:
+        return key_ttl_ms_of(seconds, str(fields.get("TTL")))
+    except InvalidRequest as error:
+        raise InvalidRequest(f"operation {number}: {error.message}") from None
+
+
+def _value(fields: Fields, key: str, number: int) -> bytes:
+    """Decode the value of a key, which is base64; b"" without it."""
+    try:
+        value = b64decode(fields.text("Value"), validate=True)
+    except (Base64Error, ValueError):
+        raise InvalidRequest(f"operation {number}: Value must be base64") from None
+    if len(value) > KV_VALUE_BYTES_MAX:
+        raise TooLarge(
+            f'Value for key "{key[:64]}" is too large ({len(value)} > {KV_VALUE_BYTES_MAX} bytes)'
+        )
+    return value
+
+
+def _node_operation(fields: Fields, number: int, datacenter: str) -> NodeOp:
+    """Parse an operation on a node.
+
+    With `ID` and without `Node` the id names it: the name stays "".
+    """
+    row = fields.fields("Node")
+    if row is None:
+        raise InvalidRequest(f"operation {number}: Missing Node")
+    verb = _verb(CatalogVerb, fields, "Node")
+    index = row.integer("ModifyIndex", low=0)
+    if "ID" in row and "Node" not in row:
+        return NodeOp(verb=verb, node=Node(name="", id=row.text("ID"), address=""), index=index)
+    if not row.text("Node"):
+        raise _Unfit("Must provide node")
+    return NodeOp(
+        verb=verb, node=node_row(row, datacenter=datacenter, meta_field="Meta"), index=index
+    )
+
+
+def _service_operation(fields: Fields, number: int, rights: Rights) -> ServiceOp:
+    """Parse an operation on a service instance."""
+    row = fields.fields("Service")
+    if row is None:
+        raise InvalidRequest(f"operation {number}: Missing Service")
+    node = fields.text("Node")
+    if not node:
+        raise _Unfit(MISSING_NODE.message)
+    verb = _verb(CatalogVerb, fields, "Service")
+    named = row
+    if verb in {CatalogVerb.GET, CatalogVerb.DELETE, CatalogVerb.DELETE_CAS}:
+        # These operations need only the id.
+        service_id = row.text("ID", "Service")
+        named = Fields({"ID": service_id, "Service": row.text("Service") or service_id})
+    elif not rights.allows(Resource.SERVICE, row.text("Service"), Level.WRITE):
+        named = Fields({"ID": row.text("ID"), "Service": row.text("Service")})
+    if not named.text("Service"):
+        raise _Unfit("Must provide service name with ID")
+    index = row.integer("ModifyIndex", low=0)
+    return ServiceOp(verb=verb, service=service_row(named, node), index=index)
+
+
+def _check_operation(fields: Fields, number: int) -> CheckOp:
+    """Parse an operation on a check. Its node is named in the check, or else beside it."""
+    row = fields.fields("Check")
+    if row is None:
+        raise InvalidRequest(f"operation {number}: Missing Check")
+    verb = _verb(CatalogVerb, fields, "Check")
+    if not (row.text("Node") or fields.text("Node")):
+        raise _Unfit(MISSING_NODE.message)
+    if not row.text("Name", "CheckID", "ID"):
+        raise _Unfit("Must provide a name or a CheckID with a check")
+    check = check_row(row, fields.text("Node"))
+    return CheckOp(verb=verb, check=check, index=row.integer("ModifyIndex", low=0))
+
+
+def _verb(kind: type[_Verb], fields: Fields, what: str) -> _Verb:
+    """Return the verb; an unknown one is `_Unfit`, not an InvalidRequest, as in Consul."""
+    text = fields.text("Verb")
+    try:
+        return kind(text)
+    except ValueError:
+        raise _Unfit(f"unknown {what} verb {quoted(text)}") from None
