@@ -57,6 +57,7 @@ from raftreg.server.cluster.keyring import Keyring
 from raftreg.server.cluster.leader_channel import LeaderChannel
 from raftreg.server.cluster.leadership import Leadership
 from raftreg.server.cluster.status import Operator, why_not_ready
+from raftreg.server.config.bootstrap_entries import BootstrapEntries
 from raftreg.server.config.chain import DiscoveryChains
 from raftreg.server.config.history import ConfigHistory
 from raftreg.server.config.intentions import Intentions
@@ -98,7 +99,6 @@ from raftreg.server.snapshots.backups import Backups
 from raftreg.server.snapshots.routes import Snapshots
 from raftreg.server.txn.routes import Transactions
 from raftreg.server.ui.routes import UserInterface
-from raftreg.server.upkeep import BootstrapEntries, Upkeep
 from raftreg.server.upkeep import Upkeep
 from raftreg.server.view import ViewFeed
 from raftreg.server.view.writer import ViewWriter

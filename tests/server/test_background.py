@@ -166,7 +166,7 @@ def _passes(parts, node, check_id):
 
 
 async def test_a_bug_in_the_first_entries_does_not_keep_access_control_off(monkeypatch, whole_log):
-    Bug(monkeypatch, "raftreg.server.upkeep:BootstrapEntries.write", times=10**9)
+    Bug(monkeypatch, "raftreg.server.config.bootstrap_entries:BootstrapEntries.write", times=10**9)
     async with running(SystemClock(), acl=AccessSettings(enabled=True)) as api:
         await eventually(lambda: api.machine.state.acl.is_on)
     assert "background_loop_failed" in whole_log.text
@@ -181,7 +181,7 @@ async def test_a_server_that_can_not_turn_access_control_on_stays_closed(monkeyp
 
 
 async def test_a_bug_in_a_task_of_the_fast_path_ends_only_that_task(monkeypatch, whole_log):
-    bug = Bug(monkeypatch, "raftreg.server:fastpath_writes.send_written")
+    bug = Bug(monkeypatch, "raftreg.server.fastpath:writes.send_written")
     async with running(SystemClock()) as api, asyncio.TaskGroup() as tasks:
         unanswered = tasks.create_task(api.ask("PUT", "/v1/kv/a", data=b"1"))
         await eventually(lambda: bug.calls)

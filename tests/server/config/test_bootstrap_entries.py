@@ -10,7 +10,7 @@ import pytest
 
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigurationError
-from raftreg.server.upkeep import BOOTSTRAP_AUTHOR, BootstrapEntries
+from raftreg.server.config.bootstrap_entries import BOOTSTRAP_AUTHOR, BootstrapEntries
 from tests.server.conftest import Running, running
 from tests.support.waiting import eventually
 

@@ -1,0 +1,113 @@
+"""The first configuration entries of a cluster, which a leader writes from a directory."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import structlog
+
+from raftreg.clock import Clock
+from raftreg.core import reads
+from raftreg.core.commands import ConfigBatch, ConfigSet
+from raftreg.core.config.entry_history import Stamp
+from raftreg.core.config.entry_writes import entry_form_refusal
+from raftreg.core.results import Refused
+from raftreg.errors import ConfigurationError, InvalidRequest, RaftregError
+from raftreg.model import ConfigEntry
+from raftreg.raft.api import ReplicaAPI
+from raftreg.schema.config.body import config_entry
+from raftreg.schema.config.files import FiledEntry, read_entries
+from raftreg.schema.config.ignored_limits import in_entry, refuse_ignored
+from raftreg.server.machine import RegistryMachine
+from raftreg.server.writes import propose_in_term
+
+BOOTSTRAP_AUTHOR = "first entries"  #: shown in the history of the entries
+
+_log = structlog.get_logger("raftreg.server.maintenance")
+
+
+class BootstrapEntries:
+    """Configuration entries in a directory, like Consul's `config_entries.bootstrap`.
+
+    A new leader writes those that are missing, and never replaces one. A deleted entry is not
+    written again as long as the history holds its deletion.
+
+    Args:
+        folder: Path of the directory; "" for none.
+        replica: Takes proposals.
+        machine: Holds the present entries.
+        clock: Dates the entries.
+
+    Raises:
+        ConfigurationError: A file is invalid; the text names the file and the field.
+    """
+
+    def __init__(
+        self, folder: str, replica: ReplicaAPI, machine: RegistryMachine, clock: Clock
+    ) -> None:
+        self._folder = folder
+        self._replica = replica
+        self._machine = machine
+        self._clock = clock
+        self._entries = _read(folder) if folder else ()
+
+    async def write(self, term: int) -> None:
+        """Write the missing entries in one batch.
+
+        Args:
+            term: Term of this leader; in another term nothing is written.
+
+        Raises:
+            RaftregError: The batch may not have been written; repeat it.
+        """
+        state = self._machine.state
+        missing = [
+            ConfigSet(entry=entry, cas=0)
+            for entry in self._entries
+            if not reads.config_versions(state, entry.kind, entry.name).value
+        ]
+        if not missing:
+            return
+        try:
+            for each in missing:
+                refuse_ignored(in_entry(each.entry.kind, each.entry.body))
+        except InvalidRequest as error:
+            _log.error("first_entries_refused", reason=error.message)
+            return
+        written_ms = int(self._clock.wall() * 1000)
+        stamp = Stamp(
+            author=BOOTSTRAP_AUTHOR, message=f"from {self._folder}", written_ms=written_ms
+        )
+        batch = ConfigBatch(operations=tuple(missing), stamp=stamp)
+        outcome = await propose_in_term(self._replica, batch, term)
+        if isinstance(outcome.result, Refused):
+            # They contradict the present entries, which an operator has to resolve.
+            _log.error("first_entries_refused", reason=outcome.result.message)
+        else:
+            _log.info("first_entries_written", count=len(missing), folder=self._folder)
+
+
+def _read(folder: str) -> tuple[ConfigEntry, ...]:
+    """Read the entries in a directory; see `BootstrapEntries` for the error."""
+    if not Path(folder).is_dir():
+        raise ConfigurationError(f"config_entries_dir: {folder} is not a directory")
+    found: dict[tuple[str, str], ConfigEntry] = {}
+    for filed in read_entries([Path(folder)]):
+        entry = _parse(filed)
+        if found.setdefault((entry.kind, entry.name), entry) is not entry:
+            raise ConfigurationError(
+                f"{filed.place}: {entry.kind} {entry.name!r} is defined more than once"
+            )
+    return tuple(found.values())
+
+
+def _parse(filed: FiledEntry) -> ConfigEntry:
+    """Parse and validate an entry by itself. Errors name its place in the file."""
+    try:
+        entry = config_entry(filed.body, is_new=False)  # it may be stored already
+    except RaftregError as error:
+        raise ConfigurationError(f"{filed.place}: {error.message}") from error
+    refused = entry_form_refusal(entry)
+    if refused is not None:
+        raise ConfigurationError(f"{filed.place}: {refused.message}")
+    return entry
