@@ -11,7 +11,7 @@ from raftreg.core import commands, compatibility, levels
 from raftreg.core.apply import apply
 from raftreg.core.changes import ALL, Topic
 from raftreg.core.results import Outcome, Refused, decode_outcome
-from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.state import State
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.errors import RaftregError
@@ -119,7 +119,7 @@ class RegistryMachine:
 
     def snapshot(self) -> Iterator[bytes]:
         """Copy the tables now; encode them while the result is consumed."""
-        return snapshot.snapshot(self.state)
+        return encoding.snapshot(self.state)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state and tell the listeners that everything may have changed.
@@ -127,7 +127,7 @@ class RegistryMachine:
         Raises:
             SnapshotError: The snapshot is incomplete or damaged; the state is unchanged.
         """
-        self.state = snapshot.restore(chunks)
+        self.state = decoding.restore(chunks)
         self._topics.clear()
         self._deltas.clear()
         for listener in self._listeners:

@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from raftreg.core.commands import EventFire, RestoreChunk
 from raftreg.core.events import EVENT_NAME_BYTES_MAX, EVENT_PAYLOAD_BYTES_MAX, EVENTS_MAX, Event
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.snapshots.staging import Staging
 from tests.core.registry_rig import Registry
 

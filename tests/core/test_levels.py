@@ -8,7 +8,9 @@ import pytest
 from raftreg.core import compatibility, levels
 from raftreg.core.commands import KVOp, KVVerb, Register, Txn, decode, encode, unknown_kind
 from raftreg.core.results import Refused
-from raftreg.core.snapshots.encoding import SnapshotError, Table, restore, snapshot
+from raftreg.core.snapshots.decoding import SnapshotError, restore
+from raftreg.core.snapshots.encoding import snapshot
+from raftreg.core.snapshots.layout import Table
 from raftreg.core.state import State
 from raftreg.model import Check, Node
 from raftreg.server.machine import NewerCommand, RegistryMachine

@@ -25,7 +25,8 @@ from raftreg.core.coordinates import operations as coordinates
 from raftreg.core.identity import IDENTITY
 from raftreg.core.prepared_queries import operations as prepared_queries
 from raftreg.core.results import Outcome, Refused, TxnResult, decode_outcome, encode_outcome
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.state import State
 from raftreg.core.view.delta import decode_deltas, encode_deltas
 from raftreg.model import NodeCoordinate, Status

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import decoding
 from raftreg.server.snapshots.archive import read_backup
 from tests.e2e.api import Api
 from tests.e2e.cluster import Member
@@ -22,7 +22,7 @@ def _files(directory: Path, server: Member) -> list[Path]:
 def _has_key(directory: Path, server: Member, key: str) -> bool:
     """Return whether the newest backup of a server has a key."""
     with suppress(IndexError, FileNotFoundError):  # none yet, or just removed
-        return key in read_backup(_files(directory, server)[-1], snapshot.restore).state.kv.rows
+        return key in read_backup(_files(directory, server)[-1], decoding.restore).state.kv.rows
     return False
 
 
@@ -56,4 +56,4 @@ async def test_all_servers_save_and_one_that_lost_its_data_keeps_its_former_back
     cluster.kill()
     assert former < set(_files(tmp_path, follower))
     for file in _files(tmp_path, follower):
-        assert "a" in read_backup(file, snapshot.restore).state.kv.rows
+        assert "a" in read_backup(file, decoding.restore).state.kv.rows

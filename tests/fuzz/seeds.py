@@ -12,6 +12,7 @@ from raftreg.core.access.commands import AclTokenSet
 from raftreg.core.access.records import AclToken
 from raftreg.core.apply import apply
 from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots.layout import Table
 from raftreg.core.state import State
 from raftreg.core.view import delta
 from raftreg.model import Check, Node, ServiceInstance, Status
@@ -199,9 +200,9 @@ def seeds() -> dict[str, list[bytes]]:
         "snapshot_rows": [
             bytes([table]) + msgspec.msgpack.encode([row])
             for table, row in (
-                (snapshot.Table.NODES, _NODE),
-                (snapshot.Table.SERVICES, _SERVICE),
-                (snapshot.Table.CHECKS, _CHECK),
+                (Table.NODES, _NODE),
+                (Table.SERVICES, _SERVICE),
+                (Table.CHECKS, _CHECK),
             )
         ],
         "mesh_report": [

@@ -24,7 +24,7 @@ from raftreg.core.access.rules import parse_rules
 from raftreg.core.access.rules_text import rules_text, translated
 from raftreg.core.apply import apply
 from raftreg.core.mesh.spiffe import parse_service
-from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.state import State
 from raftreg.core.view import delta
 from raftreg.dataplane.telemetry.trace_context import parse
@@ -77,8 +77,8 @@ INPUT_BYTES_MAX = 4096
 
 _view = sample().catalog
 _answerer = Answerer(DnsSettings(recursors=("127.0.0.1",)), Random(1), lambda: 0.0)
-_FRAME = struct.Struct(">BII")  #: see `raftreg.core.snapshots.encoding`
-_snapshot_head = next(snapshot.snapshot(State()))
+_FRAME = struct.Struct(">BII")  #: see `raftreg.core.snapshots.layout`
+_snapshot_head = next(encoding.snapshot(State()))
 _row = {
     "Node": {"Node": "n1", "Meta": {"zone": "a"}, "TaggedAddresses": None},
     "Service": {"ID": "web-1", "Service": "web", "Tags": ["v1", "v2"], "Port": 80, "Meta": {}},
@@ -182,7 +182,7 @@ def acl_bodies(data: bytes) -> None:
     json.dumps([token_json(row, state.acl) for row in state.acl.tokens.values()])
     json.dumps([policy_json(row, state.acl) for row in state.acl.policies.values()])
     json.dumps([role_json(row, state.acl) for row in state.acl.roles.values()])
-    snapshot.restore(snapshot.snapshot(state))
+    decoding.restore(encoding.snapshot(state))
 
 
 def http_head(data: bytes) -> None:
@@ -230,7 +230,7 @@ def command(data: bytes) -> None:
     found = commands.decode(data)
     first, second = State(), State()
     assert apply(first, found, 1) == apply(second, commands.decode(commands.encode(found)), 1)
-    assert b"".join(snapshot.snapshot(first)) == b"".join(snapshot.snapshot(second))
+    assert b"".join(encoding.snapshot(first)) == b"".join(encoding.snapshot(second))
 
 
 def view_deltas(data: bytes) -> None:
@@ -251,7 +251,7 @@ def raft_message(data: bytes) -> None:
 
 def state_snapshot(data: bytes) -> None:
     """Snapshots of the state."""
-    snapshot.restore([data])
+    decoding.restore([data])
 
 
 def snapshot_rows(data: bytes) -> None:
@@ -260,7 +260,7 @@ def snapshot_rows(data: bytes) -> None:
     if data:
         table, payload = data[0], data[1:]
         whole += _FRAME.pack(table, len(payload), zlib.crc32(payload)) + payload
-    snapshot.restore([whole])
+    decoding.restore([whole])
 
 
 def mesh_report(data: bytes) -> None:

@@ -10,7 +10,7 @@ import msgspec
 
 from raftreg.clock import SystemClock, new_id
 from raftreg.config import ServerSettings, join_host_port
-from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.snapshots.recovery import make_successor
 from raftreg.core.state import State
 from raftreg.errors import ConfigurationError, InvalidRequest
@@ -65,7 +65,7 @@ def read_backup(path: Path) -> Backup:
         InvalidRequest: The file can't be read, is damaged, or is no backup that this version knows.
     """
     try:
-        backup = archive.read_backup(path, snapshot.restore)
+        backup = archive.read_backup(path, decoding.restore)
         members = msgspec.convert(backup.meta["Configuration"]["Servers"], list[_Member])
     except OSError as error:
         raise InvalidRequest(f"can't read the backup {path}: {error.strerror}") from None
@@ -106,7 +106,7 @@ def found_cluster(settings: ServerSettings, state: State, *, source: str = "") -
             level=state.level,
             index=state.index,
             time_ms=state.time_ms,
-            chunks=snapshot.snapshot(state),
+            chunks=encoding.snapshot(state),
         )
 
 

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
-from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import decoding
 from raftreg.server.snapshots.archive import Backup, read_backup
 from raftreg_cli.durations import duration_text
 
@@ -54,7 +54,7 @@ class Contents(msgspec.Struct, frozen=True):
     """
 
     label: Label
-    state: snapshot.Summary
+    state: decoding.Summary
     state_bytes: int
     authority: tuple[str, ...]
 
@@ -77,7 +77,7 @@ def inspect(path: Path) -> Contents:
         InvalidRequest: As in `verify`, or the state has the format of another program.
         click.FileError: The file can't be read.
     """
-    found = _read(path, snapshot.summary)
+    found = _read(path, decoding.summary)
     label = Label(found.meta, found.saved_s)
     return Contents(label, found.state, found.state_bytes, tuple(found.authority))
 

@@ -20,7 +20,7 @@ from raftreg.core.migration.shared_keys import ENTRY, entry_of, owners_after_res
 from raftreg.core.results import Refused
 from raftreg.core.sessions import permits
 from raftreg.core.sessions.writes import lock_delay_ms
-from raftreg.core.snapshots.encoding import SnapshotError, restoring
+from raftreg.core.snapshots.decoding import SnapshotError, restoring
 from raftreg.core.snapshots.lineage import LINEAGE
 from raftreg.core.snapshots.staging import Decoding, Staging
 from raftreg.core.state import State

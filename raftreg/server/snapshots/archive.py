@@ -23,7 +23,8 @@ from typing import IO, Any, Generic, TypeVar, cast
 import msgspec
 
 from raftreg.config.authority import AUTHORITY_FILE_BYTES_MAX, AUTHORITY_FILES
-from raftreg.core.snapshots.encoding import FORMAT, SnapshotError, header
+from raftreg.core.snapshots.decoding import SnapshotError, header
+from raftreg.core.snapshots.layout import FORMAT
 from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.raft.api import ReplicaStatus
 

@@ -19,7 +19,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import decoding
 from raftreg.durable import make_directory_durably, replacing, sync_data
 from raftreg.errors import StoreFull
 from raftreg.quota import WARNING_SHARE
@@ -110,7 +110,7 @@ class BackupFiles:
                 write_archive(chunks, meta, state, file, authority, pause)
             file.flush()
             _drop_from_cache(file.fileno())
-            read_backup(self._partial, lambda read: snapshot.summary(paced(read, pause)))
+            read_backup(self._partial, lambda read: decoding.summary(paced(read, pause)))
         return path
 
     def prune(self, keep: int) -> None:

@@ -15,7 +15,8 @@ from raftreg.core.access.records import row_topic
 from raftreg.core.access.rights import UNNAMED, Level, Resource, Rights, Rule
 from raftreg.core.commands import Deregister, NodeSync, SetLiveness
 from raftreg.core.expiry.lease import FORGET_AFTER_META
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.model import Node
 from tests.core.access.test_invitations import LATER_MS, invited, rights
 from tests.core.registry_rig import Registry

@@ -13,7 +13,8 @@ from raftreg.core.access.principals import Principals
 from raftreg.core.access.records import hash_secret
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.commands import Deregister, Register, RestoreChunk, SetLiveness
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.model import Node
 from tests.core.registry_rig import Registry
 

@@ -32,7 +32,8 @@ from raftreg.core.access.records import (
 )
 from raftreg.core.commands import RestoreChunk
 from raftreg.core.results import Refused
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.state import State
 from tests.core.registry_rig import Registry
 

@@ -20,7 +20,8 @@ from raftreg.core.config.chain import compile_chain
 from raftreg.core.config.chain_graph import SPLITS_MAX, Chain, ChainError
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.results import Refused
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.model import ConfigEntry
 from tests.core.registry_rig import Registry
 from tests.support.properties import examples

@@ -9,7 +9,8 @@ import pytest
 from raftreg.core import levels, reads
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.results import Refused
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.state import State
 from raftreg.model import ConfigEntry
 from tests.core.registry_rig import Registry

@@ -13,7 +13,8 @@ from raftreg.core.config import entry_history
 from raftreg.core.config.entry_history import Stamp, Version, body_of, differences, in_force
 from raftreg.core.config.entry_table import ConfigTable
 from raftreg.core.results import Refused
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.state import State
 from raftreg.model import ConfigEntry
 from tests.core.registry_rig import Registry

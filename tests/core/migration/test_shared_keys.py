@@ -22,7 +22,7 @@ from raftreg.core.commands import (
 from raftreg.core.migration.owners import shared_keys
 from raftreg.core.migration.shared_keys import ENTRY, MOVED, KeyCopies, KeyCopy, SharedKeys
 from raftreg.core.results import Refused, Result
-from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import decoding, encoding
 from raftreg.model import Session
 from tests.core.registry_rig import Registry
 
@@ -166,7 +166,7 @@ def test_a_snapshot_keeps_the_owners() -> None:
     """A restarted server must not take Consul's keys for its own."""
     registry = Sharing()
     registry.change(replace(ALL_CONSULS, own=("config/",), moving="apps/"))
-    restored = snapshot.restore(snapshot.snapshot(registry.state))
+    restored = decoding.restore(encoding.snapshot(registry.state))
     assert shared_keys(restored) == shared_keys(registry.state)
     assert shared_keys(restored) is not None
 
@@ -195,7 +195,7 @@ def test_a_restore_leaves_keys_to_consul(
         if isinstance(each, Sharing) and own is not None:
             each.change(replace(ALL_CONSULS, own=own))
     before = registry.state.index
-    data = b"".join(snapshot.snapshot(source.state))
+    data = b"".join(encoding.snapshot(source.state))
     digest = sha256(data).hexdigest()
     part = RestoreChunk(restore_id="r", sequence=0, data=data, last=True, sha256=digest)
     assert registry.run(part) is True

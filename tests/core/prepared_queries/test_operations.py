@@ -20,7 +20,8 @@ from raftreg.core.coordinates import distances
 from raftreg.core.coordinates import operations as coordinates
 from raftreg.core.coordinates.vivaldi import origin
 from raftreg.core.prepared_queries import operations as prepared_queries
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.model import (
     Node,
     NodeCoordinate,

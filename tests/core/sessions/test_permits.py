@@ -7,7 +7,8 @@ import pytest
 from raftreg.client.semaphore import Permits
 from raftreg.core import levels
 from raftreg.core.commands import KVExpire, KVVerb, SessionDestroy
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.model import SEMAPHORE_FLAGS, SessionBehavior
 from tests.core.registry_rig import Registry
 from tests.core.snapshots.test_restore import restore_of

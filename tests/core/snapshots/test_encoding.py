@@ -28,15 +28,9 @@ from raftreg.core.commands import (
 from raftreg.core.coordinates.vivaldi import origin
 from raftreg.core.events import Event
 from raftreg.core.mesh.connect_ca import AuthoritySet, Root, SecretText
-from raftreg.core.snapshots.encoding import (
-    MAGIC,
-    SnapshotError,
-    Table,
-    header,
-    restore,
-    snapshot,
-    summary,
-)
+from raftreg.core.snapshots.decoding import SnapshotError, header, restore, summary
+from raftreg.core.snapshots.encoding import snapshot
+from raftreg.core.snapshots.layout import MAGIC, Table
 from raftreg.model import ConfigEntry, NodeCoordinate, PreparedQuery, QueryService
 from tests.core.registry_rig import Registry, web, web_check
 

@@ -10,7 +10,7 @@ from raftreg.core import levels, reads
 from raftreg.core.apply import apply
 from raftreg.core.commands import KVOp, KVVerb, Register, RestoreChunk, SessionCreate
 from raftreg.core.identity import identity_of
-from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.core.snapshots.recovery import make_successor
 from raftreg.core.state import State
@@ -34,9 +34,9 @@ def _saved() -> State:
 
 
 def _recovered(state: State, name: str = "new", now_ms: int = NOW_MS) -> State:
-    copy = snapshot.restore(snapshot.snapshot(state))
+    copy = decoding.restore(encoding.snapshot(state))
     make_successor(copy, {"s1": "10.0.0.1:8300"}, recovery_id=name, now_ms=now_ms)
-    return snapshot.restore(snapshot.snapshot(copy))
+    return decoding.restore(encoding.snapshot(copy))
 
 
 @pytest.mark.parametrize("key", ["saved", "locked after the backup"])
@@ -63,7 +63,7 @@ def test_a_restore_through_the_log_keeps_the_lineage() -> None:
     """A cluster neither forgets whom it has replaced, nor takes that over from another cluster."""
 
     def restored(state: State, other: State) -> State:
-        data = b"".join(snapshot.snapshot(other))
+        data = b"".join(encoding.snapshot(other))
         digest = hashlib.sha256(data).hexdigest()
         part = RestoreChunk(restore_id="later", sequence=0, data=data, last=True, sha256=digest)
         assert apply(state, part, 0).result is True

@@ -13,7 +13,8 @@ from raftreg.core.commands import ConfigSet, KVVerb, ReapTombstones, RestoreChun
 from raftreg.core.identity import identity_entry, identity_of
 from raftreg.core.kv.table import KVStore
 from raftreg.core.snapshots import staging
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.snapshots.restore import wants_empty_part
 from tests.core.registry_rig import Registry
 

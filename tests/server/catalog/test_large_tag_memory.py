@@ -17,8 +17,9 @@ from raftreg.core.catalog.digest import node_digest
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.commands import CatalogVerb, CheckOp, Deregister, Register, Txn, encode
 from raftreg.core.results import TxnResult
-from raftreg.core.snapshots import encoding as snapshot
-from raftreg.core.snapshots.encoding import SnapshotError, Table
+from raftreg.core.snapshots import decoding, encoding
+from raftreg.core.snapshots.decoding import SnapshotError
+from raftreg.core.snapshots.layout import Table
 from raftreg.core.view.delta import COPY_CHARS_MAX, decode_deltas
 from raftreg.model import Check, Node, Status
 from raftreg.remote.view.catalog_view import CatalogView, Frame
@@ -118,17 +119,17 @@ def test_a_snapshot_has_the_tag_once_and_older_servers_refuse_it(level: int) -> 
     machine.raise_level(level)
     chunks = list(machine.snapshot())
     assert sum(map(len, chunks)) < 2_000_000
-    assert tags_of_checks(snapshot.restore(chunks).catalog) == {LARGE}
+    assert tags_of_checks(decoding.restore(chunks).catalog) == {LARGE}
     assert any(chunk[0] == Table.TAGS_OMITTED for chunk in chunks)
     with pytest.raises(SnapshotError, match="needs feature level 2"):
-        snapshot.restore(chunks, levels.LIMITS - 1)
+        decoding.restore(chunks, levels.LIMITS - 1)
 
 
 @pytest.mark.usefixtures("capped")
 def test_a_snapshot_with_all_copies_opens(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot, "COPIES_BYTES_MAX", 1 << 40)
+    monkeypatch.setattr(encoding, "COPIES_BYTES_MAX", 1 << 40)
     chunks = Server(LARGE, 200).machine.snapshot()
-    assert tags_of_checks(snapshot.restore(chunks, levels.LIMITS - 1).catalog) == {LARGE}
+    assert tags_of_checks(decoding.restore(chunks, levels.LIMITS - 1).catalog) == {LARGE}
 
 
 def test_older_servers_and_agents_get_usual_tags_with_each_check() -> None:

@@ -14,7 +14,8 @@ from cryptography.x509.verification import PolicyBuilder, Store, VerificationErr
 
 from raftreg.clock import ManualClock
 from raftreg.core.mesh.connect_ca import Root
-from raftreg.core.snapshots.encoding import restore, snapshot
+from raftreg.core.snapshots.decoding import restore
+from raftreg.core.snapshots.encoding import snapshot
 from tests.server.conftest import Running
 
 ROOTS, CONFIG, SIGN = (

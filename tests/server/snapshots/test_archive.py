@@ -8,7 +8,7 @@ import tarfile
 
 import pytest
 
-from raftreg.core.snapshots.encoding import SnapshotError
+from raftreg.core.snapshots.decoding import SnapshotError
 from raftreg.server.snapshots.archive import Meta, check_format, extract_state, write_archive
 
 META = Meta(id="1-2-3", index=2, term=1, time_s=1.0, servers=(("id", "10.0.0.1:8300"),))

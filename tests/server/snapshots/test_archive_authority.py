@@ -21,7 +21,7 @@ from raftreg.config.authority import (
     read_authority,
     write_authority,
 )
-from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import decoding, encoding
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest
 from raftreg.server.snapshots.archive import Meta, read_backup, write_archive
@@ -36,7 +36,7 @@ META = Meta(id="1-2-3", index=2, term=1, time_s=1.0, servers=())
 def written(directory: Path, authority: dict[str, bytes], state: bytes = b"") -> Path:
     path = directory / "backup.snap"
     with path.open("wb") as out:
-        chunks = [state] if state else snapshot.snapshot(State())
+        chunks = [state] if state else encoding.snapshot(State())
         write_archive(chunks, META, io.BytesIO(), out, authority)
     return path
 
@@ -55,7 +55,7 @@ async def test_a_snapshot_holds_the_cas_and_a_restore_leaves_others_alone(tmp_pa
         await api.json("PUT", "/v1/kv/a", data=b"1")
         archive = await saved(api)
     (tmp_path / "backup.snap").write_bytes(archive)
-    backup = read_backup(tmp_path / "backup.snap", snapshot.restore)
+    backup = read_backup(tmp_path / "backup.snap", decoding.restore)
     assert backup.authority == FILES
     assert backup.state.kv.rows["a"].value == b"1"
     assert "content of" not in repr(backup)
@@ -90,7 +90,7 @@ def test_only_known_files_of_limited_size_are_read(tmp_path):
 
 def test_a_state_of_another_program_is_no_damage(tmp_path):
     with pytest.raises(InvalidRequest, match=r"is undamaged, but .* not a raftreg snapshot"):
-        read_backup(written(tmp_path, {}, b"x" * 100), snapshot.restore)
+        read_backup(written(tmp_path, {}, b"x" * 100), decoding.restore)
 
 
 @pytest.mark.parametrize("output", [(), ("--json",)])

@@ -20,7 +20,7 @@ from raftreg.core import commands
 from raftreg.core.access.host_tokens import host_admit
 from raftreg.core.access.invitations import Invitation
 from raftreg.core.commands import KVOp, KVVerb
-from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import decoding
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.raft.api import Server
 from raftreg.raft.memory_replica import InMemoryReplica
@@ -76,7 +76,7 @@ class Host:
     def saved(self) -> list[int]:
         """Return the value in each file of the directory, by the order of their names."""
         files = sorted(self.directory.iterdir())
-        return [int(read_backup(file, snapshot.restore).state.kv.rows["a"].value) for file in files]
+        return [int(read_backup(file, decoding.restore).state.kv.rows["a"].value) for file in files]
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from raftreg.core.kv import writes as kv
 from raftreg.core.sessions import permits
 from raftreg.core.snapshots import encoding as snapshot
 from raftreg.core.snapshots import restore
-from raftreg.core.snapshots.encoding import Table
+from raftreg.core.snapshots.layout import Table
 from raftreg.http.reads.source_age import LossDetector
 from raftreg.http.reads.watch import WatchHub
 from raftreg.raft.network.detours import Detours

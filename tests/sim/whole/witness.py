@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from raftreg.core import commands
-from raftreg.core.snapshots import encoding as snapshot
+from raftreg.core.snapshots import decoding
 from raftreg.core.state import State
 from raftreg.raft.cluster import membership_changes
 from raftreg.raft.cluster.membership import Configuration
@@ -238,7 +238,7 @@ class WatchedMachine(RegistryMachine):
 
     def snapshot(self) -> Iterator[bytes]:
         """See `RegistryMachine.snapshot`. Each one must give the state back."""
-        restored = snapshot.restore(super().snapshot())
+        restored = decoding.restore(super().snapshot())
         if (_summary(restored), tables_of(restored)) != (self.summary(), tables_of(self.state)):
             self._witness.scheduler.violate(f"a snapshot of {self._name} differs from its state")
         return super().snapshot()
