@@ -67,7 +67,7 @@ ROWS = [
     "mesh.stats.history.SERVICES_MAX",
     "server.rollout.json.ROLLOUTS_MAX server.chaos.leader.EXPERIMENTS_MAX",
     "core.access.writes.TOKENS_MAX POLICIES_MAX ROLES_MAX",
-    "core.access.rules.RULES_BYTES_MAX server.access.json.LINKS_MAX",
+    "core.access.rules.RULES_BYTES_MAX server.access.bodies.LINKS_MAX",
     "core.access.rule_limits.TOKEN_RULES_CHARS_MAX",
     "core.access.invitation_writes.INVITATIONS_MAX "
     "schema.access.joining.ADDRESSES_MAX SERVICES_MAX",

@@ -52,15 +52,8 @@ from raftreg.schema.config.body import config_entry
 from raftreg.schema.fields import Fields
 from raftreg.schema.filter import compile_filter
 from raftreg.schema.filter_fields import HEALTH_ENTRY
-from raftreg.server.access.json import (
-    expires_ms_of,
-    policy_json,
-    policy_of,
-    role_json,
-    role_of,
-    token_json,
-    token_of,
-)
+from raftreg.server.access.bodies import expires_ms_of, policy_of, role_of, token_of
+from raftreg.server.access.json import policy_json, role_json, token_json
 from raftreg.server.catalog.json import catalog_deregistration, catalog_registration
 from raftreg.server.config.json import config_entry_json
 from raftreg.server.kv.routes import decoded

@@ -11,7 +11,7 @@ from raftreg.core.access.rule_limits import TOKEN_RULES_CHARS_MAX
 from raftreg.core.access.rules import RULES_BYTES_MAX
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.schema.access.joining import SERVICES_MAX
-from raftreg.server.access.json import LINKS_MAX
+from raftreg.server.access.bodies import LINKS_MAX
 from raftreg.server.access.routes import QUESTIONS_MAX
 
 #: Routes of features of Consul that raftreg lacks. Their responses are constant.

@@ -19,7 +19,7 @@ from raftreg.http.request_options import query_of
 from raftreg.schema import json
 from raftreg.schema.config.ignored_limits import TENANCY_PARAMETERS, in_fields, refuse_ignored
 from raftreg.schema.fields import Fields
-from raftreg.server.access.json import BODY_BYTES_MAX, is_uuid
+from raftreg.server.access.bodies import BODY_BYTES_MAX, is_uuid
 from raftreg.server.handlers import Endpoints, ReadRequest, read_body
 
 READ: Final = Need(Resource.ACL, Level.READ)

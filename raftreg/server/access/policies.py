@@ -28,17 +28,15 @@ from raftreg.server.access.base import (
     route_table,
     while_on,
 )
+from raftreg.server.access.bodies import not_found, policy_of, role_of
 from raftreg.server.access.json import (
     PolicyBody,
     PolicyJson,
     RoleBody,
     RoleJson,
-    not_found,
     policy_json,
-    policy_of,
     policy_stub_json,
     role_json,
-    role_of,
 )
 from raftreg.server.writes import write_head
 

@@ -37,17 +37,11 @@ from raftreg.server.access.base import (
     route_table,
     while_on,
 )
+from raftreg.server.access.bodies import BODY_BYTES_MAX, has_variable, template_of
 from raftreg.server.access.grants import HostGrants
 from raftreg.server.access.invitations import Invitations
 from raftreg.server.access.joining import Joining
-from raftreg.server.access.json import (
-    BODY_BYTES_MAX,
-    PolicyJson,
-    TemplateVariablesJson,
-    has_variable,
-    policy_json,
-    template_of,
-)
+from raftreg.server.access.json import PolicyJson, TemplateVariablesJson, policy_json
 from raftreg.server.access.policies import Policies, Roles
 from raftreg.server.access.tokens import Tokens
 from raftreg.server.handlers import Context, read_body

@@ -41,6 +41,7 @@ from raftreg.server.access.base import (
     route_table,
     while_on,
 )
+from raftreg.server.access.bodies import expires_ms_of, not_found, time_ms_of, token_of, uuid_of
 from raftreg.server.access.bootstrap_reset import BootstrapReset
 from raftreg.server.access.json import (
     HIDDEN,
@@ -48,13 +49,8 @@ from raftreg.server.access.json import (
     BootstrapJson,
     TokenBody,
     TokenJson,
-    expires_ms_of,
-    not_found,
-    time_ms_of,
     token_json,
-    token_of,
     token_stub_json,
-    uuid_of,
 )
 from raftreg.server.access.recent_secrets import KEPT_S, RecentSecrets
 from raftreg.server.handlers import Context

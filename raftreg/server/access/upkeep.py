@@ -28,7 +28,7 @@ from raftreg.core.commands import Command, QuerySet
 from raftreg.core.compatibility import level_of
 from raftreg.core.identity import identity_of
 from raftreg.errors import ConfigurationError
-from raftreg.server.access.json import is_uuid
+from raftreg.server.access.bodies import is_uuid
 from raftreg.server.machine import RegistryMachine
 
 DELETED_TOGETHER_MAX = 1_000

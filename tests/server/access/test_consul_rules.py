@@ -10,7 +10,7 @@ from raftreg.core.access.rules import parse_rules
 from raftreg.core.access.rules_text import rules_text
 from raftreg.errors import InvalidRequest
 from raftreg.schema.fields import Fields
-from raftreg.server.access.json import policy_of
+from raftreg.server.access.bodies import policy_of
 from tests.server.access.test_routes import Acl, acl
 
 __all__ = ["acl"]  # a fixture

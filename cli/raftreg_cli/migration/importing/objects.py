@@ -31,8 +31,7 @@ from raftreg.errors import InvalidRequest
 from raftreg.model import ConfigEntry, PreparedQuery
 from raftreg.schema.config.body import config_entry
 from raftreg.schema.fields import Fields
-from raftreg.server.access.json import (
-    HIDDEN,
+from raftreg.server.access.bodies import (
     expires_ms_of,
     is_uuid,
     policy_of,
@@ -40,6 +39,7 @@ from raftreg.server.access.json import (
     time_ms_of,
     token_of,
 )
+from raftreg.server.access.json import HIDDEN
 from raftreg.server.prepared_queries.json import query_of
 
 Row = dict[str, Any]
