@@ -1,4 +1,4 @@
-"""`LocalAgent`: services and checks of this host, and their registration at the servers.
+"""`LocalAgent`: connects, starts, reloads and stops the parts that keep this host registered.
 
 `raftreg agent` and server processes use the same class. In a server process its client connects to
 the server in that process.
@@ -7,13 +7,10 @@ the server in that process.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from difflib import get_close_matches
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
-from itertools import islice
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import msgspec
 import structlog
@@ -27,33 +24,24 @@ from raftreg.config import AgentSettings
 from raftreg.config.processes import ProcessSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.results import quoted
-from raftreg.errors import ConfigurationError, NotFound, NotProposed, RaftregError, Rejected
+from raftreg.errors import ConfigurationError, NotProposed, RaftregError
 from raftreg.model import (
     SERVER_SERVICE,
     Node,
     ServiceInstance,
-    Status,
 )
 from raftreg.problems import Problems
-from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
-from raftreg.schema.catalog.node_sync import check_key, service_key
+from raftreg.schema.catalog.checks import CheckKind
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg.tls.reloading import certificate_files
 from raftreg_agent.access.tokens import ProcessTokens
 from raftreg_agent.chaos import HostChaos
 from raftreg_agent.checks.alias import AliasChecks
 from raftreg_agent.checks.change_log import ChangeLog
-from raftreg_agent.checks.docker import DockerRunner
-from raftreg_agent.checks.grpc import GrpcRunner
-from raftreg_agent.checks.h2ping import H2PingRunner
-from raftreg_agent.checks.http import HttpRunner
+from raftreg_agent.checks.default_runners import default_runners
 from raftreg_agent.checks.machine import CheckResult, Damping
-from raftreg_agent.checks.os_service import OsServiceRunner
 from raftreg_agent.checks.runners import Runner
 from raftreg_agent.checks.scheduler import CheckScheduler
-from raftreg_agent.checks.script import ScriptRunner
-from raftreg_agent.checks.tcp import TcpRunner, UdpRunner
 from raftreg_agent.cluster.server_tls import server_tls
 from raftreg_agent.coordinates import (
     CoordinateKeeper,
@@ -68,46 +56,19 @@ from raftreg_agent.process.reloading import TOKENS, SettingsReloader
 from raftreg_agent.process.stopping import begin_stop
 from raftreg_agent.registration.denied import DeniedRegistrations
 from raftreg_agent.registration.ledger import SyncLedger
-from raftreg_agent.registration.own_rows import maintenance_check, node_row, server_meta
+from raftreg_agent.registration.own_rows import node_row, server_meta
 from raftreg_agent.registration.persistence import RegistrationPersistence
 from raftreg_agent.registration.registrar import Registrar
 from raftreg_agent.registration.registrations import Registrations
+from raftreg_agent.registration.requests import RegistrationRequests
 from raftreg_agent.registration.row_tokens import RowTokens
 from raftreg_agent.registration.state import LocalState, Source
 from raftreg_agent.registration.store import Store, StoredRegistrations
 
 REAP_EVERY_S = 30.0
-#: Longest time that a registration request waits until the catalog has it. Then it succeeds anyway.
-SYNC_WAIT_S = 5.0
-#: The same while the lease is lost and can't be renewed.
-CUT_OFF_WAIT_S = 0.25
 LEAVE_DEADLINE_S = 5.0
-#: For an unknown id: number of similar ids in the error, and number of ids that are compared.
-SUGGESTIONS_MAX = 3
-COMPARED_MAX = 1000
 
 log = structlog.get_logger(__name__)
-
-
-def default_runners(*, programs: bool = False) -> dict[CheckKind, Runner]:
-    """Create a runner for each kind of check that the agent probes.
-
-    TTL and alias checks have none: their status is set by API clients or copied from other checks.
-
-    Args:
-        programs: True if Docker checks may run programs in containers; otherwise they are critical.
-            `Registrations.admit` refuses script checks in that case, so their runner needs no flag.
-    """
-    return {
-        CheckKind.HTTP: HttpRunner(),
-        CheckKind.TCP: TcpRunner(),
-        CheckKind.UDP: UdpRunner(),
-        CheckKind.GRPC: GrpcRunner(),
-        CheckKind.H2PING: H2PingRunner(),
-        CheckKind.SCRIPT: ScriptRunner(),
-        CheckKind.DOCKER: DockerRunner(allowed=programs),
-        CheckKind.OS_SERVICE: OsServiceRunner(),
-    }
 
 
 class LocalAgent:
@@ -131,6 +92,7 @@ class LocalAgent:
         catalog: See the argument.
         denied: Registrations that lacked the permission.
         problems: What is wrong on this host now.
+        requests: Changes registrations for API clients.
         servers: Returns the HTTP addresses of the servers whose distance is measured.
         tokens: Tokens of this process.
         reload_first: First step of `reload`, for the files of the server in this process.
@@ -204,7 +166,6 @@ class LocalAgent:
         )
         self._loops: list[asyncio.Task[None]] = []
         self.background = BackgroundTasks()
-        self._stopped = False
         self._reloader = SettingsReloader(settings)
         self._reloading = asyncio.Lock()
         self.reload_first: Callable[[], None] = lambda: None
@@ -217,6 +178,17 @@ class LocalAgent:
             self._persistence,
             clock,
             self._notify,
+        )
+        self.requests = RegistrationRequests(
+            state=self.state,
+            registrations=self.registrations,
+            scheduler=self.scheduler,
+            persistence=self._persistence,
+            ledger=self.ledger,
+            registrar=self.registrar,
+            lease=self.lease,
+            clock=clock,
+            data_dir=settings.data_dir,
         )
         self.chaos = HostChaos(
             settings.chaos, self.state, self.registrations, clock, self.registrar.kick
@@ -265,7 +237,7 @@ class LocalAgent:
     def adopt(self, found: StoredRegistrations) -> None:
         """Add registrations of another agent to those from before a restart, before `start`.
 
-        They are not stored: `register_service` and `register_check` do that.
+        They are not stored: a registration through `requests` does that.
         """
         self._stored = self._stored.merged(found)
 
@@ -326,7 +298,7 @@ class LocalAgent:
 
     async def stop(self) -> None:
         """End checks, syncs and renewals. The host stays registered until its lease ends."""
-        self._stopped = True
+        self.requests.stop()
         self.certificates.hub.close(NotProposed("the agent is stopping"))
         for callback in self._stopping:
             callback()
@@ -427,190 +399,6 @@ class LocalAgent:
             self.ledger.retry_denied()  # a definition may have another token now
             self.registrar.kick()
 
-    # -- registrations -----------------------------------------------------------------------
-
-    async def register_service(
-        self, definition: ServiceDefinition, *, replace_checks: bool = False, token: str = ""
-    ) -> None:
-        """Register an instance for an API client; return when the catalog has it.
-
-        If no server can be reached, return after a bounded wait. The agent keeps the registration
-        and sends it later.
-
-        Args:
-            definition: The instance with its checks and sidecar.
-            replace_checks: Remove checks of the instance that the definition does not name.
-            token: Secret with which the servers register it; "" for the tokens of this process.
-
-        Raises:
-            InvalidRequest: A check can't run on this host.
-            Rejected: The registry refuses it, or it could not be written to disk.
-        """
-        await self.start_registration(definition, replace_checks=replace_checks, token=token)
-
-    def start_registration(
-        self, definition: ServiceDefinition, *, replace_checks: bool, token: str
-    ) -> Coroutine[Any, Any, None]:
-        """Register an instance on this host at once; see `register_service`.
-
-        Returns:
-            A coroutine that starts the sync, and ends when the disk and the catalog have it.
-        """
-        self._require_running()
-        service_id = definition.service.id
-        sidecar = self.registrations.sidecar_with_port(definition)
-        for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
-            self.registrations.admit(check)
-        self.registrations.refuse_builtin(service_id)
-        keys = []
-        for each in (definition, sidecar):
-            if each is not None:
-                self.registrations.put_service(each, Source.API, replace_checks=replace_checks)
-                self._persistence.put_service(each.service.id)
-                self._persistence.put_token(service_key(each.service.id), token)
-                self.ledger.touch_service(each.service.id)  # there may be room for it by now
-                keys.append(service_key(each.service.id))
-                keys += (check_key(check.check_id) for check in each.checks)
-        return self._settle(*keys)
-
-    async def deregister_service(
-        self, service_id: str, shows: Callable[[str], bool] = lambda _: True
-    ) -> None:
-        """Remove an instance with its checks and sidecar; return when the catalog has it no more.
-
-        Args:
-            service_id: The instance.
-            shows: Returns whether an error may name the instances of a service.
-
-        Raises:
-            InvalidRequest: It is the instance that represents this server.
-            NotFound: There is no such instance; the text names similar ids.
-        """
-        self._require_running()
-        self.registrations.refuse_builtin(service_id)
-        if not self.registrations.remove_service(service_id):
-            rows = self.state.service_rows().values()
-            known = {row.id: row.name for row in rows if shows(row.name)}
-            raise unknown_id("service", service_id, known)
-        await self._settle()
-
-    async def register_check(self, check: CheckDefinition, *, token: str = "") -> None:
-        """Register a check for an API client; see `register_service`."""
-        self._require_running()
-        self.registrations.admit(check)
-        self.registrations.put_check(check, Source.API)
-        self._persistence.put_check(check.check_id)
-        self._persistence.put_token(check_key(check.check_id), token)
-        await self._settle(check_key(check.check_id))
-
-    async def deregister_check(
-        self, check_id: str, shows: Callable[[str], bool] = lambda _: True
-    ) -> None:
-        """Remove a check; return when the catalog does not have it any more.
-
-        Args:
-            check_id: The check.
-            shows: Returns whether an error may name the check with an id.
-
-        Raises:
-            NotFound: There is no such check; the text names similar ids.
-        """
-        self._require_running()
-        if not self.registrations.remove_check(check_id):
-            checks = self.state.checks.items()
-            known = {id_: check.definition.name for id_, check in checks if shows(id_)}
-            raise unknown_id("check", check_id, known)
-        await self._settle()
-
-    async def set_check_status(self, check_id: str, status: Status, output: str) -> None:
-        """Set the status of a TTL check and restart its TTL; return when the catalog has it.
-
-        If no server can be reached, return after a bounded wait, as `register_service` does.
-
-        Raises:
-            Rejected: There is no such check, it is no TTL check, or the status could not be written
-                to disk.
-            NotProposed: The agent is stopping.
-        """
-        change = self.start_check_status(check_id, status, output)
-        if change is not None:
-            await change
-
-    def start_check_status(
-        self, check_id: str, status: Status, output: str
-    ) -> Coroutine[Any, Any, None] | None:
-        """Set the status of a TTL check and restart its TTL, without waiting for the catalog.
-
-        Returns:
-            A coroutine that starts the sync and ends when the catalog has the change. It raises the
-            other errors of `set_check_status`. None if the status stayed the same; the ledger
-            decides when a changed output is sent.
-
-        Raises:
-            Rejected: There is no such check, or it is no TTL check.
-            NotProposed: The status differs, and the agent is stopping.
-        """
-        check = self.state.checks.get(check_id)
-        if check is not None and check.machine.status is not status:
-            self._require_running()
-        edge = self.state.set_ttl_status(check_id, status, output, self._clock.monotonic())
-        machine = self.state.checks[check_id].machine
-        self.scheduler.expect(check_id, machine.ttl_deadline_s)
-        return self._settle() if edge else None
-
-    async def set_maintenance(self, service_id: str, enable: bool, reason: str) -> None:
-        """Start or end maintenance of an instance, or of this host if `service_id` is empty.
-
-        Raises:
-            NotFound: There is no such instance.
-            Rejected: The registry refuses the start.
-        """
-        self._require_running()
-        if service_id and service_id not in self.state.services:
-            raise NotFound(f'Unknown service ID "{service_id}"')
-        check = maintenance_check(service_id, reason)
-        if enable:
-            if present := self.state.checks.get(check.check_id):
-                if present.definition == maintenance_check(service_id, present.definition.notes):
-                    return  # keep the first reason, as Consul does
-                # Somebody has registered a check with this id. Its status must not stay.
-                self.registrations.remove_check(check.check_id)
-            self.registrations.put_check(check, Source.API)
-            self._persistence.put_check(check.check_id)
-            self.state.on_status(check, Status.CRITICAL, check.notes)
-            await self._settle(check_key(check.check_id))
-        elif self.registrations.remove_check(check.check_id):
-            self.state.on_status(check, Status.PASSING, "ended")
-            await self._settle()
-
-    def _require_running(self) -> None:
-        """Refuse a change during a stop. Call this first: the stop stores what has changed."""
-        if self._stopped:
-            raise NotProposed("this agent is stopping")
-
-    async def _settle(self, *keys: str) -> None:
-        """Wait until a change is on disk and in the catalog.
-
-        Args:
-            *keys: Keys in `SyncLedger.refused` of the rows whose refusal is an error.
-
-        Raises:
-            Rejected: The registry refuses a row, or it could not be written to disk.
-        """
-        revision = self.ledger.revision
-        cut_off = self.lease.failing and not self.lease.held
-        wait_s = CUT_OFF_WAIT_S if cut_off else SYNC_WAIT_S
-        # Sync and disk write run at the same time, so waiting for one after the other takes no
-        # longer.
-        self.registrar.kick()
-        written = await self._persistence.flush()
-        await self.registrar.synced(revision, wait_s)
-        if written is not None:
-            raise Rejected(f"registered, but not written to {self.settings.data_dir}: {written}")
-        for key in keys:
-            if key in self.ledger.refused:
-                raise Rejected(f"the registry refuses {key}: {self.ledger.refused[key]}")
-
     # -- events ------------------------------------------------------------------------------
 
     def _observed(self, check_id: str, result: CheckResult) -> None:
@@ -658,20 +446,3 @@ class LocalAgent:
         self.ledger.retry_denied()
         self.registrar.kick()
         await self._persistence.flush()
-
-
-def unknown_id(what: str, asked: str, known: Mapping[str, str]) -> NotFound:
-    """Build the error for an id that is not registered here. It names similar ids.
-
-    Args:
-        what: "service" or "check".
-        asked: The unknown id.
-        known: Names by id.
-    """
-    named = list(islice((id_ for id_, name in known.items() if name == asked), SUGGESTIONS_MAX))
-    similar = named or get_close_matches(asked, islice(known, COMPARED_MAX), n=SUGGESTIONS_MAX)
-    hint = f" Did you mean {' or '.join(map(quoted, similar))}?" if similar else ""
-    return NotFound(
-        f"Unknown {what} ID {quoted(asked)}. Ensure that the {what} ID is passed, not the {what} "
-        f"name.{hint}"
-    )

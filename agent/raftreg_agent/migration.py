@@ -137,10 +137,10 @@ class ConsulAgent:
             if _is_defined(known.get(service.service.id)):
                 continue  # a definition file has it, too, and takes precedence
             token = tokens.get(service_key(service.service.id), "")
-            await _logged(self._local.register_service(service, token=token))
+            await _logged(self._local.requests.register_service(service, token=token))
         for check in self._found.checks:
             token = tokens.get(check_key(check.check_id), "")
-            await _logged(self._local.register_check(check, token=token))
+            await _logged(self._local.requests.register_check(check, token=token))
         await finish_in_thread(write_durably, self._done, b"")
         log.info("consul_replaced")
 
@@ -156,7 +156,7 @@ class ConsulAgent:
                 check = self._local.state.checks.get(known.check_id)
                 if check is not None and check.definition.kind is CheckKind.TTL:
                     with suppress(RaftregError):  # it has just been removed
-                        await self._local.set_check_status(
+                        await self._local.requests.set_check_status(
                             known.check_id, known.status, known.output
                         )
 

@@ -455,7 +455,7 @@ async def test_a_critical_service_is_deregistered_in_time() -> None:
     clock = ManualClock()
     definition = {"Name": "web", "Checks": [{"TTL": "10s", "DeregisterCriticalServiceAfter": "1s"}]}
     async with servers() as (server,), running(settings_for(server), clock=clock) as app:
-        await app.local.register_service(service_definition(definition, node="n1"))
+        await app.local.requests.register_service(service_definition(definition, node="n1"))
         clock.advance(59.0)
         await app.local.clean_up_once()
         assert list(app.local.state.services) == ["web"]

@@ -85,8 +85,8 @@ async def test_a_restarted_agent_has_no_maintenance(eventually: Any, tmp_path: A
             await _register(app)
             _order(found)
             await eventually(lambda: _checks(found) == ["_chaos:w1"])
-            await app.local.set_maintenance("w1", True, "paint")
-            await app.local.set_maintenance("w1", False, "")
+            await app.local.requests.set_maintenance("w1", True, "paint")
+            await app.local.requests.set_maintenance("w1", False, "")
             assert "_chaos:w1" in app.local.state.checks
         _order_nothing(found)
         async with running(agent_of(found, **settings)) as app:

@@ -179,7 +179,7 @@ async def test_a_stop_answers_the_registrations_that_wait_for_a_server(
     eventually: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Their wait would otherwise delay the stop, and end with a closed connection."""
-    monkeypatch.setattr("raftreg_agent.local.SYNC_WAIT_S", 3600.0)
+    monkeypatch.setattr("raftreg_agent.registration.requests.SYNC_WAIT_S", 3600.0)
     async with (
         registry() as found,
         aiohttp.ClientSession() as session,
@@ -202,10 +202,12 @@ async def test_a_registration_during_a_stop_is_kept_only_if_it_succeeds(tmp_path
         settings = agent_of(found, data_dir=str(tmp_path))
         async with running(settings) as app, asyncio.TaskGroup() as tasks:
             tasks.create_task(app.local.stop())
-            tasks.create_task(app.local.start_registration(before, replace_checks=False, token=""))
+            tasks.create_task(
+                app.local.requests.start_registration(before, replace_checks=False, token="")
+            )
             await asyncio.sleep(0)
             with pytest.raises(NotProposed):
-                await app.local.register_service(after)
+                await app.local.requests.register_service(after)
         async with running(settings) as app:
             assert set(app.local.state.services) == {"before"}
 
@@ -214,9 +216,9 @@ async def test_a_status_that_a_stopping_agent_refuses_is_not_set() -> None:
     """A heartbeat with the same status still counts."""
     web = {"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}
     async with registry() as found, running(agent_of(found)) as app:
-        await app.local.register_service(service_definition(web, node="n1"))
+        await app.local.requests.register_service(service_definition(web, node="n1"))
         await app.local.stop()
-        await app.local.set_check_status("service:web", Status.PASSING, "")
+        await app.local.requests.set_check_status("service:web", Status.PASSING, "")
         with pytest.raises(NotProposed):
-            await app.local.set_check_status("service:web", Status.CRITICAL, "")
+            await app.local.requests.set_check_status("service:web", Status.CRITICAL, "")
         assert app.local.state.checks["service:web"].machine.status is Status.PASSING

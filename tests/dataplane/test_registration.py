@@ -16,7 +16,7 @@ from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.sidecar import registration as registrations
 from raftreg.dataplane.sidecar.registration import Registration
 from raftreg.dataplane.sidecar.settings import SidecarSettings
-from raftreg_agent import local
+from raftreg_agent.registration import requests
 from tests.agent.servers_rig import Mood, Server, running, servers, settings_for
 from tests.support.waiting import until
 
@@ -177,7 +177,7 @@ async def test_one_that_starts_again_waits_for_no_server(
         async with sidecar(client) as before:
             await before.told(ID)
     for name in ("SYNC_WAIT_S", "CUT_OFF_WAIT_S"):
-        monkeypatch.setattr(local, name, 3600.0)
+        monkeypatch.setattr(requests, name, 3600.0)
     server.mood = Mood.HANGING
     async with sidecar(client) as again:
         await again.told(ID, registered=False)

@@ -99,7 +99,7 @@ class CheckRoutes:
         require_check_owner(access, self._local.state, Fields(body).text("ServiceID"))
         check = check_definition(body)
         require_check_content(access, self._local, check)
-        await self._local.register_check(check, token=token_of(request).secret)
+        await self._local.requests.register_check(check, token=token_of(request).secret)
         self._remarks.add(check_warnings(body))
         return web.Response()
 
@@ -111,7 +111,9 @@ class CheckRoutes:
         check_id, state = id_in_path(request, "check ID"), self._local.state
         access = authorization_of(request)
         require_check_change(access, state, check_id)
-        await self._local.deregister_check(check_id, partial(shows_check, access.rights, state))
+        await self._local.requests.deregister_check(
+            check_id, partial(shows_check, access.rights, state)
+        )
         return web.Response()
 
     @operation(
@@ -147,7 +149,7 @@ class CheckRoutes:
     async def _set_status(self, request: web.Request, status: Status, output: str) -> None:
         check_id = id_in_path(request, "check ID")
         require_check_change(authorization_of(request), self._local.state, check_id)
-        await self._local.set_check_status(check_id, status, output)
+        await self._local.requests.set_check_status(check_id, status, output)
 
 
 def check_update(body: bytes) -> tuple[Status, str]:

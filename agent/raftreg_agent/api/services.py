@@ -160,7 +160,7 @@ class ServiceRoutes:
         replace = "replace-existing-checks" in request.query and parse_bool(
             request.query["replace-existing-checks"] or "true", "replace-existing-checks"
         )
-        await self._local.register_service(
+        await self._local.requests.register_service(
             definition, replace_checks=replace, token=token_of(request).secret
         )
         self._remarks.add(service_warnings(body))  # logs probable mistakes
@@ -177,7 +177,7 @@ class ServiceRoutes:
         service_id = id_in_path(request, "service ID")
         access = authorization_of(request)
         require_service_change(access, self._local.state, service_id)
-        await self._local.deregister_service(
+        await self._local.requests.deregister_service(
             service_id, lambda name: access.rights.allows(Resource.SERVICE, name, Level.READ)
         )
         return web.Response()
@@ -209,7 +209,9 @@ class ServiceRoutes:
         if "enable" not in request.query:
             raise InvalidRequest("Missing value for enable")
         enable = parse_bool(request.query["enable"], "enable")
-        await self._local.set_maintenance(service_id, enable, request.query.get("reason", ""))
+        await self._local.requests.set_maintenance(
+            service_id, enable, request.query.get("reason", "")
+        )
         return web.Response()
 
     def _hashed(self, request: web.Request, service_id: str) -> tuple[dict[str, Any], str]:

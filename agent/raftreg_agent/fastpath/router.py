@@ -181,7 +181,7 @@ class CheckStatusRoute:
                 return False
         try:
             status, note = self._result or check_update(caller.body)
-            change = self._local.start_check_status(self._check_id, status, note)
+            change = self._local.requests.start_check_status(self._check_id, status, note)
         except RaftregError as error:
             send_written(self._context, self._label, caller, prepared_error(error))
             return True
@@ -226,7 +226,7 @@ class RegisterRoute:
         if definition is None:
             return False
         try:
-            change = self._local.start_registration(
+            change = self._local.requests.start_registration(
                 definition, replace_checks=self._replace_checks, token=caller.token.token.secret
             )
         except RaftregError as error:

@@ -1,7 +1,7 @@
 """Changes of this host's registrations, each with everything that depends on it.
 
 A change updates the rows, the schedules of checks and the stored records together, without waiting
-for disk or network. `LocalAgent` starts the sync and waits if the caller wants that.
+for disk or network. `RegistrationRequests` starts the sync and waits if the caller wants that.
 """
 
 from __future__ import annotations

@@ -28,8 +28,8 @@ from raftreg.server.app import RegistryServer
 from raftreg.server.machine import RegistryMachine
 from raftreg_agent.access.decisions import DnsIdentity
 from raftreg_agent.access.tokens import ProcessTokens
+from raftreg_agent.checks.default_runners import default_runners
 from raftreg_agent.checks.external import ExternalChecks
-from raftreg_agent.local import default_runners
 from raftreg_agent.mesh.config_service import Registry
 
 #: Time without a leader after which a server runs no external checks. The other servers then run

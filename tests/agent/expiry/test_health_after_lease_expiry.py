@@ -27,7 +27,7 @@ async def test_a_service_that_ended_meanwhile_is_not_offered_for_a_moment(tmp_pa
     async with registry(lease_ttl_s=1.0) as found:
         folder, catalog = {"data_dir": str(tmp_path)}, found.machine.state.catalog
         async with running(agent_of(found, lease_ttl_s=1.0, **folder), clock=clock) as app:
-            await app.local.register_service(service_definition(body, node="n1"))
+            await app.local.requests.register_service(service_definition(body, node="n1"))
         await eventually(lambda: found.status("n1") is Status.CRITICAL)
         clock.advance(20)
         offered: list[reads.ServiceEntry] = []
@@ -49,12 +49,12 @@ async def test_nor_is_one_that_ended_during_a_partition(monkeypatch: pytest.Monk
 
     async with registry(lease_ttl_s=1.0) as found, running(agent_of(found, lease_ttl_s=1.0)) as app:
         catalog = found.machine.state.catalog
-        await app.local.register_service(service_definition(body, node="n1"))
+        await app.local.requests.register_service(service_definition(body, node="n1"))
         with monkeypatch.context() as cut:
             for client in (app._sync_client, app._lease_client):
                 cut.setattr(client, "request", unreachable)
             await eventually(lambda: found.status("n1") is Status.CRITICAL)
-            await app.local.set_check_status("service:web", Status.CRITICAL, "")
+            await app.local.requests.set_check_status("service:web", Status.CRITICAL, "")
             await eventually(
                 lambda: app.local.registrar.failures_total and not app.local.lease.held
             )

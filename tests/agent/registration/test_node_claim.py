@@ -37,7 +37,7 @@ async def test_a_second_agent_ends_and_leaves_the_first_alone(eventually: Any, l
     async with registry() as found:
         found.machine.raise_level(level)
         async with running(agent_of(found)) as first:
-            await first.local.register_service(_WEB)
+            await first.local.requests.register_service(_WEB)
             catalog = found.machine.state.catalog
             before, syncs = catalog.nodes["n1"], first.local.registrar.syncs_total
             namesake = agent_of(found, bind="127.0.0.2", lease_ttl_s=1.0)  # gives up soon

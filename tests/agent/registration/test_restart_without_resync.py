@@ -73,9 +73,9 @@ async def test_a_restart_sends_only_renewals(
     async with registry() as found:
         catalog = found.machine.state.catalog
         async with renewing(found, tmp_path) as app:
-            await app.local.register_service(service_definition(_WEB, node="n1"))
+            await app.local.requests.register_service(service_definition(_WEB, node="n1"))
             for output in outputs:
-                await app.local.set_check_status(_CHECK, Status.PASSING, output)
+                await app.local.requests.set_check_status(_CHECK, Status.PASSING, output)
                 await eventually(lambda: catalog.check("n1", _CHECK).output)
                 await eventually(lambda: app.local.registrar.quiet)
             await eventually(lambda: app.local.registrar.quiet and catalog.check("n1", _CHECK))
@@ -83,7 +83,7 @@ async def test_a_restart_sends_only_renewals(
         async with renewing(found, tmp_path) as app:
             assert {request.path for request in sent} == {RENEW_PATH}
             assert sent[-1] == replace(sent[-2], progress=sent[-1].progress)
-            await app.local.set_check_status(_CHECK, Status.CRITICAL, "")
+            await app.local.requests.set_check_status(_CHECK, Status.CRITICAL, "")
             assert catalog.check("n1", _CHECK).status is Status.CRITICAL
             (sync,) = (request.body for request in sent if request.path == SYNC_PATH)
             assert not msgspec.msgpack.decode(sync).get("full")
@@ -92,7 +92,7 @@ async def test_a_restart_sends_only_renewals(
 async def test_a_host_whose_lease_has_ended_returns_without_a_sync(tmp_path: Path) -> None:
     async with registry() as found:
         async with renewing(found, tmp_path, lease_ttl_s=1.0) as app:
-            await app.local.register_service(service_definition(_WEB, node="n1"))
+            await app.local.requests.register_service(service_definition(_WEB, node="n1"))
         await eventually(lambda: found.status("n1") is Status.CRITICAL)
         async with renewing(found, tmp_path) as app:
             assert (found.status("n1"), app.local.registrar.syncs_total) == (Status.PASSING, 0)
@@ -120,7 +120,7 @@ async def test_a_status_that_was_never_sent_keeps_the_service_out(tmp_path: Path
     """The agent was cut off when the check failed, so the registry still has it as passing."""
     async with registry() as found:
         async with renewing(found, tmp_path, lease_ttl_s=1.0) as app:
-            await app.local.register_service(service_definition(_WEB, node="n1"))
+            await app.local.requests.register_service(service_definition(_WEB, node="n1"))
             app.local.state.set_ttl_status(_CHECK, Status.CRITICAL, "", app.local.now())
             app.local.ledger.next_batch(app.local.state)  # lost on its way
             await app.local.stop()
@@ -143,7 +143,7 @@ async def test_outdated_statuses_are_sent_before_any_renewal(
     clock = ManualClock()
     async with registry() as found:
         async with renewing(found, tmp_path, clock=clock) as app:
-            await app.local.register_service(service_definition(_WEB, node="n1"))
+            await app.local.requests.register_service(service_definition(_WEB, node="n1"))
         clock.advance(7200)
         sent.clear()
         async with renewing(found, tmp_path, clock=clock):
@@ -179,7 +179,7 @@ async def test_an_agent_works_while_its_catalog_is_loaded(
         secret = await token(found, rules)
         acl = AccessSettings(tokens=AclTokens(agent=secret))
         async with renewing(found, tmp_path, acl=acl) as app:
-            await app.local.register_check(alias)
+            await app.local.requests.register_check(alias)
             health = app.local.state.checks["alias"].machine
             await eventually(lambda: health.status is Status.PASSING)
         async with renewing(found, tmp_path, acl=acl) as app:

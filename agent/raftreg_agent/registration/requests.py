@@ -1,0 +1,275 @@
+"""Requests of API clients that change registrations: each waits for the disk and the catalog."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Mapping
+from difflib import get_close_matches
+from itertools import islice
+from typing import Any
+
+from raftreg.clock import Clock
+from raftreg.core.results import quoted
+from raftreg.errors import NotFound, NotProposed, Rejected
+from raftreg.model import Status
+from raftreg.schema.catalog.checks import CheckDefinition
+from raftreg.schema.catalog.node_sync import check_key, service_key
+from raftreg.schema.catalog.service_definition import ServiceDefinition
+from raftreg_agent.checks.scheduler import CheckScheduler
+from raftreg_agent.expiry.lease import LeaseKeeper
+from raftreg_agent.registration.ledger import SyncLedger
+from raftreg_agent.registration.own_rows import maintenance_check
+from raftreg_agent.registration.persistence import RegistrationPersistence
+from raftreg_agent.registration.registrar import Registrar
+from raftreg_agent.registration.registrations import Registrations
+from raftreg_agent.registration.state import LocalState, Source
+
+#: Longest time that a registration request waits until the catalog has it. Then it succeeds anyway.
+SYNC_WAIT_S = 5.0
+#: The same while the lease is lost and can't be renewed.
+CUT_OFF_WAIT_S = 0.25
+#: For an unknown id: number of similar ids in the error, and number of ids that are compared.
+SUGGESTIONS_MAX = 3
+COMPARED_MAX = 1000
+
+
+class RegistrationRequests:
+    """Changes services, checks and maintenance of this host for API clients.
+
+    Args:
+        state: Services and checks of this host.
+        registrations: Makes the changes.
+        scheduler: Ends the TTLs of checks.
+        persistence: Stores registrations over a restart.
+        ledger: Knows the changes that the registry lacks or has refused.
+        registrar: Sends the changes.
+        lease: Reports whether the servers can be reached.
+        clock: Source of time.
+        data_dir: The data directory, for error texts.
+    """
+
+    def __init__(  # noqa: PLR0913 - the parts of an agent, by name
+        self,
+        *,
+        state: LocalState,
+        registrations: Registrations,
+        scheduler: CheckScheduler,
+        persistence: RegistrationPersistence,
+        ledger: SyncLedger,
+        registrar: Registrar,
+        lease: LeaseKeeper,
+        clock: Clock,
+        data_dir: str,
+    ) -> None:
+        self._state = state
+        self._registrations = registrations
+        self._scheduler = scheduler
+        self._persistence = persistence
+        self._ledger = ledger
+        self._registrar = registrar
+        self._lease = lease
+        self._clock = clock
+        self._data_dir = data_dir
+        self._stopped = False
+
+    def stop(self) -> None:
+        """Refuse all further changes with `NotProposed`."""
+        self._stopped = True
+
+    async def register_service(
+        self, definition: ServiceDefinition, *, replace_checks: bool = False, token: str = ""
+    ) -> None:
+        """Register an instance for an API client; return when the catalog has it.
+
+        If no server can be reached, return after a bounded wait. The agent keeps the registration
+        and sends it later.
+
+        Args:
+            definition: The instance with its checks and sidecar.
+            replace_checks: Remove checks of the instance that the definition does not name.
+            token: Secret with which the servers register it; "" for the tokens of this process.
+
+        Raises:
+            InvalidRequest: A check can't run on this host.
+            Rejected: The registry refuses it, or it could not be written to disk.
+        """
+        await self.start_registration(definition, replace_checks=replace_checks, token=token)
+
+    def start_registration(
+        self, definition: ServiceDefinition, *, replace_checks: bool, token: str
+    ) -> Coroutine[Any, Any, None]:
+        """Register an instance on this host at once; see `register_service`.
+
+        Returns:
+            A coroutine that starts the sync, and ends when the disk and the catalog have it.
+        """
+        self._require_running()
+        service_id = definition.service.id
+        sidecar = self._registrations.sidecar_with_port(definition)
+        for check in (*definition.checks, *(sidecar.checks if sidecar else ())):
+            self._registrations.admit(check)
+        self._registrations.refuse_builtin(service_id)
+        keys = []
+        for each in (definition, sidecar):
+            if each is not None:
+                self._registrations.put_service(each, Source.API, replace_checks=replace_checks)
+                self._persistence.put_service(each.service.id)
+                self._persistence.put_token(service_key(each.service.id), token)
+                self._ledger.touch_service(each.service.id)  # there may be room for it by now
+                keys.append(service_key(each.service.id))
+                keys += (check_key(check.check_id) for check in each.checks)
+        return self._settle(*keys)
+
+    async def deregister_service(
+        self, service_id: str, shows: Callable[[str], bool] = lambda _: True
+    ) -> None:
+        """Remove an instance with its checks and sidecar; return when the catalog has it no more.
+
+        Args:
+            service_id: The instance.
+            shows: Returns whether an error may name the instances of a service.
+
+        Raises:
+            InvalidRequest: It is the instance that represents this server.
+            NotFound: There is no such instance; the text names similar ids.
+        """
+        self._require_running()
+        self._registrations.refuse_builtin(service_id)
+        if not self._registrations.remove_service(service_id):
+            rows = self._state.service_rows().values()
+            known = {row.id: row.name for row in rows if shows(row.name)}
+            raise _unknown_id("service", service_id, known)
+        await self._settle()
+
+    async def register_check(self, check: CheckDefinition, *, token: str = "") -> None:
+        """Register a check for an API client; see `register_service`."""
+        self._require_running()
+        self._registrations.admit(check)
+        self._registrations.put_check(check, Source.API)
+        self._persistence.put_check(check.check_id)
+        self._persistence.put_token(check_key(check.check_id), token)
+        await self._settle(check_key(check.check_id))
+
+    async def deregister_check(
+        self, check_id: str, shows: Callable[[str], bool] = lambda _: True
+    ) -> None:
+        """Remove a check; return when the catalog does not have it any more.
+
+        Args:
+            check_id: The check.
+            shows: Returns whether an error may name the check with an id.
+
+        Raises:
+            NotFound: There is no such check; the text names similar ids.
+        """
+        self._require_running()
+        if not self._registrations.remove_check(check_id):
+            checks = self._state.checks.items()
+            known = {id_: check.definition.name for id_, check in checks if shows(id_)}
+            raise _unknown_id("check", check_id, known)
+        await self._settle()
+
+    async def set_check_status(self, check_id: str, status: Status, output: str) -> None:
+        """Set the status of a TTL check and restart its TTL; return when the catalog has it.
+
+        If no server can be reached, return after a bounded wait, as `register_service` does.
+
+        Raises:
+            Rejected: There is no such check, it is no TTL check, or the status could not be written
+                to disk.
+            NotProposed: The agent is stopping.
+        """
+        change = self.start_check_status(check_id, status, output)
+        if change is not None:
+            await change
+
+    def start_check_status(
+        self, check_id: str, status: Status, output: str
+    ) -> Coroutine[Any, Any, None] | None:
+        """Set the status of a TTL check and restart its TTL, without waiting for the catalog.
+
+        Returns:
+            A coroutine that starts the sync and ends when the catalog has the change. It raises the
+            other errors of `set_check_status`. None if the status stayed the same; the ledger
+            decides when a changed output is sent.
+
+        Raises:
+            Rejected: There is no such check, or it is no TTL check.
+            NotProposed: The status differs, and the agent is stopping.
+        """
+        check = self._state.checks.get(check_id)
+        if check is not None and check.machine.status is not status:
+            self._require_running()
+        edge = self._state.set_ttl_status(check_id, status, output, self._clock.monotonic())
+        machine = self._state.checks[check_id].machine
+        self._scheduler.expect(check_id, machine.ttl_deadline_s)
+        return self._settle() if edge else None
+
+    async def set_maintenance(self, service_id: str, enable: bool, reason: str) -> None:
+        """Start or end maintenance of an instance, or of this host if `service_id` is empty.
+
+        Raises:
+            NotFound: There is no such instance.
+            Rejected: The registry refuses the start.
+        """
+        self._require_running()
+        if service_id and service_id not in self._state.services:
+            raise NotFound(f'Unknown service ID "{service_id}"')
+        check = maintenance_check(service_id, reason)
+        if enable:
+            if present := self._state.checks.get(check.check_id):
+                if present.definition == maintenance_check(service_id, present.definition.notes):
+                    return  # keep the first reason, as Consul does
+                # Somebody has registered a check with this id. Its status must not stay.
+                self._registrations.remove_check(check.check_id)
+            self._registrations.put_check(check, Source.API)
+            self._persistence.put_check(check.check_id)
+            self._state.on_status(check, Status.CRITICAL, check.notes)
+            await self._settle(check_key(check.check_id))
+        elif self._registrations.remove_check(check.check_id):
+            self._state.on_status(check, Status.PASSING, "ended")
+            await self._settle()
+
+    def _require_running(self) -> None:
+        """Refuse a change during a stop. Call this first: the stop stores what has changed."""
+        if self._stopped:
+            raise NotProposed("this agent is stopping")
+
+    async def _settle(self, *keys: str) -> None:
+        """Wait until a change is on disk and in the catalog.
+
+        Args:
+            *keys: Keys in `SyncLedger.refused` of the rows whose refusal is an error.
+
+        Raises:
+            Rejected: The registry refuses a row, or it could not be written to disk.
+        """
+        revision = self._ledger.revision
+        cut_off = self._lease.failing and not self._lease.held
+        wait_s = CUT_OFF_WAIT_S if cut_off else SYNC_WAIT_S
+        # Sync and disk write run at the same time, so waiting for one after the other takes no
+        # longer.
+        self._registrar.kick()
+        written = await self._persistence.flush()
+        await self._registrar.synced(revision, wait_s)
+        if written is not None:
+            raise Rejected(f"registered, but not written to {self._data_dir}: {written}")
+        for key in keys:
+            if key in self._ledger.refused:
+                raise Rejected(f"the registry refuses {key}: {self._ledger.refused[key]}")
+
+
+def _unknown_id(what: str, asked: str, known: Mapping[str, str]) -> NotFound:
+    """Build the error for an id that is not registered here. It names similar ids.
+
+    Args:
+        what: "service" or "check".
+        asked: The unknown id.
+        known: Names by id.
+    """
+    named = list(islice((id_ for id_, name in known.items() if name == asked), SUGGESTIONS_MAX))
+    similar = named or get_close_matches(asked, islice(known, COMPARED_MAX), n=SUGGESTIONS_MAX)
+    hint = f" Did you mean {' or '.join(map(quoted, similar))}?" if similar else ""
+    return NotFound(
+        f"Unknown {what} ID {quoted(asked)}. Ensure that the {what} ID is passed, not the {what} "
+        f"name.{hint}"
+    )
