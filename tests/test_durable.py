@@ -9,7 +9,7 @@ import os
 import pytest
 
 from raftreg import durable
-from raftreg.raft.storage.disk import RealDisk
+from raftreg.raft.storage.real_disk import RealDisk
 from raftreg.remote.view import saved_view
 from raftreg_agent.registration.record_log import RecordLog
 

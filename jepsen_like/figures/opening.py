@@ -20,8 +20,8 @@ from raftreg.clock import SystemClock
 from raftreg.raft.errors import CorruptLog, CorruptSnapshot, StorageError
 from raftreg.raft.replica import open_replica
 from raftreg.raft.settings import ReplicaSettings
-from raftreg.raft.storage.disk import RealDisk
 from raftreg.raft.storage.journal import DurableJournal
+from raftreg.raft.storage.real_disk import RealDisk
 from raftreg.raft.storage.snapshots import SnapshotStore
 from raftreg.server.machine import RegistryMachine
 

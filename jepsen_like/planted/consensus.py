@@ -28,7 +28,7 @@ from raftreg.raft.node import RaftNode
 from raftreg.raft.proposals import ProposalQueue
 from raftreg.raft.reads.linear_reads import LinearReads
 from raftreg.raft.reads.read_index import ReadDone
-from raftreg.raft.storage import disk
+from raftreg.raft.storage import real_disk
 from raftreg.raft.storage.journal import DurableJournal, RecordKind
 
 #: Number by which the index of a restarted server goes back.
@@ -98,7 +98,7 @@ def forgotten_vote() -> None:
 def skipped_fsync() -> None:
     """Report log entries as durable without syncing them to disk."""
 
-    def commit(self: disk._RealHandle, parts: list[bytes], after: bytes = b"") -> None:
+    def commit(self: real_disk._RealHandle, parts: list[bytes], after: bytes = b"") -> None:
         for part in parts:
             self._write_all(part)
         if after:
@@ -106,7 +106,7 @@ def skipped_fsync() -> None:
         else:
             sync_data(self._fd)  # a whole new file, not the log
 
-    replace(disk._RealHandle, "commit", commit)
+    replace(real_disk._RealHandle, "commit", commit)
 
 
 def held_back_log() -> None:
@@ -114,9 +114,9 @@ def held_back_log() -> None:
     clock = SystemClock()
     held: dict[int, list[bytes]] = {}
     written_at: dict[int, float] = {}
-    real = disk._RealHandle.commit
+    real = real_disk._RealHandle.commit
 
-    def commit(self: disk._RealHandle, parts: list[bytes], after: bytes = b"") -> None:
+    def commit(self: real_disk._RealHandle, parts: list[bytes], after: bytes = b"") -> None:
         waiting = held.setdefault(self._fd, [])
         waiting += [*parts, after]
         now = clock.monotonic()
@@ -126,7 +126,7 @@ def held_back_log() -> None:
         del held[self._fd]
         real(self, waiting)
 
-    replace(disk._RealHandle, "commit", commit)
+    replace(real_disk._RealHandle, "commit", commit)
 
 
 def early_commit() -> None:

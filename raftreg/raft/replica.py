@@ -36,8 +36,9 @@ from raftreg.raft.node_runner import NodeRunner
 from raftreg.raft.proposals import Key, ProposalDone
 from raftreg.raft.settings import ReplicaSettings
 from raftreg.raft.snapshots.compaction import STATE_SHARE
-from raftreg.raft.storage.disk import RealDisk, measure
+from raftreg.raft.storage.disk import measure
 from raftreg.raft.storage.journal import DurableJournal
+from raftreg.raft.storage.real_disk import RealDisk
 from raftreg.raft.storage.snapshots import SnapshotStore
 
 log = structlog.get_logger(__name__)

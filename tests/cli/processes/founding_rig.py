@@ -20,7 +20,7 @@ from raftreg.core.commands import KVOp, KVVerb, encode
 from raftreg.core.snapshots.lineage import lineage_of
 from raftreg.model import Lineage
 from raftreg.raft.replica import Replica, open_replica
-from raftreg.raft.storage import disk
+from raftreg.raft.storage import real_disk
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.snapshots.archive import Meta, write_archive
 from raftreg_cli.processes.replica_settings import replica_settings
@@ -137,5 +137,5 @@ def copies_at_syncs(directory: Path) -> Iterator[list[Path]]:
     def copy(_: int) -> None:
         copies.append(shutil.copytree(directory, directory.with_name(f"copy-{len(copies)}")))
 
-    with mock.patch.multiple(disk, sync_data=copy, sync_file=copy):
+    with mock.patch.multiple(real_disk, sync_data=copy, sync_file=copy):
         yield copies

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from raftreg.errors import NotFound
 from raftreg.raft.errors import DiskFailure
-from raftreg.raft.storage import disk
+from raftreg.raft.storage import real_disk
 from raftreg_cli.main import cli
 from tests.e2e.cluster import clean_environment, raftreg
 from tests.raft.replica_rig import SMALL, Words, cluster_in
@@ -60,7 +60,7 @@ async def test_a_full_disk_is_a_disk_failure(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         await cluster.begin("a")
         cluster.place("b")
-        with mock.patch.object(disk, "sync_data", side_effect=_FULL):
+        with mock.patch.object(real_disk, "sync_data", side_effect=_FULL):
             cluster.replicas["a"].node.propose(b"word", lambda *_: None)
             failure = await cluster.replicas["a"].failed
             with pytest.raises(DiskFailure, match="No space left on device; make room"):

@@ -9,8 +9,8 @@ import queue
 import sys
 from collections.abc import Callable
 
-from raftreg.raft.storage.disk import RealDisk
 from raftreg.raft.storage.journal import DurableJournal
+from raftreg.raft.storage.real_disk import RealDisk
 
 SEGMENT_BYTES = 60_000
 

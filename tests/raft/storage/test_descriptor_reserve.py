@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.raft.storage.disk import DescriptorReserve, RealDisk
+from raftreg.raft.storage.real_disk import DescriptorReserve, RealDisk
 
 
 class Others:

@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from raftreg.raft.errors import DirectoryInUse, DiskFailure
-from raftreg.raft.storage.disk import LOCK_NAME, Disk, RealDisk
+from raftreg.raft.storage.disk import LOCK_NAME, Disk
+from raftreg.raft.storage.real_disk import RealDisk
 from tests.raft.storage.storage_rig import Events
 from tests.sim.sim_disk import SimDisk, Tear
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.raft.storage.disk import RealDisk
 from raftreg.raft.storage.journal import DurableJournal
+from raftreg.raft.storage.real_disk import RealDisk
 
 pytestmark = pytest.mark.system
 
