@@ -21,8 +21,8 @@ from raftreg.raft.errors import DirectoryInUse, DiskFailure
 from raftreg.raft.network.wire import Message
 from raftreg.raft.node import RaftNode, Timing
 from raftreg.raft.replica import ID_FILE
+from raftreg.raft.snapshots.chunks import snapshot_chunks
 from raftreg.raft.snapshots.compaction import CompactionLimits
-from raftreg.raft.snapshots.compaction import CompactionLimits, snapshot_chunks
 from raftreg.raft.storage.disk import Disk
 from raftreg.raft.storage.journal import DurableJournal, has_entries
 from raftreg.raft.storage.real_disk import RealDisk

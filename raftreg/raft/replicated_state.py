@@ -13,7 +13,7 @@ from raftreg.raft.dedup import AppliedRequests, Row
 from raftreg.raft.entries import decode_batch
 from raftreg.raft.metrics import NodeMetrics
 from raftreg.raft.proposals import Pending, ProposalQueue
-from raftreg.raft.snapshots.compaction import LoadedSnapshot
+from raftreg.raft.snapshots.chunks import LoadedSnapshot
 
 
 class ReplicatedState:

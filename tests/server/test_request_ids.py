@@ -9,7 +9,7 @@ import pytest
 from raftreg.core import levels
 from raftreg.core.results import Outcome, TxnItem, TxnResult, encode_outcome
 from raftreg.model import KVEntry, Node
-from raftreg.raft.snapshots.compaction import snapshot_chunks
+from raftreg.raft.snapshots.chunks import snapshot_chunks
 from raftreg.raft.storage.snapshots import CHUNK_BYTES_MAX
 from raftreg.server.kept_results import result_bytes
 from tests.server.access_rig import MANAGEMENT, let_anonymous, token, turn_on
