@@ -21,27 +21,30 @@ from typing import Any, Final
 
 from raftreg.client.failures import transient
 from raftreg.client.options import Params, segment
-from raftreg.client.records import duration_text
 from raftreg.clock import new_id
-from raftreg.config import is_wildcard
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.agent_token import log_refused_token
 from raftreg.dataplane.log import get_logger
+from raftreg.dataplane.sidecar.public_port import listen_address, reserve_port
+from raftreg.dataplane.sidecar.registration_body import (
+    check_id,
+    config_of,
+    last_check,
+    marked_aside,
+    registration_body,
+    service_id_of,
+    ttl_check,
+)
 from raftreg.dataplane.sidecar.service_registration import MARK, ServiceRegistration, is_by_sidecar
-from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST, SidecarSettings
-from raftreg.dataplane.sockets import bound, bound_from, is_ip, is_reserved, system_error
+from raftreg.dataplane.sidecar.settings import SidecarSettings
+from raftreg.dataplane.sockets import bound
 from raftreg.errors import ACL_NOT_FOUND, ConfigurationError, NotFound, RaftregError, Unreachable
-from raftreg.schema.catalog.proxies import ASIDE, CONNECT_PROXY, OWN_SIDECAR, sidecar_id
+from raftreg.schema.catalog.proxies import ASIDE, CONNECT_PROXY, sidecar_id
 
-#: Route for the address of the agent's host.
-HOST_PATH: Final = "/v1/agent/mesh/host"
 #: Interval at which the check is renewed and the registration is verified.
 INTERVAL_S: Final = 2.0
-CHECK_TTL_S: Final = 10.0
 #: Time limit for each of the last requests to the agent.
 LEAVE_S: Final = 3.0
-#: Time after which the agent removes the registration of a stopped sidecar; agents accept no less.
-KEPT_S: Final = 60.0
 #: Start of the agent's output for a check that was not renewed.
 TTL_EXPIRED: Final = "TTL expired"
 
@@ -146,7 +149,7 @@ class Registration:
     async def withdraw(self) -> None:
         """Remove the registration, if it is the sidecar's own and no successor uses it.
 
-        While the service is still registered, the agent removes it after `KEPT_S`.
+        While the service is still registered, the agent removes it later; see `last_check`.
         """
         if self.own:
             await self._send_last("registration", self._remove)
@@ -211,9 +214,9 @@ class Registration:
             raise ConfigurationError(f"{self._id!r} is registered, but not as a sidecar")
         if found is not None and not self._was_registered:
             await self._check_alone(found)
-        if service is not None and found is not None and not _service_id_of(found):
+        if service is not None and found is not None and not service_id_of(found):
             await self._own_service.remove_check()
-        self.own = found is None or MARK.items() <= _config_of(found).items()
+        self.own = found is None or MARK.items() <= config_of(found).items()
         if self.own:
             await self._register(service, found)
         else:
@@ -263,7 +266,7 @@ class Registration:
     def _is_served(self, service: dict[str, Any], sidecar: dict[str, Any] | None) -> bool:
         """Return whether an instance has a sidecar that forwards to another port than this one."""
         port = self._settings.local_port
-        if not port or sidecar is None or not MARK.items() <= _config_of(sidecar).items():
+        if not port or sidecar is None or not MARK.items() <= config_of(sidecar).items():
             return False
         return port != (sidecar["Proxy"].get("LocalServicePort") or service.get("Port"))
 
@@ -289,17 +292,27 @@ class Registration:
                 f"with `raftreg services register --name {settings.service}{id_} --port PORT`, or "
                 "set its port with --local-port"
             )
-        address = await self._address(service)
+        address = await listen_address(self._agent, self._settings.bind, service)
         if self._reserved is None and not self._port:
-            self._reserved = self._bound(address, (former or {}).get("Port") or 0)
+            self._reserved = reserve_port(address, (former or {}).get("Port") or 0)
             self._port = self._reserved.getsockname()[1]
         if former is not None:
             self._registered(self._id)  # the agent knows it, as in `_find_or_register`
-        self._body = self._registration(address, service)
+        self._body = registration_body(
+            settings,
+            service,
+            proxy_id=self._id,
+            process_id=self._process_id,
+            address=address,
+            public_port=self._port,
+            check=self._check(),
+        )
         # Until the first sidecar of an instance accepts calls, callers go to the service directly.
-        first = former is None or _config_of(former).get(ASIDE) is True
+        first = former is None or config_of(former).get(ASIDE) is True
         self._aside = first and not self.serving and service is not None
-        await self._put("service/register", json=self._body_aside() if self._aside else self._body)
+        await self._put(
+            "service/register", json=marked_aside(self._body) if self._aside else self._body
+        )
 
     async def _check_alone(self, former: dict[str, Any]) -> None:
         """Check that no other sidecar uses the registration: the two would overwrite each other.
@@ -309,99 +322,25 @@ class Registration:
         """
         port = former.get("Port") or 0
         try:
-            bound(await self._address(former), port).close()
+            bound(await listen_address(self._agent, self._settings.bind, former), port).close()
             return
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 return
         response = await self._agent.ask("GET", "/v1/agent/checks")
-        check = response.json(dict[str, dict[str, Any]]).get(self._check_id)
+        check = response.json(dict[str, dict[str, Any]]).get(check_id(self._id))
         if check is not None and not check.get("Output", "").startswith(TTL_EXPIRED):
             raise ConfigurationError(
                 f"another sidecar of this instance is at work at port {port}, or about to end"
             )
 
-    async def _address(self, registration: dict[str, Any] | None) -> str:
-        """Return the listen address: from the settings, a registration, or the agent's host."""
-        registered = _ip((registration or {}).get("Address"))
-        return self._settings.bind or registered or await self._host_address()
-
-    def _bound(self, address: str, former_port: int) -> socket.socket:
-        """Listen on the port of an earlier registration, or else on a free one.
-
-        Raises:
-            ConfigurationError: The address is not one of this host.
-        """
-        try:
-            if former_port:
-                found = bound(address, former_port)
-                if not is_reserved(address, former_port):
-                    return found
-                found.close()
-            return bound_from(address, PUBLIC_PORT_FIRST)
-        except OSError as error:
-            if former_port and error.errno == errno.EADDRINUSE:
-                return bound_from(address, PUBLIC_PORT_FIRST)
-            raise ConfigurationError(
-                f"can't listen on {address}: {system_error(error)}; set the address with --bind"
-            ) from error
-
-    # -- bodies of requests --------------------------------------------------------------------
-
-    def _registration(self, address: str, service: dict[str, Any] | None) -> dict[str, Any]:
-        """Return the registration, with Consul's alias check for sidecars and the TTL check."""
-        settings = self._settings
-        proxy: dict[str, Any] = {
-            "DestinationServiceName": settings.service,
-            "LocalServiceAddress": settings.local_address,
-            "Config": {"bind_address": address, "life": self._process_id, **MARK},
-            "Upstreams": [
-                {"DestinationName": name, "LocalBindAddress": local, "LocalBindPort": port}
-                for (local, port), name in settings.upstream_places.items()
-            ],
-        }
-        checks = [self._check()]
-        if service is not None:
-            proxy["DestinationServiceID"] = service["ID"]
-            checks.append({"Name": f"Alias of {service['ID']}", "AliasService": service["ID"]})
-        if settings.local_port:
-            proxy["LocalServicePort"] = settings.local_port
-        return {
-            "ID": self._id,
-            "Name": f"{settings.service}-sidecar-proxy",
-            "Kind": CONNECT_PROXY,
-            "Address": settings.advertise or ("" if is_wildcard(address) else address),
-            "Port": self._port,
-            "Proxy": proxy,
-            "Checks": checks,
-        }
-
-    def _body_aside(self) -> dict[str, Any]:
-        """Return the registration with the mark that the service may be called directly."""
-        proxy = self._body["Proxy"]
-        return {**self._body, "Proxy": {**proxy, "Config": {**proxy["Config"], ASIDE: True}}}
-
     @property
     def _service_id(self) -> str:
         """Id of the service in the sidecar's own registration; "" if it was not registered."""
-        return _service_id_of(self._body)
-
-    @property
-    def _check_id(self) -> str:
-        return f"raftreg-proxy:{self._id}"
+        return service_id_of(self._body)
 
     def _check(self) -> dict[str, Any]:
-        return {
-            "CheckID": self._check_id,
-            "Name": "Sidecar at work",
-            "Notes": "raftreg envoy" if self._is_envoy else OWN_SIDECAR,
-            "TTL": duration_text(CHECK_TTL_S),
-            "Status": "critical",
-        }
-
-    def _last_check(self) -> dict[str, Any]:
-        """Return the check with the order to remove the registration after `KEPT_S`."""
-        return self._check() | {"DeregisterCriticalServiceAfter": duration_text(KEPT_S)}
+        return ttl_check(self._id, is_envoy=self._is_envoy)
 
     # -- requests to the agent -----------------------------------------------------------------
 
@@ -411,7 +350,9 @@ class Registration:
         While callers may use the service's own port (`_aside`), the first success ends that.
         """
         verb, note = ("pass", "") if self.serving else ("fail", "the sidecar accepts no calls")
-        await self._put(f"check/{verb}/{segment(self._check_id)}", params={"note": note or None})
+        await self._put(
+            f"check/{verb}/{segment(check_id(self._id))}", params={"note": note or None}
+        )
         if self.serving and self._aside:
             await self._put("service/register", json=self._body)
             self._aside = False
@@ -422,18 +363,20 @@ class Registration:
         Does nothing if the service is not registered, or if a successor uses the registration.
         """
         if self._service_id and await self._is_current():
-            body = self._body_aside() | {"Checks": [self._last_check()]}
+            body = marked_aside(self._body) | {"Checks": [last_check(self._check())]}
             await self._put("service/register", json=body)
 
     async def _remove(self) -> None:
         """Remove the registration, unless a successor uses it.
 
-        If the service is still registered, the agent removes it later; see `_last_check`.
+        If the service is still registered, the agent removes it later; see `last_check`.
         """
         if not await self._is_current():
             return
         if self._service_id and await self._instance(self._service_id) is not None:
-            await self._put("check/register", json=self._last_check() | {"ServiceID": self._id})
+            await self._put(
+                "check/register", json=last_check(self._check()) | {"ServiceID": self._id}
+            )
         else:
             await self._deregister()
 
@@ -447,7 +390,7 @@ class Registration:
     async def _is_current(self) -> bool:
         """Tell whether the registration is still that of this process, not of a successor."""
         found = await self._instance(self._id)
-        return found is not None and _config_of(found).get("life") == self._process_id
+        return found is not None and config_of(found).get("life") == self._process_id
 
     async def _instance(self, id_: str) -> dict[str, Any] | None:
         """Return the registration with an id; None without one."""
@@ -457,16 +400,6 @@ class Registration:
             return None
         found: dict[str, Any] = response.json(dict[str, Any])
         return found
-
-    async def _host_address(self) -> str:
-        """Return the address of this host in the agent's registration."""
-        try:
-            response = await self._agent.ask("GET", HOST_PATH)
-        except NotFound:  # an agent of version 0.1
-            response = await self._agent.ask("GET", "/v1/agent/self")
-            address: str = response.json(dict[str, Any])["Member"]["Addr"]
-            return address
-        return str(response.json(dict[str, str])["Address"])
 
     async def _put(self, path: str, *, json: Any = None, params: Params | None = None) -> None:
         await self._agent.ask("PUT", f"/v1/agent/{path}", json=json, params=params)
@@ -502,17 +435,3 @@ class Registration:
                 error.message,
                 has_configuration=self._was_registered,
             )
-
-
-def _ip(address: object) -> str:
-    """Return the address if it is an IP address, else "": a name may stand for other hosts."""
-    return address if isinstance(address, str) and is_ip(address) else ""
-
-
-def _service_id_of(registration: dict[str, Any]) -> str:
-    return str((registration.get("Proxy") or {}).get("DestinationServiceID") or "")
-
-
-def _config_of(registration: dict[str, Any]) -> dict[str, Any]:
-    config = (registration.get("Proxy") or {}).get("Config")
-    return config if isinstance(config, dict) else {}
