@@ -1,4 +1,4 @@
-"""/v1/operator/autopilot and /v1/operator/usage: health of the servers, and size of the catalog.
+"""/v1/operator/autopilot: health of the servers, and the settings that define it.
 
 https://developer.hashicorp.com/consul/api-docs/operator/autopilot. The settings are replicated, so
 every server applies the same. `LastContactThreshold` and `MaxTrailingLogs` decide whether a server
@@ -23,7 +23,7 @@ from raftreg.core.state import State
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.http.access.permissions import Need
-from raftreg.http.operation import DATACENTER, Flag, Param, Unsigned, operation
+from raftreg.http.operation import DATACENTER, Param, Unsigned, operation
 from raftreg.http.params import Consistency, ReadOptions, parse_uint
 from raftreg.http.reply import FALSE, TRUE, Reply
 from raftreg.http.request_options import options_of, query_of
@@ -32,6 +32,7 @@ from raftreg.raft.api import ReplicaStatus, Role, Server
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
+from raftreg.server.catalog.usage import Usage
 from raftreg.server.cluster.disks import DiskReport, Disks
 from raftreg.server.cluster.json import ClusterHealthJson, ServerHealthJson
 from raftreg.server.cluster.status import READ_PARAMS, contact_age_s, last_contact, leaders_status
@@ -122,31 +123,8 @@ class AutopilotStateJson(TypedDict):
     Upgrade: None
 
 
-class ServiceUsageJson(TypedDict):
-    """Size of the catalog in a datacenter."""
-
-    Nodes: int
-    Services: int
-    ServiceInstances: int
-    ConnectServiceInstances: dict[str, int]
-    BillableServiceInstances: int
-
-
-class UsageJson(TypedDict):
-    """Size of the catalog, by datacenter."""
-
-    Usage: dict[str, ServiceUsageJson]
-    Index: int
-    LastContact: int
-    KnownLeader: bool
-    ConsistencyLevel: str
-    NotModified: bool
-    Backend: int
-    ResultsFilteredByACLs: bool
-
-
 class Autopilot(Endpoints):
-    """Endpoints of autopilot and usage.
+    """Endpoints of autopilot.
 
     Args:
         context: The parts of the server.
@@ -164,7 +142,7 @@ class Autopilot(Endpoints):
             web.put(_CONFIGURATION, self.change_settings),
             web.get("/v1/operator/autopilot/health", self.health),
             web.get("/v1/operator/autopilot/state", self.state),
-            web.get("/v1/operator/usage", self.usage),
+            *Usage(self._context).routes(),
         ]
 
     @operation(
@@ -235,33 +213,6 @@ class Autopilot(Endpoints):
         options = options_of(request, self._datacenter)
         health = await self._health(options)
         return Reply(dumps(state_json(health), pretty=options.pretty))
-
-    @operation(
-        "Counts nodes, services and instances",
-        tag="operator",
-        needs=Need(Resource.OPERATOR, Level.READ),
-        query=(
-            *READ_PARAMS,
-            Param("global", "all datacenters; without effect, since a cluster has one", Flag),
-        ),
-        answer=UsageJson,
-    )
-    async def usage(self, request: web.Request) -> Reply:
-        """Return the size of the catalog."""
-        options = options_of(request, self._datacenter)
-        await self._context.reads.ready(options)
-        stale = options.consistency is Consistency.STALE
-        body: UsageJson = {
-            "Usage": {self._datacenter: usage_json(self._state)},
-            "Index": self._state.index,
-            "LastContact": self._context.reads.head(options).last_contact_ms * 10**6,  # in ns
-            "KnownLeader": self._context.replica.status().leader_id is not None,
-            "ConsistencyLevel": "stale" if stale else "leader",
-            "NotModified": False,
-            "Backend": 0,
-            "ResultsFilteredByACLs": False,
-        }
-        return Reply(dumps(body, pretty=options.pretty))
 
     @property
     def _state(self) -> State:
@@ -463,34 +414,4 @@ def _server_json(entry: ServerHealthJson) -> AutopilotServerJson:
         "Status": role,
         "Meta": {},
         "NodeType": "voter",
-    }
-
-
-# -- usage -----------------------------------------------------------------------------------------
-
-_PROXY_KINDS = (
-    "connect-proxy",
-    "ingress-gateway",
-    "mesh-gateway",
-    "terminating-gateway",
-    "api-gateway",
-)
-
-
-def usage_json(state: State) -> ServiceUsageJson:
-    """Count nodes, services and instances, and the instances in the mesh by kind."""
-    rows = state.catalog.all_services()
-    by_kind = dict.fromkeys(("connect-native", *_PROXY_KINDS), 0)
-    for row in rows:
-        if row.kind in by_kind:
-            by_kind[row.kind] += 1
-        if row.connect.get("Native") is True:
-            by_kind["connect-native"] += 1
-    billable = sum(not row.kind and row.name != "consul" for row in rows)
-    return {
-        "Nodes": len(state.catalog.nodes),
-        "Services": sum(1 for _ in state.catalog.service_names()),
-        "ServiceInstances": len(rows),
-        "ConnectServiceInstances": by_kind,
-        "BillableServiceInstances": billable,
     }
