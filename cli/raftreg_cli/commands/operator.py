@@ -14,7 +14,7 @@ from raftreg_cli.call import Call, with_client
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import columns
 from raftreg_cli.status.command import servers
-from raftreg_cli.status.report import Member, state
+from raftreg_cli.status.observation import Member, state
 
 
 @click.group(

@@ -43,7 +43,7 @@ from raftreg_cli.doctor.wide_rules import wide_rules
 from raftreg_cli.listener import check_listener
 from raftreg_cli.status.command import servers
 from raftreg_cli.status.host import HostProblem, HostReport, host_report
-from raftreg_cli.status.report import Member
+from raftreg_cli.status.observation import Member
 
 _NO_SETTINGS: Final = Unknown("name the settings file with --config")
 _NO_SERVER: Final = Unknown("no server can check the token")

@@ -10,7 +10,7 @@ import msgspec
 
 from raftreg.config import AgentSettings, ServerSettings, is_loopback
 from raftreg_cli.status.host import HostProblem
-from raftreg_cli.status.report import Member
+from raftreg_cli.status.observation import Member
 
 
 class Unknown(msgspec.Struct, frozen=True):

@@ -26,7 +26,15 @@ from raftreg_cli.kubernetes.names import CLUSTER_META
 from raftreg_cli.output import coloured, printable
 from raftreg_cli.status import report as status_report
 from raftreg_cli.status.host import HostReport, host_report, problems_in_stats
-from raftreg_cli.status.report import Backup, ExpiryHold, FailingCheck, Member, Observation
+from raftreg_cli.status.observation import (
+    SILENT_S,
+    Backup,
+    ExpiryHold,
+    FailingCheck,
+    Member,
+    Observation,
+)
+from raftreg_cli.status.problems import exit_code
 
 _HEALTH: Final = "/v1/operator/autopilot/health"
 _OUTPUT_CHARS_MAX: Final = 100
@@ -49,7 +57,7 @@ async def status(call: Call) -> int:
     without a leader.
     """
     seen = await _observe(call)
-    code = status_report.exit_code(seen)
+    code = exit_code(seen)
     verdict, *rest = (printable(with_sudo(line, call.file)) for line in status_report.lines(seen))
     if coloured():
         verdict = click.style(verdict, fg="red" if code else "green", bold=True)
@@ -215,7 +223,7 @@ def _member(server: Mapping[str, Any], hold: ExpiryHold | None) -> Member:
         address=str(server.get("Address", "")),
         leader=bool(server.get("Leader")),
         voter=bool(server.get("Voter", True)),
-        alive=connected and (contact_s or 0.0) < status_report.SILENT_S,
+        alive=connected and (contact_s or 0.0) < SILENT_S,
         contact_s=contact_s,
         disk_free=server["DiskFreeBytes"] / disk_bytes if disk_bytes else None,
         store=_store(server),

@@ -31,7 +31,7 @@ from raftreg_cli.doctor.facts import (
 )
 from raftreg_cli.doctor.report import exit_code, lines, shape
 from raftreg_cli.status.host import HostProblem
-from raftreg_cli.status.report import Member
+from raftreg_cli.status.observation import Member
 
 _DAY_S = 86_400.0
 _NOW_S = 1_000 * _DAY_S

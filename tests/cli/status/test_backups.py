@@ -13,7 +13,8 @@ from raftreg.server.snapshots import backups
 from raftreg_cli.doctor import collect
 from raftreg_cli.doctor.facts import Unknown
 from raftreg_cli.status import command
-from raftreg_cli.status.report import Backup, Member, Observation, lines, shape
+from raftreg_cli.status.observation import Backup, Member, Observation
+from raftreg_cli.status.report import lines, shape
 from tests.agent.registry import registry
 from tests.cli.status.test_hosts import LEASE, NODE_N1, host, shell_at, until_codes
 from tests.server.access_rig import token, turn_on

@@ -9,16 +9,9 @@ import pytest
 
 from raftreg.quota import StoreUsage
 from raftreg_cli.status.host import HostProblem
-from raftreg_cli.status.report import (
-    RECOVERY_REMEDY,
-    FailingCheck,
-    Member,
-    Observation,
-    exit_code,
-    lines,
-    problems,
-    shape,
-)
+from raftreg_cli.status.observation import FailingCheck, Member, Observation
+from raftreg_cli.status.problems import RECOVERY_REMEDY, exit_code, problems
+from raftreg_cli.status.report import lines, shape
 
 
 def _server(name: str, **more: Any) -> Member:

@@ -9,7 +9,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftreg_cli.status.command import _member
-from raftreg_cli.status.report import Observation, problems
+from raftreg_cli.status.observation import Observation
+from raftreg_cli.status.problems import problems
 
 
 def slow_disks(sync_s):

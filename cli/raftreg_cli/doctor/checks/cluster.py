@@ -14,7 +14,8 @@ from raftreg.version import build
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Facts, Process, Skip, Unknown, known
 from raftreg_cli.durations import duration_text
-from raftreg_cli.status.report import (
+from raftreg_cli.status.observation import Member, fullest_store, newest_backup, state
+from raftreg_cli.status.problems import (
     CLOCK_OFF_S,
     COPY_REMEDY,
     EMPTY_SERVER,
@@ -23,12 +24,8 @@ from raftreg_cli.status.report import (
     LEVEL_REMEDY,
     OVERLOAD_REMEDY,
     RECOVERY_REMEDY,
-    Member,
-    fullest_store,
     held_level,
-    newest_backup,
     slow_parts,
-    state,
 )
 
 #: Uptime after which servers should have been asked for a backup.

@@ -21,7 +21,7 @@ from raftreg_cli.doctor.facts import (
     known,
 )
 from raftreg_cli.durations import duration_text
-from raftreg_cli.status.report import DISK_FREE_MIN
+from raftreg_cli.status.problems import DISK_FREE_MIN
 
 #: File systems whose content is lost at a restart.
 _VOLATILE: Final = frozenset({"tmpfs", "ramfs", "devtmpfs"})
