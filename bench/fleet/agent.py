@@ -24,8 +24,8 @@ from raftreg.http.access.authorizer import TOKEN_FROM_HEADER
 from raftreg.http.access.denials import LASTING_EVERY_S
 from raftreg.http.reply import AGENT_HEADER
 from raftreg.model import Node
+from raftreg.remote.known_servers import LINKS_KEPT, Member
 from raftreg.remote.links import spread_s
-from raftreg.remote.servers import LINKS_KEPT, Member
 from raftreg_agent.access.host_rights import REPORT_EVERY_S, send_report
 from raftreg_agent.app import ATTEMPT_S
 from raftreg_agent.cluster import trust

@@ -10,7 +10,8 @@ from bench.fleet.network import CLOCK
 from bench.fleet.transport import WireClient
 from raftreg.errors import RaftregError
 from raftreg.http.link import ALIVE_EVERY_S
-from raftreg.remote.servers import ASK_S, LOOK_EVERY_S, Member, ServerFinder
+from raftreg.remote.known_servers import Member
+from raftreg.remote.servers import ASK_S, LOOK_EVERY_S, ServerFinder
 from raftreg.schema.servers import IDENTITY_PATH, Identity
 
 _REST_S_MAX = ALIVE_EVERY_S / 2

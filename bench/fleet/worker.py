@@ -25,7 +25,7 @@ from bench.fleet.network import CLOCK
 from bench.fleet.orders import Order, Report, Setup
 from bench.fleet.traffic import Reports, watch
 from raftreg.client.tls import ClientTls, TlsOptions
-from raftreg.remote.servers import Member
+from raftreg.remote.known_servers import Member
 
 _LOOK_S: Final = 0.05
 _SETTLING: Final = 12  #: agents that open their links at a time, between events
