@@ -12,5 +12,4 @@ def test_the_index_leads_to_every_page() -> None:
     index = (ROOT / "docs" / "README.md").read_text()
     docs = ROOT / "docs"
     for page in {*docs.glob("**/*.md")} - {*docs.glob("adr/*"), docs / "README.md"}:
-        moved = page.read_text().startswith("Moved to [")
-        assert moved or f"]({page.relative_to(docs)}" in index, page
+        assert f"]({page.relative_to(docs)}" in index, page
