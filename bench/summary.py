@@ -1,4 +1,4 @@
-"""The short table of docs/performance.md: the rows that users care for, beside their peers."""
+"""The short table of docs/internals/performance.md: the main rows, beside their peers."""
 
 from __future__ import annotations
 

@@ -326,7 +326,7 @@ def prove(bugs: tuple[str, ...], no_root: bool, document: Path | None) -> None:
     help="Document whose tables are updated.",
 )
 def figures(names: tuple[str, ...], quick: bool, out: Path | None, write: Path | None) -> None:
-    """Measure the figures of docs/resilience.md."""
+    """Measure the figures of docs/internals/resilience.md."""
     from jepsen_like import figures as measuring  # noqa: PLC0415  # only this command needs it
 
     sys.exit(measuring.main(names, quick, out, write))

@@ -1,4 +1,4 @@
-"""Measures the figures of docs/resilience.md on real processes.
+"""Measures the figures of docs/internals/resilience.md on real processes.
 
 `python -m jepsen_like figures` calls `main(names, quick, out, write)`.
 """

@@ -33,7 +33,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Figure(ABC):
-    """A figure of docs/resilience.md.
+    """A figure of docs/internals/resilience.md.
 
     Class attributes:
         name: Name on the command line and in the document.

@@ -1,7 +1,7 @@
 """DNS over UDP.
 
 Sockets are read and written here, without asyncio's datagram transport: each wake-up handles many
-datagrams, and none of them costs an iteration of the event loop (docs/performance.md).
+datagrams, and none of them costs an iteration of the event loop (docs/internals/performance.md).
 """
 
 from __future__ import annotations

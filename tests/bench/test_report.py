@@ -84,7 +84,7 @@ def test_report_can_be_read_from_its_file() -> None:
     assert msgspec.json.decode(msgspec.json.encode(report), type=Report) == report
 
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = Path(__file__).parents[2] / "docs/internals"
 
 
 def test_the_summary_has_the_medians_beside_those_of_the_peers() -> None:
