@@ -54,7 +54,7 @@ class Cloning(Fault):
         self._pair = original, clone
         if self.renamed:
             # The copy would offer the original's instances, with checks of the original's address.
-            # docs/operations.md leaves it to the operator to deregister them.
+            # docs/operations/troubleshooting.md leaves it to the operator to deregister them.
             (clone.data_dir / "registrations.log").unlink(missing_ok=True)
         hosts = (*environment.servers, *environment.agents)
         self._tails = [(operators.LogTail(host), clone.address) for host in hosts]

@@ -1,8 +1,9 @@
 """Faults of disks: full, failing, slow, power loss, and flipped bits.
 
 A server stops by itself when a write or sync fails, because the content of the file is unknown
-after that, and it refuses to start on damaged data. The healing follows docs/operations.md: start
-the server again, or give it an empty disk and let it join again.
+after that, and it refuses to start on damaged data. The healing follows
+docs/operations/troubleshooting.md: start the server again, or give it an empty disk and let it join
+again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Actions of an operator on a cluster, as docs/operations.md describes them; shared by the faults.
+"""Actions of an operator on a cluster (docs/operations/servers.md); shared by the faults.
 
 They use the servers' HTTP API and their processes. Each action is repeated until it is seen to have
 worked, or until its time limit.

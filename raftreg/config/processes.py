@@ -51,7 +51,7 @@ class ExternalCheckSettings(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         enabled: Run these checks. Every client that can write to the catalog then decides which
             addresses the servers connect to. See
-            docs/reference/beyond-consul.md#checks-run-by-servers.
+            docs/guides/services.md#checks-run-by-servers.
         checks_max: Limit for the checks that this server runs.
         in_flight_max: Limit for concurrent probes.
         probes_per_s_max: Limit for probes started in a second.
@@ -386,7 +386,7 @@ class ServerSettings(ProcessSettings, frozen=True, kw_only=True):
         raft_trailing_logs: Number of log entries kept before a snapshot, for servers that lag
             behind.
         quota_bytes: Size of the store above which writes that grow it are refused, the same on all
-            servers. The default is lower with little memory. See docs/operations.md#quota.
+            servers. The default is lower with little memory. See docs/operations/storage.md#quota.
         config_entries_dir: A new cluster starts with them. Use the same files on all servers. See
             docs/guides/mesh-configuration.md#initial-entries.
     """

@@ -26,7 +26,7 @@ def test_reference_is_current(generator: ModuleType) -> None:
     [
         ("files (*.json) of <hidden>, `*`", r"files (\*.json) of \<hidden>, `*`"),
         ("--watch=false or RAFTREG_DIR", "`--watch=false` or `RAFTREG_DIR`"),
-        ("See docs/operations.md#quota.", "See [operations.md](../operations.md#quota)."),
+        ("See docs/concepts.md#health.", "See [concepts.md](../concepts.md#health)."),
     ],
 )
 def test_source_texts_become_markdown(text: str, expected: str) -> None:

@@ -56,7 +56,7 @@ class Summary(msgspec.Struct, frozen=True):
     """Contents of a snapshot.
 
     Attributes:
-        data_format: Number of the format in docs/operations.md: the feature level plus one.
+        data_format: The feature level plus one; see docs/operations/upgrades.md#data-formats.
         tables: Size of each table by name.
     """
 
