@@ -22,11 +22,11 @@ from raftreg.errors import (
     UnknownOutcome,
     Unreachable,
 )
-from raftreg_cli import imports
+from raftreg_cli import imports, overview
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.suggestions import COMMAND_OPTIONS, with_advice
 
-#: Names of commands with "module:attribute".
+#: Names of commands with "module:attribute". Each also has a line in `overview.GROUPS`.
 COMMANDS = {
     "acl": "raftreg_cli.access.command:acl",
     "agent": "raftreg_cli.processes.serve:agent",
@@ -95,6 +95,12 @@ EXIT_CODES = {
     8: "no server could be reached, or another program has the port; nothing was changed",
     130: "interrupted",
 }
+_EPILOG = """\
+Commands connect to their own host, or to the address in --http-addr or RAFTREG_HTTP_ADDR. They
+read a token from RAFTREG_HTTP_TOKEN, and print JSON with --json.
+
+For HTTPS they have --ca-file, --ca-path, --client-cert, --client-key and --tls-server-name, and
+read the variables that Consul's commands read."""
 
 
 def exit_code(error: RaftregError) -> int:
@@ -102,13 +108,6 @@ def exit_code(error: RaftregError) -> int:
     if error.may_have_taken_effect:
         return _UNKNOWN
     return _SAFE_TO_REPEAT if error.exit_code == _UNKNOWN else error.exit_code
-
-
-def epilog() -> str:
-    """Return the list of exit codes for `raftreg --help`."""
-    lines = "\n".join(f"  {code:<4} {meaning}" for code, meaning in EXIT_CODES.items())
-    title = "Exit codes (`run`, `lock` and `watch --once` exit with their program's code):"
-    return f"\b\n{title}\n{lines}"
 
 
 class Failure(click.ClickException):
@@ -156,6 +155,18 @@ class Commands(LazyGroup):
         if cmd_name in _PER_INSTANCE:
             imports.load_structlog()
         return super().get_command(ctx, cmd_name)
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the commands by task, and then the options."""
+        overview.write_groups(formatter)
+        click.Command.format_options(self, ctx, formatter)  # a group would list the commands again
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the epilog, and then the exit codes."""
+        super().format_epilog(ctx, formatter)
+        title = "Exit codes (`run`, `lock` and `watch --once` exit with their program's code)"
+        with formatter.section(title):
+            formatter.write_dl([(str(code), meaning) for code, meaning in EXIT_CODES.items()])
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Store the words of the command line, for suggestions.
@@ -217,22 +228,14 @@ class Commands(LazyGroup):
 @click.group(
     cls=Commands,
     found_at=COMMANDS,
-    epilog=epilog(),
+    epilog=_EPILOG,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.version_option(package_name="raftreg", prog_name="raftreg")
 @click.option("--debug", is_flag=True, envvar="RAFTREG_DEBUG", help="Show tracebacks of errors.")
 @click.pass_context
 def cli(ctx: click.Context, debug: bool) -> None:
-    """A service registry replicated by Raft, with agents, health checks, DNS and Consul's API.
-
-    To try it, start one in-memory server with `raftreg dev`, or a cluster with `raftreg demo`.
-    `raftreg init` and `raftreg join` set up real hosts, and `raftreg status` shows their state.
-    Commands connect to their own host, or to the address in --http-addr or RAFTREG_HTTP_ADDR. They
-    read a token from RAFTREG_HTTP_TOKEN, and print JSON with --json. For HTTPS they have the
-    options --ca-file, --ca-path, --client-cert, --client-key and --tls-server-name, and read the
-    variables that Consul's commands read.
-    """
+    """A service registry replicated by Raft, with agents, health checks, DNS and Consul's API."""
     ctx.meta["raftreg.debug"] = debug
 
 

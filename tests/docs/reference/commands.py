@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 import click
 
 from raftreg_cli.main import EXIT_CODES, cli
+from raftreg_cli.overview import GROUPS
 from tests.docs.reference import markdown as md
 
 PAGE: Final = md.REFERENCE / "cli.md"
@@ -44,16 +45,13 @@ def page() -> str:
     """Return the reference of the command line."""
     commands = dict(_walk(cli, "raftreg"))
     shared = _shared(commands)
-    listed = [
-        (md.link(f"raftreg {n}", f"`{n}`"), md.inline(summary(c))) for n, c in subcommands(cli)
-    ]
     blocks = [
         md.wrapped(_INTRODUCTION),
         md.bullets(map(md.link, ("Commands", "Exit codes", "Shared options"))),
         "## Commands",
-        md.table(("command", "purpose"), listed),
+        *_overview(),
         _usage("raftreg", cli),
-        *list(_text(cli.help))[1:],
+        *_text(cli.epilog),
         md.table(Row._fields, _rows("raftreg", cli)),
         "## Exit codes",
         "`run`, `lock` and `watch --once` exit with the code of their program. "
@@ -64,12 +62,22 @@ def page() -> str:
     ]
     for title, rows in shared.items():
         blocks += [f"### {title}", md.table(Row._fields, rows)]
-    for path, command in list(commands.items())[1:]:
-        blocks += _section(path, command, shared)
+    for title, group in GROUPS.items():
+        blocks.append(f"## {title}")
+        for top in (f"raftreg {name}" for name in group):
+            for path, command in _walk(commands[top], top):
+                blocks += _section(path, command, shared)
     return md.document("Command reference", blocks)
 
 
-def subcommands(command: click.Command) -> Iterator[tuple[str, click.Command]]:
+def _overview() -> Iterator[str]:
+    """Yield a table of commands for each group."""
+    for title, group in GROUPS.items():
+        rows = [(md.link(f"raftreg {n}", f"`{n}`"), md.inline(text)) for n, text in group.items()]
+        yield md.table((md.link(title), "purpose"), rows)
+
+
+def _subcommands(command: click.Command) -> Iterator[tuple[str, click.Command]]:
     """Yield the visible commands of a group with their names; nothing for other commands."""
     if isinstance(command, click.Group):
         context = click.Context(command)
@@ -79,14 +87,14 @@ def subcommands(command: click.Command) -> Iterator[tuple[str, click.Command]]:
                 yield name, found
 
 
-def summary(command: click.Command) -> str:
+def _summary(command: click.Command) -> str:
     """Return the first sentence of a command's help."""
     return command.get_short_help_str(limit=300)
 
 
 def _walk(command: click.Command, path: str) -> Iterator[tuple[str, click.Command]]:
     yield path, command
-    for name, each in subcommands(command):
+    for name, each in _subcommands(command):
         yield from _walk(each, f"{path} {name}")
 
 
@@ -109,11 +117,11 @@ def _own(rows: list[Row], shared: Mapping[str, list[Row]]) -> tuple[list[Row], l
 def _section(path: str, command: click.Command, shared: Mapping[str, list[Row]]) -> list[str]:
     rows, titles = _own(_rows(path, command), shared)
     below = [
-        f"{md.link(f'{path} {name}', f'`{name}`')}: {md.inline(summary(each))}"
-        for name, each in subcommands(command)
+        f"{md.link(f'{path} {name}', f'`{name}`')}: {md.inline(_summary(each))}"
+        for name, each in _subcommands(command)
     ]
     return [
-        f"{'##' if path.count(' ') == 1 else '###'} {path}",
+        f"{'###' if path.count(' ') == 1 else '####'} {path}",
         _usage(path, command),
         *_text(md.required(command.help, path)),
         *_text(command.epilog),

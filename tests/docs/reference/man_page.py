@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from raftreg_cli.main import EXIT_CODES, cli
-from tests.docs.reference.commands import subcommands, summary
+from raftreg_cli.main import EXIT_CODES
+from raftreg_cli.overview import GROUPS
 from tests.docs.reference.markdown import ROOT
 
 PAGE: Final = ROOT / "deploy/man/raftreg.1"
@@ -15,16 +15,21 @@ PAGE: Final = ROOT / "deploy/man/raftreg.1"
 
 def page() -> str:
     """Return the man page with the present lists."""
-    commands = [(name, summary(command)) for name, command in subcommands(cli)]
+    commands = "".join(f".SS {title}\n{_list(group.items())}" for title, group in GROUPS.items())
     text = _with_list(PAGE.read_text(encoding="utf-8"), "COMMANDS", commands)
-    return _with_list(text, "EXIT STATUS", EXIT_CODES.items())
+    return _with_list(text, "EXIT STATUS", _list(EXIT_CODES.items()))
 
 
-def _with_list(text: str, section: str, entries: Iterable[tuple[object, str]]) -> str:
+def _list(entries: Iterable[tuple[object, str]]) -> str:
+    return "".join(f".TP\n.B {name}\n{meaning}\n" for name, meaning in entries)
+
+
+def _with_list(text: str, section: str, listed: str) -> str:
     """Replace the list at the end of a section."""
-    found = re.search(rf"^\.SH {section}\n.*?^(\.TP\n.*?)^\.SH ", text, re.MULTILINE | re.DOTALL)
+    found = re.search(
+        rf"^\.SH {section}\n.*?^(\.(?:SS|TP).*?)^\.SH ", text, re.MULTILINE | re.DOTALL
+    )
     assert found is not None, f"the man page has no list in {section}"
-    listed = "".join(f".TP\n.B {name}\n{meaning}\n" for name, meaning in entries)
     return (
         text[: found.start(1)] + listed.replace("`", "").replace("-", r"\-") + text[found.end(1) :]
     )
