@@ -1,7 +1,8 @@
-"""The index of the manual."""
+"""The index of the manual, and the messages that it quotes."""
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -13,3 +14,14 @@ def test_the_index_leads_to_every_page() -> None:
     docs = ROOT / "docs"
     for page in {*docs.glob("**/*.md")} - {*docs.glob("adr/*"), docs / "README.md"}:
         assert f"]({page.relative_to(docs)}" in index, page
+
+
+def test_troubleshooting_quotes_real_messages() -> None:
+    """The source has each message of a table's first column, where `…` stands for a value."""
+    files = (file for top in ("raftreg", "agent", "cli") for file in (ROOT / top).rglob("*.py"))
+    source = re.sub(r'"\n +f?"', "", "".join(file.read_text() for file in files))
+    source = re.sub(r"\{[^{}\n]+\}", "…", source)
+    page = (ROOT / "docs/operations/troubleshooting.md").read_text()
+    quoted = re.findall(r"`(.+?)`", "".join(re.findall(r"^\| [^|]+", page, re.MULTILINE)))
+    assert quoted
+    assert [message for message in quoted if message not in source] == []

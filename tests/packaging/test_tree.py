@@ -13,6 +13,8 @@ from pathlib import Path
 
 import grimp
 
+from tests.docs import links
+
 ROOT = Path(__file__).parents[2]
 PACKAGES = [ROOT / "raftreg", ROOT / "agent" / "raftreg_agent", ROOT / "cli" / "raftreg_cli"]
 SHIPPED = sorted(file for package in PACKAGES for file in package.rglob("*.py"))
@@ -113,21 +115,16 @@ def test_no_path_of_somebodys_machine() -> None:
     assert offenders(TEXTS, private.search) == []
 
 
-def test_links_between_documents_lead_somewhere() -> None:
-    """A relative link names a file or directory that exists, and a heading that the page has."""
-    dead = []
-    for file in DOCUMENTS:
-        for path, anchor in re.findall(r"\]\((?!\w+:)([^)#\s]*)#?([^)\s]*)", file.read_text()):
-            target = file.parent / path if path else file
-            if not target.exists() or (anchor and anchor not in anchors(target.read_text())):
-                dead.append(f"{file.relative_to(ROOT)}: {path}#{anchor}")
-    assert dead == []
-
-
-def anchors(page: str) -> set[str]:
-    """Return the anchors of a page's headings, as GitHub makes them."""
-    headings = re.findall(r"^#+ (.+)", page, re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
+def test_links_lead_somewhere() -> None:
+    """Each link of a page, message or comment names a file that exists, and one of its headings."""
+    folders = ("bench", "deploy", "docs", "jepsen_like")
+    files = {
+        *TEXTS,
+        *ROOT.glob("tests/**/*.md"),
+        *(file for folder in (*PACKAGES, *folders) for file in (ROOT / folder).rglob("*")),
+    } - {ROOT / "tests/packaging/test_links.py"}  # its links are broken on purpose
+    texts = [file for file in sorted(files) if file.is_file() and file.suffix != ".pyc"]
+    assert links.broken(ROOT, texts) == []
 
 
 def test_prose_is_wrapped() -> None:

@@ -1,4 +1,4 @@
-"""The KV endpoints over a real socket, against API.md's list of traps."""
+"""The KV endpoints over a real socket, with the special cases of Consul's API."""
 
 from __future__ import annotations
 
