@@ -47,6 +47,7 @@ from raftreg.server.access.routes import AccessControl
 from raftreg.server.access.upkeep import AccessUpkeep
 from raftreg.server.catalog.agent_routes import Internal
 from raftreg.server.catalog.routes import Catalog
+from raftreg.server.catalog.usage import Usage
 from raftreg.server.chaos.dates import DateKeeper
 from raftreg.server.chaos.findings import Findings
 from raftreg.server.chaos.leader import ChaosLeader
@@ -415,6 +416,7 @@ class RegistryServer:
             Operator(context),
             self.readiness,
             Autopilot(context, self._disks),
+            Usage(context),
             Keyring(context),
             AccessModes(context, self.access_reports),
             AuthorityRoutes(context, self.renew_certificates),

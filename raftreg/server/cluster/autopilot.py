@@ -32,7 +32,6 @@ from raftreg.raft.api import ReplicaStatus, Role, Server
 from raftreg.schema import json
 from raftreg.schema.fields import Fields
 from raftreg.schema.json import dumps
-from raftreg.server.catalog.usage import Usage
 from raftreg.server.cluster.disks import DiskReport, Disks
 from raftreg.server.cluster.json import ClusterHealthJson, ServerHealthJson
 from raftreg.server.cluster.status import READ_PARAMS, contact_age_s, last_contact, leaders_status
@@ -142,7 +141,6 @@ class Autopilot(Endpoints):
             web.put(_CONFIGURATION, self.change_settings),
             web.get("/v1/operator/autopilot/health", self.health),
             web.get("/v1/operator/autopilot/state", self.state),
-            *Usage(self._context).routes(),
         ]
 
     @operation(
