@@ -31,6 +31,12 @@ from raftreg.schema.json import dumps
 
 PATH = "/v1/openapi.json"
 _SCHEMA_REF = "#/components/schemas/{name}"
+#: Types with equal names are told apart by their modules. Generated clients name their classes
+#: after the schemas, so these keep their released names.
+_RELEASED_MODULES = {
+    b"raftreg.server.access.": b"raftreg.server.acl.",
+    b"raftreg.server.prepared_queries.json.": b"raftreg.server.json.prepared_query.",
+}
 _METHODS = frozenset({"GET", "PUT", "POST", "DELETE", "PATCH"})
 _PATH_PARAMETER = re.compile(r"\{([a-z_]+)\}")
 _REASONS = {
@@ -162,9 +168,12 @@ def _schemas(described: Iterable[Operation]) -> tuple[_Schemas, dict[str, Any]]:
         kinds += [param.kind for param in each.query]
         types |= {id(kind): kind for kind in kinds if _has_schema(kind)}
     types |= {id(param.kind): param.kind for param in READ_PARAMETERS if _has_schema(param.kind)}
-    made, components = msgspec.json.schema_components(
-        list(types.values()), ref_template=_SCHEMA_REF
+    text = msgspec.json.encode(
+        msgspec.json.schema_components(list(types.values()), ref_template=_SCHEMA_REF)
     )
+    for present, released in _RELEASED_MODULES.items():
+        text = text.replace(present, released)
+    made, components = msgspec.json.decode(text)
     return dict(zip(types, made, strict=True)), dict(sorted(components.items()))
 
 

@@ -41,6 +41,7 @@ def surface(openapi: Surface, metrics: str) -> Surface:
     return {
         "commands": dict(_commands(cli, "raftreg")),
         "routes": {path: _methods(each) for path, each in openapi["paths"].items()},
+        "schemas": sorted(openapi["components"]["schemas"]),
         "settings": {
             kind.__name__: sorted(_settings(kind))
             for kind in (AgentSettings, ServerSettings, DevSettings)
