@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from raftreg.config.addresses import bracketed
 from raftreg.errors import ConfigurationError
 
 DEFAULT_PORT = 8500
@@ -73,7 +74,7 @@ def base_url(address: str, *, tls: bool = False, https_port: int = DEFAULT_HTTPS
         raise ConfigurationError(f"address {address!r} is not host:port or http(s)://host:port")
     if parts.path.strip("/") or parts.query or parts.fragment or parts.username:
         raise ConfigurationError(f"address {address!r} holds more than scheme, host and port")
-    shown = f"[{host}]" if ":" in host else host
+    shown = bracketed(host)
     if port is None:
         port = https_port if parts.scheme == "https" else DEFAULT_PORT
     return f"{parts.scheme}://{shown}:{port}"

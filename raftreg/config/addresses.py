@@ -39,6 +39,11 @@ def is_loopback(host: str) -> bool:
         return f".{host.lower().removesuffix('.')}".endswith(".localhost")  # RFC 6761, 6.3
 
 
+def is_loopback_ip(host: str) -> bool:
+    """Return whether a host is an IP address of the loopback interface. Names are not."""
+    return is_address(host) and is_loopback(host)
+
+
 def reachable(host: str) -> str:
     """Return the address for connections from this host to a listener on `host`."""
     if not is_wildcard(host):
@@ -57,9 +62,14 @@ def covers(listener: str, host: str) -> bool:
     )
 
 
-def join_host_port(host: str, port: int) -> str:
+def bracketed(host: str) -> str:
+    """Return a host as it stands in a URL: with brackets if it is an IPv6 address."""
+    return f"[{host}]" if ":" in host else host
+
+
+def join_host_port(host: str, port: int | str) -> str:
     """Return "host:port", with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return f"{bracketed(host)}:{port}"
 
 
 def split_host_port(text: str, default_port: int) -> tuple[str, int]:
@@ -72,9 +82,9 @@ def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     Raises:
         ConfigurationError: The host is missing, or the port is invalid.
     """
-    bracketed = re.fullmatch(r"\[([^\]]+)\](?::(\d+))?", text)
+    in_brackets = re.fullmatch(r"\[([^\]]+)\](?::(\d+))?", text)
     plain = re.fullmatch(r"([^:\s/]+)(?::(\d+))?", text)
-    match = bracketed or plain
+    match = in_brackets or plain
     if match is None:
         if is_address(text):
             return text, default_port

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import ipaddress
 import os
 import socket
 import struct
 from typing import Final
 
 from raftreg.client.transport.dead_peers import probing
+from raftreg.config.addresses import is_address
 
 BACKLOG: Final = 4096
 PORTS_TRIED_MAX: Final = 1000
@@ -29,7 +29,7 @@ def bound(address: str, port: int) -> socket.socket:
     Raises:
         OSError: The address or port is not available.
     """
-    if not is_ip(address):  # a name look-up would block the event loop
+    if not is_address(address):  # a name look-up would block the event loop
         raise OSError(errno.EADDRNOTAVAIL, "not an IP address")
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     listening = socket.create_server((address, port), family=family, backlog=BACKLOG)
@@ -85,15 +85,6 @@ def is_reserved(address: str, port: int) -> bool:
     except OSError as error:
         return error.errno == errno.EADDRINUSE
     return False
-
-
-def is_ip(text: str) -> bool:
-    """Tell whether a text is an IP address."""
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True
 
 
 def system_error(error: OSError) -> str:

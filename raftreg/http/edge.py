@@ -13,6 +13,7 @@ from typing import Any, Final
 import structlog
 from aiohttp import web
 
+from raftreg.config.addresses import join_host_port
 from raftreg.config.processes import ProcessSettings
 from raftreg.http.connection_kind import ConnectionKind, connection_kind
 from raftreg.http.cors import is_preflight, preflight_answer, share
@@ -203,4 +204,4 @@ def _peer(request: web.BaseRequest) -> str:
     if not isinstance(address, tuple):
         return "@"
     host, port, *_ = address
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return join_host_port(host, port)

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 import psutil
 
 from raftreg.client.threads.forks import uwsgi
+from raftreg.config.addresses import is_loopback
 
 #: Loopback addresses of a socket that listens on all addresses.
 _ALL: Final = {"0.0.0.0": ("127.0.0.1",), "::": ("127.0.0.1", "::1")}
@@ -51,11 +52,6 @@ def listeners(port: int, address: str, *, with_workers: bool) -> Iterator[Listen
             yield Listener(host, each, address or ("" if ip in _ALL else ip))
     if port and not own:
         yield Listener(address or "127.0.0.1", port, address)
-
-
-def is_loopback(address: str) -> bool:
-    """Tell whether only this host can reach an address."""
-    return address.startswith("127.") or address in {"::1", "localhost"}
 
 
 def has_other_socket() -> bool:

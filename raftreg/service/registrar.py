@@ -39,10 +39,11 @@ from raftreg.client.threads.forks import (
 )
 from raftreg.client.threads.greenlets import is_patched, reinit, stay_in
 from raftreg.clock import SystemClock, pause
+from raftreg.config.addresses import is_loopback, join_host_port
 from raftreg.errors import Forbidden, InvalidRequest, RaftregError
 from raftreg.model import Status
 from raftreg.service.endpoint import DIGEST_HEADER, HealthEndpoint
-from raftreg.service.listeners import Listener, has_other_socket, is_loopback, listeners
+from raftreg.service.listeners import Listener, has_other_socket, listeners
 from raftreg.service.refusals import remedies
 
 #: The wait between two searches for the port is this part of the time since the start.
@@ -250,7 +251,7 @@ class Registrar:
         bind = f"bind the server to {'::' if ':' in host_address else '0.0.0.0'}"
         if not listener.address and self._serves(listener._replace(host=host_address)) is False:
             self._unconfirmed = ""  # one warning is enough
-            target = _target(host_address, listener.port)
+            target = join_host_port(host_address, listener.port)
             yield (
                 f"it does not answer at its published address {target}; {bind}, or, as in a "
                 "container, give address= and port="
@@ -300,7 +301,7 @@ class Registrar:
         service_id = "-".join((service.name, *own_address, str(port)))
         if host_address:  # check its family; behind NAT, the address itself may be out of reach
             host = "::1" if ":" in host_address else "127.0.0.1"
-        target = _target(address or host, port)
+        target = join_host_port(address or host, port)
         health_check = {
             "CheckID": f"service:{service_id}",
             "Name": "Health",
@@ -324,10 +325,6 @@ class Registrar:
             _log.warning(
                 "raftreg can't register %s, and keeps trying: %s", self._service.name, cause
             )
-
-
-def _target(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _search_s(age_s: float) -> float:

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftreg.config.addresses import is_loopback_ip
 from raftreg_agent.mesh.xds.refusal import is_local
-from raftreg_agent.mesh.xds.resources.messages import is_loopback
 from tests.envoy.environment import Sidecar
 
 NODE: dict[str, Any] = {"id": "caller-envoy-sidecar-proxy", "cluster": "caller-envoy"}
@@ -57,9 +57,9 @@ async def test_certificates_are_given_to_this_host(shared: dict[str, Sidecar]) -
 
 def test_who_is_local() -> None:
     """Addresses of the loopback interface; names may lead anywhere."""
-    assert is_loopback("127.8.0.1")
-    assert not is_loopback("10.0.0.1")
-    assert not is_loopback("localhost")
+    assert is_loopback_ip("127.8.0.1")
+    assert not is_loopback_ip("10.0.0.1")
+    assert not is_loopback_ip("localhost")
     assert is_local("[::1]:19000")
     assert not is_local("10.0.0.1:19000")
     assert not is_local("x:y:z")

@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
+from raftreg.config.addresses import is_loopback_ip
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError, Forbidden, InvalidRequest
 from raftreg.http.access.authorizer import Token, admit_by
@@ -22,7 +23,7 @@ from raftreg_agent.local import LocalAgent
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.proxy_caller import ProxyCaller
 from raftreg_agent.mesh.xds.resources.build import Kind
-from raftreg_agent.mesh.xds.resources.messages import is_loopback, typed
+from raftreg_agent.mesh.xds.resources.messages import typed
 from raftreg_agent.mesh.xds.session import EnvoyNode, EnvoySessions
 from raftreg_agent.mesh.xds.update_order import DiscoveryRequest, DiscoveryResponse
 
@@ -67,7 +68,7 @@ def discovery_handler(configs: ProxyConfigService, local: LocalAgent) -> Handler
     async def discover(request: web.Request) -> web.Response:
         """Return newer resources of one kind, or 304 after the wait."""
         kind = _KINDS[request.path.rpartition(":")[2]]
-        if kind is Kind.SECRET and not is_loopback(request.remote or ""):
+        if kind is Kind.SECRET and not is_loopback_ip(request.remote or ""):
             raise Forbidden("certificates are only sent to this host")
         node, wanted = _decode(kind, await request.read())
         if node.token:

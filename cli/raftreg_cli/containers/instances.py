@@ -9,12 +9,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftreg.config import join_host_port
+from raftreg.config.addresses import bracketed, is_loopback_ip, join_host_port
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import SERVER_SERVICE
@@ -138,7 +137,7 @@ def instances_of(container: Container, rules: Rules) -> tuple[list[Instance], li
 
 def network_mistakes(rules: Rules, driver: str) -> list[Mistake]:
     """Warn of a `--network` whose addresses pass the agent's checks, and end at this host."""
-    if driver != "bridge" or _is_loopback(rules.address):
+    if driver != "bridge" or is_loopback_ip(rules.address):
         return []
     reason = f"it is {_BRIDGE}: add routes, or publish ports with -p and leave out --network"
     return [Mistake(f"network {rules.network}", reason)]
@@ -149,12 +148,12 @@ def _on_bridge(instance: Instance, port: _Port, host: str) -> Iterable[str]:
     address = instance.body["Address"]
     networks = (instance.container.network_settings.networks or {}).values()
     is_gateway = any(address in (each.gateway, each.ipv6_gateway) for each in networks)
-    if address and is_gateway and not _is_loopback(host):
+    if address and is_gateway and not is_loopback_ip(host):
         yield f"{address} is on {_BRIDGE}: {_publish_advice(host, instance.body['Port'], port)}"
 
 
 def _publish_advice(host: str, number: int | str, port: _Port) -> str:
-    address = f"[{host}]" if ":" in host else host
+    address = bracketed(host)
     return f"publish it with -p {address}:{number}:{port.number}{'/udp' if port.is_udp else ''}"
 
 
@@ -272,20 +271,13 @@ def _published(bindings: list[Binding], host: str, port: _Port) -> tuple[str, in
         for address in ["" if each.host_ip in at_host else each.host_ip]
         if each.host_port.isdecimal()
         and address not in {"::", "0.0.0.0"}  # the host has no such address
-        and (_is_loopback(host) or not _is_loopback(address))
+        and (is_loopback_ip(host) or not is_loopback_ip(address))
     ]
     if not usable:
         addresses = " and ".join(sorted({each.host_ip for each in bindings}))
         advice = _publish_advice(host, bindings[0].host_port, port)
         raise InvalidRequest(f"it is published only on {addresses}: {advice}")
     return min(usable)
-
-
-def _is_loopback(address: str) -> bool:
-    try:
-        return ip_address(address).is_loopback
-    except ValueError:  # a host name
-        return False
 
 
 def _check(settings: _Settings, target: str, port: _Port) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from typing import TypeVar
 import msgspec
 
 from raftreg.config import AgentSettings, ServerSettings, is_loopback
+from raftreg.config.addresses import join_host_port
 from raftreg_cli.status.host import HostProblem
 from raftreg_cli.status.observation import Member
 
@@ -27,8 +28,7 @@ class Listener(msgspec.Struct, frozen=True):
     port: int
 
     def __str__(self) -> str:
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{self.scheme}://{host}:{self.port}"
+        return f"{self.scheme}://{join_host_port(self.host, self.port)}"
 
     @property
     def is_open(self) -> bool:

@@ -12,7 +12,7 @@ from typing import Final
 from raftreg import resolver
 from raftreg.client.api import RegistryClient
 from raftreg.config import join_host_port
-from raftreg.dataplane.sockets import is_ip
+from raftreg.config.addresses import is_address
 from raftreg.errors import RaftregError
 from raftreg.model import SERVER_SERVICE
 from raftreg_cli.doctor.remote import ANSWER_S
@@ -39,7 +39,11 @@ async def misplaced(client: RegistryClient) -> tuple[str, ...]:
 
 async def _instead(address: str, port: int) -> str:
     """Return the loopback address that accepts connections if this one refuses them; else ""."""
-    if port and is_ip(address) and isinstance(await _error(address, port), ConnectionRefusedError):
+    if (
+        port
+        and is_address(address)
+        and isinstance(await _error(address, port), ConnectionRefusedError)
+    ):
         for other in ("127.0.0.1", "::1"):
             if await _error(other, port) is None:
                 return other

@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from raftreg.client.tls import TlsOptions
+from raftreg.config.addresses import is_address
 from raftreg.config.text_files import PEM_BYTES_MAX, plain_pem, read_bytes
 from raftreg.errors import ConfigurationError
-from raftreg_agent.mesh.xds.resources.messages import is_ip, typed
+from raftreg_agent.mesh.xds.resources.messages import typed
 
 
 def agent_tls(host: str, options: TlsOptions) -> dict[str, Any]:
@@ -31,7 +32,10 @@ def agent_tls(host: str, options: TlsOptions) -> dict[str, Any]:
         context["validation_context"] = {
             "trusted_ca": _source(_ca_file(options)),
             "match_typed_subject_alt_names": [
-                {"san_type": "IP_ADDRESS" if is_ip(name) else "DNS", "matcher": {"exact": name}}
+                {
+                    "san_type": "IP_ADDRESS" if is_address(name) else "DNS",
+                    "matcher": {"exact": name},
+                }
             ],
         }
     if options.client_cert:
@@ -44,7 +48,7 @@ def agent_tls(host: str, options: TlsOptions) -> dict[str, Any]:
     message = typed(
         "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
         common_tls_context=context,
-        **({} if is_ip(name) else {"sni": name}),
+        **({} if is_address(name) else {"sni": name}),
     )
     return {"name": "tls", "typed_config": message}
 

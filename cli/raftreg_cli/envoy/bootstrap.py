@@ -13,8 +13,9 @@ from typing import Any, Final
 import msgspec
 
 from raftreg.config import join_host_port
+from raftreg.config.addresses import is_address
 from raftreg_agent.mesh.xds.resources.clusters import BY_NAME
-from raftreg_agent.mesh.xds.resources.messages import AGENT, SOURCE, is_ip, socket, span
+from raftreg_agent.mesh.xds.resources.messages import AGENT, SOURCE, socket, span
 
 #: Limit of concurrent requests to the agent: Envoy keeps one open per upstream service.
 _WAITING_MAX: Final = 10_000
@@ -129,7 +130,7 @@ def _agent_cluster(agent: Address | Path, tls: dict[str, Any] | None) -> dict[st
         address = {"pipe": {"path": str(agent)}}
     else:
         address = socket(*agent)
-        found = found if is_ip(agent[0]) else BY_NAME
+        found = found if is_address(agent[0]) else BY_NAME
     endpoint = {"endpoint": {"address": address}}
     return {
         "name": AGENT,

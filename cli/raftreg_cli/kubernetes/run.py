@@ -14,6 +14,7 @@ import click
 
 from raftreg.client.retry import base_url
 from raftreg.client.transport.aiohttp_connector import tcp_connector
+from raftreg.config.addresses import join_host_port
 from raftreg.config.certificates import client_context
 from raftreg.errors import ConfigurationError
 from raftreg_cli.call import Call, with_patient_client
@@ -95,7 +96,7 @@ def _api_server(
             raise ConfigurationError(
                 "this is no pod: set --kube-addr, --kube-ca-file and --kube-token-file"
             )
-        kube_addr = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        kube_addr = join_host_port(host, port)
         kube_ca_file = kube_ca_file or _ACCOUNT / "ca.crt"
         kube_token_file = kube_token_file or _ACCOUNT / "token"
     url = base_url(kube_addr, tls=True, https_port=443)

@@ -6,9 +6,10 @@ import errno
 import socket
 from typing import Any, Final
 
+from raftreg.config.addresses import is_address
 from raftreg.dataplane.agent_client import AgentClient
 from raftreg.dataplane.sidecar.settings import PUBLIC_PORT_FIRST
-from raftreg.dataplane.sockets import bound, bound_from, is_ip, is_reserved, system_error
+from raftreg.dataplane.sockets import bound, bound_from, is_reserved, system_error
 from raftreg.errors import ConfigurationError, NotFound
 
 #: Route for the address of the agent's host.
@@ -55,4 +56,4 @@ async def _host_address(agent: AgentClient) -> str:
 
 def _ip(address: object) -> str:
     """Return the address if it is an IP address, else "": a name may stand for other hosts."""
-    return address if isinstance(address, str) and is_ip(address) else ""
+    return address if isinstance(address, str) and is_address(address) else ""

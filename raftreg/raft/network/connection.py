@@ -14,6 +14,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Final, Protocol, cast
 
+from raftreg.config.addresses import join_host_port
 from raftreg.errors import RaftregError
 from raftreg.raft.network.credentials import Credentials
 from raftreg.raft.network.handshake import Channel, Handshake, Side
@@ -331,6 +332,5 @@ def _error_of_loss(exc: Exception | None) -> RaftregError:
 def _address_text(address: Any) -> str:
     """Return "host:port" of a socket address; "?" if it is unknown."""
     if isinstance(address, tuple) and len(address) >= 2:
-        host, port = address[0], address[1]
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return join_host_port(address[0], address[1])
     return "?"

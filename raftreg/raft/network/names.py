@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
 from raftreg import resolver
+from raftreg.config.addresses import is_address
 from raftreg.errors import RaftregError
 from raftreg.raft.network.connection import Disconnected
 from raftreg.raft.network.peers import Address
@@ -48,7 +48,7 @@ class Names:
 
     def follow(self, addresses: Iterable[Address]) -> None:
         """Resolve the names among these addresses from now on, and forget all others."""
-        names = {address for address in addresses if not _is_ip(address.host)}
+        names = {address for address in addresses if not is_address(address.host)}
         for name in self._tasks.keys() - names:
             self._tasks.pop(name).cancel()
             del self._found[name]
@@ -84,11 +84,3 @@ async def look_up(host: str) -> list[str]:
         ValueError: The name is malformed.
     """
     return [str(address[0]) for *_, address in await resolver.look_up(host)]
-
-
-def _is_ip(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True

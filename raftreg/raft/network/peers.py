@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from raftreg.config.addresses import join_host_port
 from raftreg.errors import ConfigurationError
 from raftreg.raft.network.wire import FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX
 
@@ -32,7 +33,7 @@ class Address(msgspec.Struct, frozen=True, order=True):
         return cls(host, int(port_text))
 
     def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
 
 
 def _split_address(text: str) -> tuple[str, str | None]:

@@ -11,6 +11,7 @@ from typing import Any, Final, Required, TypedDict
 
 import msgspec
 
+from raftreg.config.addresses import bracketed
 from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest
 from raftreg.model import Status
@@ -232,7 +233,7 @@ def check_definition(
 
 def with_host(check: CheckDefinition, host: str) -> CheckDefinition:
     """Return a check whose target names this host if it names only a port, such as ":8080"."""
-    written = f"[{host}]" if ":" in host else host
+    written = bracketed(host)
     filled = {
         field: target[: found.end()] + written + target[found.end() :]
         for field in ("url", "tcp", "udp", "grpc", "h2ping")

@@ -12,6 +12,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from raftreg.config import split_host_port
+from raftreg.config.addresses import bracketed
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.model import Check, Node
@@ -85,7 +86,7 @@ def host_definition(node: Node, catalog: Catalog) -> CheckDefinition | None:
         port = _first_port(node, catalog)
     if not 0 < port <= PORT_MAX:
         return None
-    host = f"[{node.address}]" if ":" in node.address else node.address
+    host = bracketed(node.address)
     return CheckDefinition(
         check_id=HOST_CHECK,
         name=HOST_CHECK_NAME,

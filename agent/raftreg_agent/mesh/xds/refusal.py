@@ -13,9 +13,9 @@ import msgspec
 
 from raftreg.client.transport.aiohttp_connector import tcp_connector
 from raftreg.config import split_host_port
+from raftreg.config.addresses import is_loopback_ip
 from raftreg.decoding import JsonDecoder
 from raftreg.errors import ConfigurationError
-from raftreg_agent.mesh.xds.resources.messages import is_loopback
 
 _PATH: Final = "/config_dump?resource=dynamic_listeners&mask=name,error_state.details"
 _HINT: Final = "it logs the reason with --component-log-level config:warning"
@@ -54,7 +54,7 @@ async def refusal_reason(refused: list[str], admin: str) -> str:
 def is_local(address: str) -> bool:
     """Return whether "host:port" is on the loopback interface."""
     try:
-        return is_loopback(split_host_port(address, 80)[0])
+        return is_loopback_ip(split_host_port(address, 80)[0])
     except ConfigurationError:
         return False
 

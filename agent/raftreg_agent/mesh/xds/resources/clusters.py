@@ -16,6 +16,7 @@ from typing import Final, assert_never
 
 import msgspec
 
+from raftreg.config.addresses import is_address
 from raftreg.core.config.entries.mesh_settings import (
     BudgetSettings,
     BulkheadSettings,
@@ -37,7 +38,6 @@ from raftreg_agent.mesh.xds.resources.cluster_specs import ClusterSpec
 from raftreg_agent.mesh.xds.resources.messages import (
     INBOUND,
     Json,
-    is_ip,
     local,
     probes,
     socket,
@@ -80,7 +80,7 @@ def cluster(spec: ClusterSpec, config: ProxyConfig, source: Json, *, certified: 
         **load_balancing(spec.pool),
         **http_options(spec.protocol),
     }
-    if all(is_ip(each.address) for each in endpoints):
+    if all(is_address(each.address) for each in endpoints):
         made |= {"type": "EDS", "eds_cluster_config": {"eds_config": source}}
     else:  # EDS accepts no names, but a DNS cluster looks them up
         made |= {**BY_NAME, "load_assignment": assignment(spec)}
@@ -126,7 +126,7 @@ def local_cluster(
     endpoint = {"endpoint": {"address": socket(inbound.local_address, port)}}
     return {
         "name": name,
-        **({"type": "STATIC"} if is_ip(inbound.local_address) else BY_NAME),
+        **({"type": "STATIC"} if is_address(inbound.local_address) else BY_NAME),
         "connect_timeout": span(inbound.connect_timeout_ms / 1000 or CONNECT_S),
         "circuit_breakers": limits(settings.bulkhead, settings.budget),
         **http_options(inbound.protocol if exposed is None else "http"),

@@ -5,7 +5,6 @@ https://www.envoyproxy.io/docs/envoy/latest/api-v3/api
 
 from __future__ import annotations
 
-import ipaddress
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -69,20 +68,6 @@ def fraction(percent: float) -> Json:
 def socket(address: str, port: int) -> Json:
     """Return a TCP address."""
     return {"socket_address": {"address": address, "port_value": port}}
-
-
-def is_ip(address: str) -> bool:
-    """Return whether an address is an IP address, not a name."""
-    try:
-        ipaddress.ip_address(address)
-    except ValueError:
-        return False
-    return True
-
-
-def is_loopback(address: str) -> bool:
-    """Return whether an address is a loopback IP address. Names are not."""
-    return is_ip(address) and ipaddress.ip_address(address).is_loopback
 
 
 def literal(text: str) -> str:
