@@ -324,3 +324,14 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             members: Ids of its servers.
         """
         return (self.id,) if self.recovered_ms else tuple(filter(None, (self.id, *members)))
+
+
+def worst_status(checks: Iterable[Check]) -> Status:
+    """Return the worst status of the checks; passing if there are none."""
+    worst = Status.PASSING
+    for check in checks:
+        if check.status is Status.CRITICAL:
+            return Status.CRITICAL
+        if check.status is Status.WARNING:
+            worst = Status.WARNING
+    return worst

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Final
+from collections.abc import Callable, Iterable
 
 import msgspec
-
-_NAMES_SHOWN_MAX: Final = 5
 
 
 class Problem(msgspec.Struct, frozen=True):
@@ -51,9 +48,3 @@ class Problems:
         """Return the present problems, warnings last."""
         found = [problem for source in self._sources for problem in source()]
         return sorted([*found, *self._reported.values()], key=lambda problem: problem.warning)
-
-
-def listed(names: Sequence[str]) -> str:
-    """Return the first names for a sentence, and the number of the others."""
-    more = len(names) - _NAMES_SHOWN_MAX
-    return ", ".join(names[:_NAMES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")

@@ -74,11 +74,6 @@ def confirm(question: str, *, yes: bool) -> None:
         click.confirm(question, abort=True, err=True)
 
 
-def counted(number: int, noun: str) -> str:
-    """Return a number with its noun: "1 server", "3 servers"."""
-    return f"{number} {noun}{'' if number == 1 else 's'}"
-
-
 def printable(text: str) -> str:
     """Replace control characters, with which data of the registry could control the terminal."""
     if text.isprintable():

@@ -29,6 +29,7 @@ from raftreg.model import (
     SessionBehavior,
     Status,
     Weights,
+    worst_status,
 )
 
 
@@ -42,11 +43,7 @@ class HealthEntry(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def status(self) -> Status:
         """The worst status of the checks; passing if there are none."""
-        found = {check.status for check in self.checks}
-        for status in (Status.CRITICAL, Status.WARNING):
-            if status in found:
-                return status
-        return Status.PASSING
+        return worst_status(self.checks)
 
     @property
     def address(self) -> str:

@@ -15,6 +15,7 @@ from typing import Any, Final
 from raftreg.config import interfaces
 from raftreg.config.interfaces import InterfaceAddress
 from raftreg.errors import ConfigurationError
+from raftreg.wording import counted
 
 Addresses = list[InterfaceAddress]
 
@@ -108,7 +109,7 @@ def _evaluated(template: str, here: Addresses) -> str:
         if isinstance(value, str):
             raise ValueError(f"{name} needs a list of interfaces before it")  # noqa: TRY004 - a fault of the text
         if len(arguments) != count:
-            raise ValueError(f"{name} takes {count} argument{'' if count == 1 else 's'}")
+            raise ValueError(f"{name} takes {counted(count, 'argument')}")
         value = function(value, *arguments)
     if not isinstance(value, str):
         raise ValueError('end the template with `| attr "address"`')  # noqa: TRY004 - as above

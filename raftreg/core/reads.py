@@ -32,7 +32,16 @@ from raftreg.core.kv.sorted_entries import Selection
 from raftreg.core.mesh import connect_ca
 from raftreg.core.mesh.connect_ca import Authority
 from raftreg.core.state import State
-from raftreg.model import Check, ConfigEntry, KVEntry, Node, ServiceInstance, Session, Status
+from raftreg.model import (
+    Check,
+    ConfigEntry,
+    KVEntry,
+    Node,
+    ServiceInstance,
+    Session,
+    Status,
+    worst_status,
+)
 
 _T = TypeVar("_T")
 #: (key, value) pairs that the metadata of a node must contain.
@@ -62,7 +71,7 @@ class ServiceEntry(msgspec.Struct, frozen=True):
     @property
     def status(self) -> Status:
         """The worst status of the checks."""
-        return aggregate(self.checks)
+        return worst_status(self.checks)
 
 
 class NodeEntry(msgspec.Struct, frozen=True):
@@ -70,17 +79,6 @@ class NodeEntry(msgspec.Struct, frozen=True):
 
     node: Node
     services: tuple[ServiceInstance, ...]
-
-
-def aggregate(checks: Iterable[Check]) -> Status:
-    """Return the worst status of the checks; passing if there are none."""
-    worst = Status.PASSING
-    for check in checks:
-        if check.status is Status.CRITICAL:
-            return Status.CRITICAL
-        if check.status is Status.WARNING:
-            worst = Status.WARNING
-    return worst
 
 
 # -- keys ------------------------------------------------------------------------------------------
@@ -222,7 +220,7 @@ def with_checks(
     found = []
     for entry in entries:
         checks = catalog.health_checks(entry.service)
-        if not passing_only or aggregate(checks) is Status.PASSING:
+        if not passing_only or worst_status(checks) is Status.PASSING:
             found.append(ServiceEntry(entry.node, entry.service, checks))
     return found
 

@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterable
 
 from raftreg.core.catalog.addresses import canonical
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.reads import aggregate, topics_nodes
+from raftreg.core.reads import topics_nodes
 from raftreg.dns.question import IPAddress
-from raftreg.model import Node, ServiceInstance, Status
+from raftreg.model import Node, ServiceInstance, Status, worst_status
 
 #: Instances with one address that are read for a reverse query.
 REVERSE_INSTANCES_MAX = 2048
@@ -93,7 +93,7 @@ def _healthy(view: Catalog, rows: Iterable[ServiceInstance], *, only_passing: bo
 def health(view: Catalog, instance: ServiceInstance) -> Status:
     """Return the worst status among the checks of an instance and of its node."""
     own = view.checks_of_instance(instance.node, instance.id)
-    return aggregate((*view.checks_of_node_itself(instance.node), *own))
+    return worst_status((*view.checks_of_node_itself(instance.node), *own))
 
 
 def _has_tag(instance: ServiceInstance, tag: str) -> bool:

@@ -6,6 +6,8 @@ from typing import Final
 
 import msgspec
 
+from raftreg.wording import counted
+
 #: Certificates are valid from this time before their signing, for hosts whose clock is behind.
 BACKDATED_S: Final = 60.0
 #: Smaller differences are not reported.
@@ -51,5 +53,4 @@ def offset_text(ahead_s: float) -> str:
 def span_text(seconds: float) -> str:
     """Format a time in its largest unit, rounded: "10 days"."""
     size_s, unit = next((each for each in _UNITS if seconds >= 0.95 * each[0]), _UNITS[-1])
-    count = round(seconds / size_s)
-    return f"{count} {unit}{'' if count == 1 else 's'}"
+    return counted(round(seconds / size_s), unit)

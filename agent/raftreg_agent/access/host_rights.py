@@ -32,9 +32,10 @@ from raftreg.http.access.denials import (
     encode_report,
     lasting_denial,
 )
-from raftreg.problems import Problem, listed
+from raftreg.problems import Problem
 from raftreg.remote.view.catalog_view import CatalogView
 from raftreg.schema.catalog.node_sync import check_key, service_key
+from raftreg.wording import listed
 from raftreg_agent.access.decisions import how_to_set
 from raftreg_agent.access.tokens import TokenKind
 from raftreg_agent.local import LocalAgent

@@ -12,11 +12,10 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.results import quoted
 from raftreg.model import Check, Status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
-from raftreg_agent.checks.machine import CheckResult
+from raftreg_agent.checks.machine import SEVERITY, CheckResult
 from raftreg_agent.registration.state import LocalState
 
 REMOTE_EVERY_S = 1.0
-_ORDER = {Status.CRITICAL: 0, Status.WARNING: 1, Status.PASSING: 2}
 
 
 class AliasChecks:
@@ -119,7 +118,7 @@ def alias_result(what: str, exists: bool, checks: Iterable[Check]) -> CheckResul
     """
     if not exists:
         return CheckResult(Status.CRITICAL, f"{what} could not be found")
-    worst = min(checks, key=lambda check: _ORDER[check.status], default=None)
+    worst = max(checks, key=lambda check: SEVERITY[check.status], default=None)
     if worst is None:
         return CheckResult(Status.PASSING, "No checks found.")
     if worst.status is Status.PASSING:

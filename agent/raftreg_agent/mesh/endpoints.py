@@ -32,9 +32,17 @@ from raftreg.core.catalog.rows import mesh_service
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Topic
 from raftreg.core.config.entry_table import ConfigTable
-from raftreg.core.reads import aggregate
 from raftreg.mesh.proxy_config import Endpoint, Health
-from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, ServiceInstance, Status, Weights
+from raftreg.model import (
+    SERF_HEALTH,
+    SERVER_SERVICE,
+    Check,
+    Node,
+    ServiceInstance,
+    Status,
+    Weights,
+    worst_status,
+)
 from raftreg.schema.catalog.json import health_entry_json
 from raftreg.schema.catalog.proxies import CONNECT_PROXY, steps_aside
 from raftreg.schema.filter import stored_filter
@@ -123,11 +131,11 @@ class Endpoints:
         """Return the endpoint of an instance; None if it does not belong to the target."""
         if _is_withdrawn(row, other, checks):
             return None
-        own = status = aggregate(checks)
+        own = status = worst_status(checks)
         if other is not None and row.kind == CONNECT_PROXY:
             row = _with_defaults(row, other)
         elif other is not None:  # a stopped sidecar makes it critical, but leaves it its weight
-            own = aggregate([each for each in checks if each.service_id != other.id])
+            own = worst_status([each for each in checks if each.service_id != other.id])
             status = Status.CRITICAL
         if self._admits is not None and not self._admits(health_entry_json(node, row, checks)):
             return None

@@ -22,6 +22,7 @@ from raftreg.model import (
     Node,
     ServiceInstance,
     Status,
+    worst_status,
 )
 from raftreg.schema.catalog.checks import CheckDefinition
 from raftreg.schema.catalog.proxies import sidecar_id
@@ -357,7 +358,7 @@ class LocalState:
         checks = [*self.checks_of(service_id), *self.node_checks()]
         maintenance = {NODE_MAINTENANCE, SERVICE_MAINTENANCE_PREFIX + service_id}
         in_maintenance = any(check.check_id in maintenance for check in checks)
-        return worst(checks), checks, in_maintenance
+        return worst_status(checks), checks, in_maintenance
 
     # -- inside ------------------------------------------------------------------------------
 
@@ -488,15 +489,6 @@ def check_type(definition: CheckDefinition) -> str:
     if is_maintenance(definition.check_id):
         return "maintenance"
     return definition.kind.value
-
-
-def worst(checks: Iterable[Check]) -> Status:
-    """Return the worst status; passing if there is no check."""
-    statuses = {check.status for check in checks}
-    for status in (Status.CRITICAL, Status.WARNING):
-        if status in statuses:
-            return status
-    return Status.PASSING
 
 
 class _Rows(Mapping[str, ServiceInstance]):

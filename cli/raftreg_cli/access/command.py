@@ -12,10 +12,11 @@ from raftreg.client.http import TOKEN_HEADER
 from raftreg.core.access.records import ANONYMOUS_ID, MANAGEMENT_ID
 from raftreg.errors import ConfigurationError, Forbidden
 from raftreg.server.access.bootstrap_reset import LAST, NAME
+from raftreg.wording import counted
 from raftreg_cli.access.rows import Row, token_text
 from raftreg_cli.call import Call, with_client, with_output
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import Output, counted, show
+from raftreg_cli.output import Output, show
 
 
 @click.group(

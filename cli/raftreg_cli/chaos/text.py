@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from raftreg.mesh.chaos.picture import lines
-from raftreg_cli.output import counted
+from raftreg.wording import counted
 
 
 def plan_lines(plan: Mapping[str, Any]) -> Iterator[str]:

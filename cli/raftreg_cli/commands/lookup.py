@@ -14,8 +14,9 @@ from raftreg.client.records import HealthEntry
 from raftreg.config import join_host_port
 from raftreg.errors import Forbidden, NotFound
 from raftreg.model import Status
+from raftreg.wording import counted
 from raftreg_cli.call import Call, reads, with_client
-from raftreg_cli.output import Columns, columns, counted, printable
+from raftreg_cli.output import Columns, columns, printable
 
 _OUTPUT_CHARS_MAX: Final = 100
 

@@ -18,8 +18,9 @@ from raftreg.errors import ConfigurationError, InvalidRequest
 from raftreg.raft import offline
 from raftreg.raft.errors import DirectoryInUse
 from raftreg.tls.own_certificates import OwnCertificates
+from raftreg.wording import counted
 from raftreg_cli.call import with_output
-from raftreg_cli.output import Output, confirm, counted, show, yes_option
+from raftreg_cli.output import Output, confirm, show, yes_option
 from raftreg_cli.processes import process
 from raftreg_cli.processes.founding import has_cluster, raft_directory
 from raftreg_cli.processes.recovery import check_cluster_is_lost

@@ -14,9 +14,10 @@ from raftreg.client.options import Read, segment
 from raftreg.client.records import HealthEntry
 from raftreg.config import join_host_port
 from raftreg.errors import Forbidden, NotFound, RaftregError
+from raftreg.wording import counted
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import columns, counted
+from raftreg_cli.output import columns
 
 _PARALLEL = 16
 _NAMED_MAX = 20

@@ -12,6 +12,7 @@ from raftreg.client.api import RegistryClient
 from raftreg.config import join_host_port
 from raftreg.errors import RaftregError
 from raftreg.model import SERF_HEALTH, Status
+from raftreg.wording import listed
 from raftreg_cli.demo.calls import Caller
 from raftreg_cli.demo.cluster import Cluster, DemoFailure
 from raftreg_cli.demo.experiments import ChaosScenario
@@ -149,7 +150,7 @@ class Scenario:
         found = {entry.key for entry in entries}
         wanted = {f"demo/before/{number:02}" for number in range(KEYS_BEFORE)} | {"demo/after"}
         if missing := wanted - found:
-            raise DemoFailure(f"acknowledged writes are missing: {_some(missing)}")
+            raise DemoFailure(f"acknowledged writes are missing: {listed(sorted(missing))}")
         self._report.ok(f"all {len(wanted)} acknowledged writes exist, read from {host.name}")
 
     async def _restart(self, dead: Host) -> None:
@@ -256,10 +257,3 @@ async def run_once(cluster: Cluster, probe: Probe, caller: Caller | None, report
 
 def _targets_text(targets: Iterable[tuple[str, int]]) -> str:
     return ", ".join(join_host_port(host, port) for host, port in sorted(targets)) or "nothing"
-
-
-def _some(keys: Iterable[str], count_max: int = 5) -> str:
-    """List the first few keys, with the number of the others."""
-    ordered = sorted(keys)
-    more = f" and {len(ordered) - count_max} more" if len(ordered) > count_max else ""
-    return ", ".join(ordered[:count_max]) + more

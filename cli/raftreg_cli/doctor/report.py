@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from raftreg.wording import counted
 from raftreg_cli.doctor.diagnosis import Finding, Result, Severity
 from raftreg_cli.doctor.facts import Process, Unknown
-from raftreg_cli.output import counted
 
 
 def exit_code(results: Sequence[Result]) -> int:

@@ -17,17 +17,11 @@ from raftreg.client.options import DEFAULT_READ, Read
 from raftreg.client.records import duration_text
 from raftreg.errors import Conflict, NotFound, RaftregError, TooLarge
 from raftreg.model import KV_VALUE_BYTES_MAX, KVEntry
+from raftreg.wording import counted
 from raftreg_cli.call import Call, reads, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.lazy import LazyGroup
-from raftreg_cli.output import (
-    Output,
-    columns,
-    confirm,
-    counted,
-    printable,
-    yes_option,
-)
+from raftreg_cli.output import Output, columns, confirm, printable, yes_option
 
 _FLAGS_MAX = 2**64 - 1
 flags_option = click.option(

@@ -13,11 +13,12 @@ import msgspec
 
 from raftreg.client.api import RegistryClient
 from raftreg.errors import InvalidRequest, RaftregError
+from raftreg.wording import counted
 from raftreg_cli.call import Call
 from raftreg_cli.kv import bulk as kv_bulk
 from raftreg_cli.kv import etcd
 from raftreg_cli.kv.etcd import Etcd, Header
-from raftreg_cli.output import counted, printable
+from raftreg_cli.output import printable
 
 _FOLLOW_S: Final = 1.0
 _THOROUGH_EVERY: Final = 60  #: copies

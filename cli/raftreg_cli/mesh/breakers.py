@@ -5,9 +5,10 @@ from __future__ import annotations
 import click
 
 from raftreg.mesh.stats.breaker_view import BreakerCountJson, BreakerJson, BreakersJson
+from raftreg.wording import counted
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.mesh.text import short_target
-from raftreg_cli.output import Columns, columns, counted
+from raftreg_cli.output import Columns, columns
 
 PATH = "/v1/mesh/breakers"
 _HEADERS = ("STATE", "CALLER", "HOST", "SERVICE", "SINCE", "CALLS IN PROGRESS", "EJECTED INSTANCES")

@@ -20,6 +20,7 @@ from raftreg.client.tls import TlsOptions, client_tls
 from raftreg.config import token_in
 from raftreg.durations import parse_duration
 from raftreg.errors import Conflict, Forbidden, NotFound
+from raftreg.wording import counted
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration
 from raftreg_cli.lazy import LazyGroup
@@ -35,7 +36,6 @@ from raftreg_cli.migration.registry import Registry
 from raftreg_cli.migration.report import Report, report, text
 from raftreg_cli.migration.switch import Switch
 from raftreg_cli.migration.transactions import change, deletion
-from raftreg_cli.output import counted
 from raftreg_cli.processes import logs, process
 
 P = ParamSpec("P")

@@ -9,6 +9,7 @@ import click
 
 from raftreg.client.api import RegistryClient
 from raftreg.errors import Conflict
+from raftreg.wording import counted
 from raftreg_cli.migration.command import Sides, with_both
 from raftreg_cli.migration.hosts import (
     HOST_CHECK,
@@ -26,7 +27,6 @@ from raftreg_cli.migration.plan import Side
 from raftreg_cli.migration.registry import PATH
 from raftreg_cli.migration.switch import Switch
 from raftreg_cli.migration.transactions import deletion
-from raftreg_cli.output import counted
 
 _NAMES_MAX: Final = 10
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 import click
 
 from raftreg.errors import Conflict
+from raftreg.wording import counted
 from raftreg_cli.migration.command import Sides, with_both
 from raftreg_cli.migration.plan import Side
 from raftreg_cli.migration.report import Report
 from raftreg_cli.migration.switch import Switch
-from raftreg_cli.output import counted, printable
+from raftreg_cli.output import printable
 
 
 @click.command("share-keys")

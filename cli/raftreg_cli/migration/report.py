@@ -7,10 +7,11 @@ from typing import Final
 
 import msgspec
 
+from raftreg.wording import counted
 from raftreg_cli.migration.hosts import Host, Hosts, copies
 from raftreg_cli.migration.key_copies import LOST
 from raftreg_cli.migration.plan import Side, compare
-from raftreg_cli.output import counted, printable
+from raftreg_cli.output import printable
 
 _NAMES_MAX: Final = 10
 

@@ -15,9 +15,10 @@ from raftreg.client.access import client_file
 from raftreg.config import AgentSettings, Label
 from raftreg.config.values import converted
 from raftreg.schema.access.joining import Word, parse_word
+from raftreg.wording import counted
 from raftreg_cli.call import with_output
 from raftreg_cli.durations import Duration
-from raftreg_cli.output import Output, counted, printable, show
+from raftreg_cli.output import Output, printable, show
 from raftreg_cli.processes import logs, process
 from raftreg_cli.setup import join as joining
 from raftreg_cli.setup import leave as leaving

@@ -17,10 +17,11 @@ from raftreg.schema.access.joining import (
     InviteBody,
     parse_word,
 )
+from raftreg.wording import counted
 from raftreg_cli.call import Call, with_client
 from raftreg_cli.durations import Duration, duration_text
 from raftreg_cli.lazy import CreatingGroup
-from raftreg_cli.output import Output, columns, counted
+from raftreg_cli.output import Output, columns
 
 
 def _ttl_s(ctx: click.Context, param: click.Parameter, text: str | None) -> float | None:

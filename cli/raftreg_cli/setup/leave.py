@@ -19,7 +19,7 @@ from raftreg.errors import ConfigurationError, Conflict, Forbidden, RaftregError
 from raftreg.model import SERVER_SERVICE
 from raftreg.schema.access.joining import HOSTS_PATH
 from raftreg.schema.servers import HTTPS_META
-from raftreg_cli.output import counted
+from raftreg.wording import counted
 from raftreg_cli.processes.process import STOP_S
 from raftreg_cli.setup import copies, systemd
 from raftreg_cli.setup.host import Host

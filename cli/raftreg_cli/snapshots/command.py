@@ -10,6 +10,7 @@ import click
 
 from raftreg.client.options import Read
 from raftreg.clock import SystemClock
+from raftreg.wording import counted
 from raftreg_cli.call import Call, reads, with_client, with_output
 from raftreg_cli.lazy import LazyGroup
 from raftreg_cli.output import (
@@ -17,7 +18,6 @@ from raftreg_cli.output import (
     Output,
     columns,
     confirm,
-    counted,
     plain_lines,
     progress,
     show,

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import msgspec
 
+from raftreg.wording import counted
 from raftreg_cli.durations import duration_text
-from raftreg_cli.output import counted
 from raftreg_cli.status.observation import (
     Observation,
     newest_backup,

@@ -14,7 +14,7 @@ from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Changes, Topic, fold
 from raftreg.core.commands import QueryDelete, QuerySet
 from raftreg.core.prepared_queries.table import PreparedQueryTable
-from raftreg.core.reads import Found, ServiceEntry, aggregate, has_meta, has_tags
+from raftreg.core.reads import Found, ServiceEntry, has_meta, has_tags
 from raftreg.core.results import Refused, quoted
 from raftreg.core.state import State
 from raftreg.model import (
@@ -25,6 +25,7 @@ from raftreg.model import (
     QueryService,
     ServiceInstance,
     Status,
+    worst_status,
 )
 
 QUERIES_MAX = 10_000
@@ -236,7 +237,7 @@ class _Selector:
         )
 
     def _is_healthy(self, checks: Iterable[Check]) -> bool:
-        status = aggregate(check for check in checks if check.check_id not in self._ignored)
+        status = worst_status(check for check in checks if check.check_id not in self._ignored)
         return (
             status is Status.PASSING if self._query.only_passing else status is not Status.CRITICAL
         )

@@ -30,6 +30,7 @@ from raftreg.mesh.settings import DEFAULTS
 from raftreg.mesh.settings_reader import service_settings
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, KVEntry, Status
 from raftreg.schema.catalog.proxies import PASSED_AS_TCP
+from raftreg.wording import with_and
 
 CRITICAL_DAYS: Final = 7
 UNWRITTEN_DAYS: Final = 90
@@ -241,7 +242,7 @@ def _settings(state: State, services: Sequence[Service], now_ms: int) -> _Rows:
             yield _of_service(
                 "call-settings",
                 service.name,
-                f"Calls to {service.name} lack {_and(list(missing))}.",
+                f"Calls to {service.name} lack {with_and(list(missing))}.",
                 "Callers wait for a slow instance, see each failure, or nobody knows what is too "
                 "bad.",
                 _write_command(state, service.name, missing.values()),
@@ -384,11 +385,6 @@ def _quoted(word: str) -> str:
         for each in word
     )
     return f"$'{''.join(escaped)}'"
-
-
-def _and(words: Sequence[str]) -> str:
-    *first, last = words
-    return f"{', '.join(first)} and {last}" if first else last
 
 
 _Finder = Callable[[State, Sequence[Service], int], _Rows]

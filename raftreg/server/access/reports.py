@@ -29,6 +29,7 @@ from raftreg.raft.api import ReplicaAPI
 from raftreg.server.cluster.leader_channel import LeaderChannel, LeaderRequest
 from raftreg.server.machine import RegistryMachine
 from raftreg.server.reads import ACCESS_SETTINGS
+from raftreg.wording import with_and
 
 PERIOD_S: Final = 10.0
 #: Changes within this time are reported together.
@@ -288,4 +289,4 @@ def _listed(noun: str, names: tuple[str, ...]) -> str:
         return f"{noun} {names[0]}"
     if len(names) > _NAMES_SHOWN_MAX:
         names = (*names[:_NAMES_SHOWN_MAX], f"{len(names) - _NAMES_SHOWN_MAX} more")
-    return f"{noun}s {', '.join(names[:-1])} and {names[-1]}"
+    return f"{noun}s {with_and(names)}"

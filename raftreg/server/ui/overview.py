@@ -13,8 +13,8 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any, NotRequired, TypedDict
 
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.reads import ServiceEntry, aggregate
-from raftreg.model import Check, Node, ServiceInstance, Status
+from raftreg.core.reads import ServiceEntry
+from raftreg.model import Check, Node, ServiceInstance, Status, worst_status
 from raftreg.schema.catalog.json import (
     CheckJson,
     Meta,
@@ -227,7 +227,7 @@ def overview(catalog: Catalog) -> Members:
     def pairs() -> Iterator[tuple[str, Iterable[HealthCountJson | None]] | None]:
         of_nodes: Counter[Status] = Counter()
         for name in catalog.nodes:
-            of_nodes[aggregate(catalog.checks_of_node_itself(name))] += 1
+            of_nodes[worst_status(catalog.checks_of_node_itself(name))] += 1
             yield None
         yield "Nodes", [_count(of_nodes)]
         instances = entries(catalog, catalog.all_services())

@@ -14,12 +14,12 @@ from raftreg.core.catalog.digest import node_digest
 from raftreg.core.commands import NodeSync
 from raftreg.core.limits.growth import growth
 from raftreg.core.state import State
-from raftreg.model import SERF_HEALTH, Node, ServiceInstance, Status
+from raftreg.model import SERF_HEALTH, Node, ServiceInstance, Status, worst_status
 from raftreg.schema.catalog.checks import CheckDefinition, CheckKind
 from raftreg.schema.catalog.service_definition import ServiceDefinition
 from raftreg_agent.checks.machine import CheckResult
 from raftreg_agent.registration.ledger import SyncLedger
-from raftreg_agent.registration.state import LocalState, Source, worst
+from raftreg_agent.registration.state import LocalState, Source
 
 NODE = Node(name="n1", id="6f3b0f0e-8f0c-4ad5-8a2e-0f4f5b1d8a01", address="10.0.0.1")
 
@@ -309,7 +309,7 @@ def test_an_instance_too_large_for_one_sync_arrives_with_its_failure() -> None:
     ]
     world.local.put_service(service("web", *checks, ttl("dead", "web")), Source.API, 0.0)
     sent = world.sync()
-    assert worst(sent[0].checks) is Status.CRITICAL
+    assert worst_status(sent[0].checks) is Status.CRITICAL
     assert max(len(commands.encode(command)) for command in sent) < 1 << 20
     world.assert_equal()
 
@@ -335,7 +335,9 @@ def test_no_refusal_or_batch_limit_makes_an_instance_look_healthy(seed: int) -> 
     def wrongly_offered() -> set[str]:
         failing = {row.service_id for row in catalog.checks_of("n1") if row.status is critical}
         offered = {row.id for row in catalog.services_of("n1")} - failing
-        return offered - {k for k in local.services if worst(local.checks_of(k)) is not critical}
+        return offered - {
+            k for k in local.services if worst_status(local.checks_of(k)) is not critical
+        }
 
     critical = Status.CRITICAL
     for _ in range(60):

@@ -7,9 +7,8 @@ import json
 import pytest
 
 from raftreg.config import AccessSettings
-from raftreg.model import Status
+from raftreg.model import Status, worst_status
 from raftreg.server.limits.quota import RESERVE_SHARE
-from raftreg_agent.registration.state import worst
 from tests.agent.access.test_decisions import NODE_N1, WRITE_WEB, agent
 from tests.agent.registration.test_limits import REGISTER, put
 from tests.agent.registry import agent_of, registry
@@ -126,7 +125,7 @@ async def test_maintenance_works_in_a_full_store(host, path):
     host.leave_room(FULL)
     for enable, status in (("true", Status.CRITICAL), ("false", Status.PASSING)):
         await host.accepted(f"/v1/agent/{path}?enable={enable}")
-        assert worst(host.found.machine.state.catalog.checks_of("n1")) is status
+        assert worst_status(host.found.machine.state.catalog.checks_of("n1")) is status
 
 
 async def test_failures_are_stored_after_a_restart_with_rows_that_do_not_fit(tmp_path):

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftreg.config import ServerSettings, is_loopback
+from raftreg.wording import counted
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Access, Facts, Listener, SettingsFile, Skip, known
-from raftreg_cli.output import counted
 
 _NAMES_SHOWN_MAX: Final = 20
 

@@ -11,6 +11,7 @@ from raftreg.config import is_loopback, split_host_port
 from raftreg.core import levels
 from raftreg.quota import WARNING_SHARE
 from raftreg.version import build
+from raftreg.wording import with_and
 from raftreg_cli.doctor.diagnosis import Check, Finding, Severity
 from raftreg_cli.doctor.facts import Facts, Process, Skip, Unknown, known
 from raftreg_cli.durations import duration_text
@@ -126,7 +127,7 @@ def _same_host(facts: Facts) -> Iterator[Finding]:
         if host and len(names) > 1:
             where = "this host" if host == "loopback" else f"the host {host}"
             yield Finding(
-                what=f"The servers {_and(names)} run on {where}.",
+                what=f"The servers {with_and(names)} run on {where}.",
                 why="They fail together when this host fails.",
                 fix="Run each server on a host of its own.",
             )
@@ -209,7 +210,7 @@ def _versions(facts: Facts) -> Iterator[Finding]:
     for process in _processes(facts):
         found.setdefault(process.version, []).append(process.node)
     if len(found) > 1:
-        texts = (f"{_and(names)}: {version}" for version, names in sorted(found.items()))
+        texts = (f"{with_and(names)}: {version}" for version, names in sorted(found.items()))
         yield Finding(
             what=f"Several versions of raftreg are in use ({'; '.join(texts)}).",
             why="New features are off until every server knows them, and fixes are missing on the "
@@ -303,12 +304,7 @@ def _passed_as_tcp(facts: Facts) -> Iterator[Finding]:
 def _require_alive(facts: Facts) -> None:
     """Raise `Skip` if a server is missing, or the servers are unknown."""
     if missing := [server.name for server in known(facts.servers) if not server.alive]:
-        raise Skip(f"no answer from {_and(missing)}")
-
-
-def _and(names: list[str]) -> str:
-    *others, last = names
-    return f"{', '.join(others)} and {last}" if others else last
+        raise Skip(f"no answer from {with_and(missing)}")
 
 
 CHECKS: Final = (

@@ -10,11 +10,12 @@ import msgspec
 
 from raftreg.core.access.rules import parse_rules
 from raftreg.core.config.entries import SERVICE_INTENTIONS
+from raftreg.wording import counted
 from raftreg_cli.migration.importing.objects import Kind
 from raftreg_cli.migration.importing.plan import Item, Plan, Write
 from raftreg_cli.migration.importing.registry import Found
 from raftreg_cli.migration.importing.writes import Written
-from raftreg_cli.output import counted, printable
+from raftreg_cli.output import printable
 
 _NOUNS: Final = {
     Kind.POLICY: ("policy", "policies"),

@@ -19,10 +19,11 @@ from raftreg.errors import (
     Rejected,
     TooLarge,
 )
+from raftreg.wording import counted
 from raftreg_cli.migration.importing.objects import Kind
 from raftreg_cli.migration.importing.plan import Item, Key, Plan, Write
 from raftreg_cli.migration.loop import IMPORTED
-from raftreg_cli.output import counted, progress
+from raftreg_cli.output import progress
 
 #: Refusals that concern a single object. Other errors end the import.
 _REFUSALS: Final = (Conflict, Forbidden, InvalidRequest, NotFound, Rejected, TooLarge)
