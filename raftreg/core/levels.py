@@ -33,8 +33,6 @@ FEATURES: Final = {
     2: "invitations, limits of rows, request ids by token",
     3: "grants, access for people, lock delays for semaphores and after a restore",
 }
-#: What a cluster lacks at the level before `NEWEST`.
-NEWEST_FEATURES: Final = FEATURES[NEWEST]
 #: Writing a configuration entry without a change keeps its index and wakes no watcher.
 SAME_ENTRY: Final = 1
 #: A negative timeout of a route or a resolver is valid and means "no limit".

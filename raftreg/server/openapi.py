@@ -134,15 +134,6 @@ def document(routes: Iterable[web.AbstractRoute], version: str) -> dict[str, Any
     }
 
 
-def undescribed(routes: Iterable[web.AbstractRoute]) -> list[str]:
-    """List the public routes whose handlers have no description."""
-    return sorted(
-        f"{route.method} {_path_of(route)}"
-        for route in routes
-        if route.method in _METHODS and operation_of(route.handler) is None
-    )
-
-
 _TEXT = {"text/plain": {"schema": {"type": "string"}}}
 _Schemas = Mapping[int, dict[str, Any]]
 

@@ -12,7 +12,7 @@ import pytest
 
 from raftreg import config
 from raftreg.client.access.client_file import read_client_file
-from raftreg.client.access.tokens import token_from_environment, token_source
+from raftreg.client.access.tokens import token_source
 from raftreg.client.tls import TlsOptions
 from raftreg.clock import SystemClock
 from raftreg.config.authority import read_pem
@@ -73,7 +73,7 @@ KINDS: dict[str, tuple[str, str, Callable[[Path], object]]] = {
     "token of a program": (
         "token",
         "s3cret\n",
-        lambda path: token_from_environment({"RAFTREG_HTTP_TOKEN_FILE": str(path)}),
+        lambda path: token_source(None, "", {"RAFTREG_HTTP_TOKEN_FILE": str(path)})(),
     ),
     "token of a sidecar": ("token", "s3cret\n", lambda path: token_source(None, str(path), {})()),
     "rules": (
@@ -182,7 +182,7 @@ def test_variables_from_a_file_with_crlf_are_read() -> None:
     env = {"RAFTREG_DATA_DIR": "/data\r", "RAFTREG_BIND": "127.0.0.1\r", "RAFTREG_JOIN": "a\r"}
     assert config.load(config.AgentSettings, flags={}, env=env).data_dir == "/data"
     env = {"RAFTREG_HTTP_TOKEN": "s3cret\r"}
-    assert token_from_environment(env) == token_source(None, "", env)() == "s3cret"
+    assert token_source(None, "", env)() == "s3cret"
 
 
 def test_the_name_of_a_file_in_place_of_rules_gets_advice() -> None:

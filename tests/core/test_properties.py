@@ -28,11 +28,12 @@ from raftreg.core.results import Outcome, Refused, TxnResult, decode_outcome, en
 from raftreg.core.snapshots.decoding import restore
 from raftreg.core.snapshots.encoding import snapshot
 from raftreg.core.state import State
-from raftreg.core.view.delta import decode_deltas, encode_deltas
+from raftreg.core.view.delta import decode_deltas
 from raftreg.model import NodeCoordinate, Status
 from tests.core import strategies as world
 from tests.core.plain_model import PlainModel
 from tests.support.properties import examples
+from tests.support.views import encode_deltas
 
 scripts = world.scripts
 #: Feature levels of a cluster that is being upgraded, and of one that has been.

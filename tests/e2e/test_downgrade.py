@@ -133,7 +133,7 @@ async def test_a_held_cluster_goes_back_with_all_that_it_wrote(api, new_cluster,
     if release.level < levels.NEWEST:
         for said in await asyncio.gather(_output("status", agent), _output("doctor", first)):
             assert f"held at {release.level} by server-2" in said
-            assert levels.NEWEST_FEATURES in said
+            assert levels.FEATURES[levels.NEWEST] in said
             assert ("invitations" in said) == (release.level < levels.INVITATIONS)
 
     logged = len(agent.log.read_text())

@@ -20,6 +20,7 @@ from raftreg.raft.network import wire
 from raftreg.server.snapshots.archive import Meta, write_archive
 from tests.mesh.report_stand import BAD, OK, Proxy, breaker
 from tests.mesh.rollout.leg_rows import new, old
+from tests.support.views import encode_deltas
 
 _NODE = Node(name="n1", address="10.0.0.1", id="00000000-0000-0000-0000-000000000001")
 _SERVICE = ServiceInstance(node="n1", id="web-1", name="web", tags=("v1",), port=80)
@@ -192,7 +193,7 @@ def seeds() -> dict[str, list[bytes]]:
             )
         ],
         "view_deltas": [
-            delta.encode_deltas([delta.CatalogDelta(kind="node", node="n1", row=_NODE, index=2)])
+            encode_deltas([delta.CatalogDelta(kind="node", node="n1", row=_NODE, index=2)])
         ],
         "raft_frames": [len(each).to_bytes(4, "big") + each for each in _messages()],
         "raft_message": _messages(),

@@ -295,7 +295,8 @@ def _apply(command: commands.Command) -> None:
     apply(state, commands.Register(node=_node()), 1)
     apply(state, commands.decode(commands.encode(command)), 2)
     for node in state.catalog.nodes.values():
-        json.dumps(catalog_json.catalog_node_json(node, state.catalog.services_of(node.name)))
+        services = map(catalog_json.node_service_json, state.catalog.services_of(node.name))
+        json.dumps([catalog_json.node_json(node), *services])
 
 
 TARGETS: dict[str, Target] = {

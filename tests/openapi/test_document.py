@@ -8,8 +8,7 @@ import schemathesis
 from raftreg.core.commands import CatalogVerb, KVVerb
 from raftreg.core.txn import OPERATIONS_MAX
 from raftreg.http.access.permissions import UNDECLARED
-from raftreg.http.operation import needs_of
-from raftreg.server.openapi import undescribed
+from raftreg.http.operation import needs_of, operation_of
 from tests.cli.conftest import Dev
 from tests.openapi.document import application, document
 
@@ -22,10 +21,11 @@ PUBLIC_ALL_THE_SAME = ("/v1/internal/ui/",)
 def test_every_route_is_described() -> None:
     """Each route has a description of its parameters and responses."""
     silent = [
-        name
-        for name in undescribed(application().router.routes())
-        if not name.split()[1].startswith(BETWEEN_OURSELVES)
-        or name.split()[1].startswith(PUBLIC_ALL_THE_SAME)
+        f"{route.method} {path}"
+        for route in application().router.routes()
+        if route.method not in {"HEAD", "*"} and operation_of(route.handler) is None
+        if not (path := route.resource.canonical).startswith(BETWEEN_OURSELVES)
+        or path.startswith(PUBLIC_ALL_THE_SAME)
     ]
     assert silent == []
 

@@ -19,7 +19,6 @@ from raftreg.errors import InvalidRequest, NotFound
 from raftreg_cli.output import printable
 
 Row = dict[str, Any]
-PREFIX_CHARS_MIN: Final = 4
 _ID: Final = re.compile(r"[0-9a-f-]{4,36}\Z")
 #: More than the longest rules need in any encoding, so rules that were cut off are refused.
 _RULES_FILE_BYTES_MAX: Final = 16 * RULES_BYTES_MAX

@@ -18,16 +18,6 @@ TOKEN_VARIABLES: Final = ("RAFTREG_HTTP_TOKEN", "RAFTREG_TOKEN", "CONSUL_HTTP_TO
 TOKEN_FILE_VARIABLES: Final = tuple(f"{name}_FILE" for name in TOKEN_VARIABLES)
 
 
-def token_from_environment(env: Mapping[str, str] = os.environ) -> str:
-    """Return the token that the environment sets; "" for none.
-
-    Raises:
-        ConfigurationError: The token file can't be read.
-    """
-    source = token_source(None, "", env)
-    return source() if source else ""
-
-
 def token_source(
     token: str | None, file: str, env: Mapping[str, str] = os.environ
 ) -> TokenSource | None:

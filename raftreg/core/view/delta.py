@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Literal
 
 import msgspec
@@ -71,11 +70,6 @@ _row_decoders: dict[str, MsgpackDecoder[Row | None]] = {
 }
 
 
-def encode_deltas(deltas: Iterable[CatalogDelta]) -> bytes:
-    """Encode catalog deltas as msgpack."""
-    return _encoder.encode(list(map(encode_row, deltas)))
-
-
 def encode_row(delta: CatalogDelta) -> msgspec.Raw:
     """Encode one catalog delta; a check without its tags if they are many or long."""
     row = delta.row
@@ -103,7 +97,7 @@ def decode_config(data: bytes) -> list[ConfigDelta]:
 
 
 def decode_deltas(data: bytes) -> tuple[CatalogDelta, ...]:
-    """Decode the result of `encode_deltas`.
+    """Decode a list of the results of `encode_row`.
 
     Raises:
         msgspec.DecodeError: The bytes are invalid.

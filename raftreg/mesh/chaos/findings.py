@@ -44,8 +44,9 @@ _OWN_KEYS: Final = "raftreg/"
 class FindingJson(TypedDict):
     """A finding.
 
-    `Kind` is one of `FINDING_KINDS`. `Service` is empty for a key, and `Key` for a service. `Fix`
-    is a command if there is one.
+    `Kind` is `long-critical`, `no-checks`, `one-instance`, `call-settings`, `empty-schedule`,
+    `passed-as-tcp`, `root-ends` or `old-key`. `Service` is empty for a key, and `Key` for a
+    service. `Fix` is a command if there is one.
     """
 
     Kind: str
@@ -395,5 +396,3 @@ _FINDERS: Final[Mapping[str, _Finder]] = {
     "call-settings": _settings,
     "empty-schedule": _empty_schedules,
 }
-#: All kinds of findings.
-FINDING_KINDS: Final = (*_FINDERS, PASSED_AS_TCP, "root-ends", "old-key")

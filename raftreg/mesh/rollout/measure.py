@@ -56,9 +56,6 @@ class Calls(msgspec.Struct, frozen=True):
     excused: float = 0.0
 
 
-NO_CALLS: Final = Calls(0, 0)
-
-
 class Measure(msgspec.Struct):
     """Sums of the calls to both versions. They can be stored and continued.
 

@@ -153,7 +153,6 @@ class Compaction:
         )
         self.last_index = 0
         self.failures_total = 0
-        self.written_total = 0
         self.configuration: Configuration | None = None
 
     # --- restoring
@@ -360,7 +359,6 @@ class Compaction:
             self.failures_total += 1
             self._not_before = self._clock() + self._limits.retry_s
             return
-        self.written_total += 1
         if meta.index <= self.last_index:
             return  # a newer snapshot was installed meanwhile
         self._adopt(meta)

@@ -273,14 +273,6 @@ def health_entry_json(
     }
 
 
-def catalog_node_json(node: Node, services: Iterable[ServiceInstance]) -> CatalogNodeJson:
-    """Return the content of /v1/catalog/node."""
-    return {
-        "Node": node_json(node),
-        "Services": {service.id: node_service_json(service) for service in services},
-    }
-
-
 def agent_service_json(service: ServiceInstance, *, datacenter: str = "") -> AgentServiceJson:
     """Return an instance for /v1/agent/services, where `Tags` and `Meta` are never null."""
     out: AgentServiceJson = {

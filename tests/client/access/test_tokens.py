@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftreg.client import RegistryClient, sync
-from raftreg.client.access.tokens import token_from_environment
+from raftreg.client.access.tokens import token_source
 from raftreg.clock import SystemClock
 from raftreg.config import AccessSettings
 from raftreg.errors import ConfigurationError, Forbidden
@@ -26,12 +26,12 @@ def test_the_environment_sets_the_token(tmp_path):
     file = tmp_path / "token"
     file.write_text("from-file\n")
     both = {"CONSUL_HTTP_TOKEN": "c", "RAFTREG_HTTP_TOKEN_FILE": str(file)}
-    assert token_from_environment({}) == ""
-    assert token_from_environment(both) == "c"
-    assert token_from_environment({**both, "RAFTREG_TOKEN": "r"}) == "r"
-    assert token_from_environment({"CONSUL_HTTP_TOKEN_FILE": str(file)}) == "from-file"
+    assert token_source(None, "", {}) is None
+    assert token_source(None, "", both)() == "c"
+    assert token_source(None, "", {**both, "RAFTREG_TOKEN": "r"})() == "r"
+    assert token_source(None, "", {"CONSUL_HTTP_TOKEN_FILE": str(file)})() == "from-file"
     with pytest.raises(ConfigurationError, match="can't read the token file"):
-        token_from_environment({"RAFTREG_TOKEN_FILE": str(tmp_path / "none")})
+        token_source(None, "", {"RAFTREG_TOKEN_FILE": str(tmp_path / "none")})()
 
 
 def test_processes_never_take_a_token_from_the_environment():

@@ -8,8 +8,9 @@ from hypothesis import strategies as st
 
 from raftreg.core.catalog.interning import intern_check, intern_instance, intern_node
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.view.delta import CatalogDelta, decode_deltas, encode_deltas
+from raftreg.core.view.delta import CatalogDelta, decode_deltas
 from raftreg.model import Check, Node, ServiceAddress, ServiceInstance, Status
+from tests.support.views import encode_deltas
 
 TEXTS = st.sampled_from(["", "a", "web", "a longer text than most"])
 MAPS = st.dictionaries(TEXTS, TEXTS, max_size=2)

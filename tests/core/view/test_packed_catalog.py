@@ -13,11 +13,12 @@ from raftreg.core.catalog.frozen import frozen
 from raftreg.core.catalog.table import Catalog
 from raftreg.core.changes import Changes
 from raftreg.core.view import packed_catalog, packed_table
-from raftreg.core.view.delta import decode_deltas, encode_deltas
+from raftreg.core.view.delta import decode_deltas
 from raftreg.core.view.packed_catalog import PackedCatalog
 from raftreg.model import Check, Node, ServiceInstance, Status
 from raftreg.remote.view.catalog_view import Frame
 from raftreg.remote.view.packed_frames import packed_frames, restore_frame
+from tests.support.views import encode_deltas
 
 NODES = ("n1", "N1", "n2")
 NODE_IDS = ("", "id-1", "ID-2")

@@ -54,23 +54,3 @@ OF_THE_MESH: Final = (
     SERVICE_RESOLVER,
     SERVICE_INTENTIONS,
 )
-
-AnyEntry = (
-    routing.ServiceDefaults
-    | routing.ProxyDefaults
-    | routing.ServiceRouter
-    | routing.ServiceSplitter
-    | routing.ServiceResolver
-    | gateways.IngressGateway
-    | gateways.TerminatingGateway
-    | access.ServiceIntentions
-    | access.Mesh
-    | access.ExportedServices
-    | gateways.APIGateway
-    | gateways.HTTPRoute
-    | gateways.TCPRoute
-    | gateways.InlineCertificate
-    | access.SamenessGroup
-    | access.JWTProvider
-    | access.ControlPlaneRequestLimit
-)
