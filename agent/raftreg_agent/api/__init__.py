@@ -1,1 +1,1 @@
-"""HTTP API of an agent: the handlers of `/v1/agent/*`."""
+"""HTTP API of an agent: the list of all routes, and the handlers about the agent itself."""

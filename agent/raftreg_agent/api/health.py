@@ -17,8 +17,8 @@ from raftreg.schema.catalog import json as catalog_json
 from raftreg.schema.catalog.json import AgentHealthJson
 from raftreg_agent.access.permissions import readable_service
 from raftreg_agent.api.common import HandlerTable, id_in_path, json_response
-from raftreg_agent.api.services import visible_services
 from raftreg_agent.local import LocalAgent
+from raftreg_agent.registration.routes import visible_services
 
 #: HTTP status for each aggregated status.
 _HTTP_STATUS = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}

@@ -14,18 +14,18 @@ from raftreg.http.operation import undocumented
 from raftreg.late_imports import late_import
 from raftreg_agent.api.administration import Administration
 from raftreg_agent.api.chaos import ChaosRoutes
-from raftreg_agent.api.checks import CheckRoutes
 from raftreg_agent.api.common import Handler
-from raftreg_agent.api.connect import ConnectRoutes
 from raftreg_agent.api.health import HealthRoutes
 from raftreg_agent.api.identity import IdentityRoutes
 from raftreg_agent.api.identity_json import Stats
-from raftreg_agent.api.mesh import MeshRoutes
 from raftreg_agent.api.problems import ProblemRoutes
-from raftreg_agent.api.services import ServiceRoutes
+from raftreg_agent.checks.routes import CheckRoutes
 from raftreg_agent.local import LocalAgent
+from raftreg_agent.mesh.ca_routes import ConnectRoutes
 from raftreg_agent.mesh.config_service import ProxyConfigService
 from raftreg_agent.mesh.proxy_metrics import ProxyMetrics
+from raftreg_agent.mesh.routes import MeshRoutes
+from raftreg_agent.registration.routes import ServiceRoutes
 
 
 def agent_routes(
@@ -74,7 +74,7 @@ def _envoy_routes(configs: ProxyConfigService, local: LocalAgent) -> list[web.Ro
     @cache
     def handler() -> Handler:
         with late_import("the code for Envoy"):
-            from raftreg_agent.api.envoy import discovery_handler  # noqa: PLC0415
+            from raftreg_agent.mesh.xds.routes import discovery_handler  # noqa: PLC0415
         return discovery_handler(configs, local)
 
     @undocumented(BY_HANDLER)

@@ -38,8 +38,8 @@ from raftreg.schema.catalog.service_definition import (
 from raftreg.schema.fields import Fields
 from raftreg_agent.access.decisions import AgentAuthorizer
 from raftreg_agent.access.permissions import may_change_check, require_registration
-from raftreg_agent.api.checks import CHECK_VERBS, check_update
 from raftreg_agent.catalog.discovery import ViewSource, allows
+from raftreg_agent.checks.routes import CHECK_VERBS, check_update
 from raftreg_agent.fastpath.coalesced_reads import CoalescedReads
 from raftreg_agent.fastpath.key_routes import KeyRoutes
 from raftreg_agent.local import LocalAgent

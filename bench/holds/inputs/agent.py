@@ -13,8 +13,8 @@ from raftreg.core.config.intention_writes import SOURCES_MAX
 from raftreg.core.limits.rules import OWN_CHECKS_MAX
 from raftreg.mesh.proxy_config import UPSTREAMS_MAX
 from raftreg.mesh.stats.report import PROXY_REPORT_BYTES_MAX
-from raftreg_agent.api.envoy import NAMES_MAX
 from raftreg_agent.mesh.xds.resources.messages import LEAF, outbound
+from raftreg_agent.mesh.xds.routes import NAMES_MAX
 
 _READS = (
     *("self", "host", "version", "members", "metrics", "metrics?format=prometheus"),

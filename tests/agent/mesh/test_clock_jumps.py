@@ -9,7 +9,7 @@ import pytest
 from raftreg.client import RegistryClient
 from raftreg.clock import ManualClock, SystemClock
 from raftreg_agent.mesh import certificates
-from tests.agent.mesh.test_connect import LEAF, ROOTS, get
+from tests.agent.mesh.test_ca_routes import LEAF, ROOTS, get
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running
 from tests.server.mesh.test_ca_routes import verified

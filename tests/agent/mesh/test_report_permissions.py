@@ -16,7 +16,7 @@ from raftreg.mesh.stats.instance_calls import InstanceRow
 from raftreg.mesh.stats.report import PROXY_REPORT_BYTES_MAX, REPORT_PATH, ReportBuffer
 from raftreg.mesh.stats.traffic import OTHERS
 from raftreg.server.mesh.call_records import WAITING_BYTES_MAX
-from raftreg_agent.api import mesh
+from raftreg_agent.mesh import routes as mesh_routes
 from raftreg_agent.mesh.reports import PATH
 from tests.agent.registry import registry
 from tests.mesh.report_stand import BAD, Proxy, breaker
@@ -178,7 +178,7 @@ async def test_a_proxy_gets_no_plans_of_hidden_services(cluster):
 
 async def test_a_report_is_checked_only_with_the_permission(cluster, monkeypatch):
     checked = []
-    monkeypatch.setattr(mesh, "checked", checked.append)
+    monkeypatch.setattr(mesh_routes, "checked", checked.append)
     await cluster.ask("POST", REPORT_PATH, "", status=403, data=cluster.report("shop").encode())
     assert not checked
     data = b" " * (PROXY_REPORT_BYTES_MAX + 1)

@@ -7,8 +7,8 @@ import pytest
 from raftreg.server.chaos.leader import ChaosLeader
 from raftreg.server.coordinates.updates import CoordinateQueue
 from raftreg.server.rollout.leader import RolloutLeader
-from raftreg_agent.api import envoy
 from raftreg_agent.coordinates import CoordinateKeeper
+from raftreg_agent.mesh.xds import routes as xds_routes
 
 
 @pytest.fixture(autouse=True)
@@ -25,4 +25,4 @@ def only_requests_write(monkeypatch):
 @pytest.fixture(autouse=True)
 def envoy_does_not_wait(monkeypatch):
     """Answer 304 at once if Envoy's resources are not ready."""
-    monkeypatch.setattr(envoy, "WAIT_S", 0.0)
+    monkeypatch.setattr(xds_routes, "WAIT_S", 0.0)

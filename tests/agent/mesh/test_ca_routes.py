@@ -22,9 +22,9 @@ from raftreg.client import ANY_STATUS, RegistryClient
 from raftreg.clock import ManualClock, SystemClock
 from raftreg.core.mesh.spiffe import ServiceIdentity
 from raftreg.errors import NoLeader, RaftregError
-from raftreg_agent.api.connect import MatchedIntention, judge
 from raftreg_agent.app import AgentApp
 from raftreg_agent.mesh import certificates
+from raftreg_agent.mesh.ca_routes import MatchedIntention, judge
 from tests.agent.registry import agent_of, registry
 from tests.agent.servers_rig import running, servers, settings_for
 

@@ -30,8 +30,8 @@ from raftreg_agent.access.permissions import (
     shows_check,
 )
 from raftreg_agent.api.common import HandlerTable, RemarkLog, id_in_path, json_response
-from raftreg_agent.api.services import FILTER
 from raftreg_agent.local import LocalAgent
+from raftreg_agent.registration.routes import FILTER
 
 #: Last part of `/v1/agent/check/pass` and so on, with the status that it sets.
 CHECK_VERBS = {"pass": Status.PASSING, "warn": Status.WARNING, "fail": Status.CRITICAL}
