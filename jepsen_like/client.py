@@ -123,6 +123,7 @@ DEFINITE_ERRORS: Final = frozenset(
         "too_large",
         "too_many_watches",
         # Rejected by the state machine; see `Refused` in `raftreg.core`.
+        "acl_bootstrapped",
         "check_critical",
         "duplicate",
         "graph",
