@@ -250,6 +250,7 @@ def _engine(counters: NodeMetrics) -> Iterator[Metric]:
         ("raft_entries_applied", "Log entries applied", counters.entries_applied_total),
         ("raft_proposals_applied", "Proposals applied", counters.proposals_applied_total),
         ("raft_batches", "Log entries made of proposals", counters.batches_total),
+        ("raft_bad_entries", "Log entries skipped as unreadable", counters.bad_entries_total),
         ("raft_read_rounds", "Rounds that confirmed leadership", counters.read_rounds_total),
         (
             "raft_snapshots_installed",
