@@ -340,7 +340,7 @@ class KVExpire(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, ta
     this log entry therefore stays.
 
     Attributes:
-        keys_max: Most keys to delete, at most `kvstore.EXPIRED_TOGETHER_MAX`.
+        keys_max: Most keys to delete, at most `kv.table.EXPIRED_TOGETHER_MAX`.
     """
 
     keys_max: int

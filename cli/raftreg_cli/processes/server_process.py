@@ -14,7 +14,7 @@ from typing import Any
 
 import structlog
 
-import raftreg_agent.mesh.xds.routes  # noqa: F401  # a late import would hold the event loop of Raft
+import raftreg_agent.mesh.xds.routes  # noqa: F401  # a late import would block Raft
 from raftreg.background import keep_running
 from raftreg.client.api import RegistryClient
 from raftreg.clock import Clock, new_id
