@@ -34,8 +34,9 @@ A topic is a pair (kind, name):
 For a service or node name with capital letters, two topics are published: with the name as written
 and in lower case (`fold`). Watchers wait for the lower case one, so they see every spelling.
 
-Watchers wait for topics of the same kinds, or for ("kv-prefix", prefix). `covers` matches published
-topics with them. The functions `topics_…` in `raftreg.core.reads` return the topics of each query.
+Watchers wait for topics of the same kinds, or for ("kv-prefix", prefix). `WatchHub` matches
+published topics with them. The functions `topics_…` in `raftreg.core.reads` return the topics of
+each query.
 """
 
 from __future__ import annotations
@@ -53,19 +54,6 @@ ACL: Topic = ("acl", "")
 def fold(name: str) -> str:
     """Return the form in which names of services and nodes are compared: lower case."""
     return name.lower()
-
-
-def covers(waiting: Topic, published: Topic) -> bool:
-    """Return True if a published topic wakes a watcher that waits for the topic `waiting`."""
-    kind, name = published
-    if published in (ALL, waiting):
-        return True
-    wanted_kind, wanted = waiting
-    if wanted_kind == "kv-prefix":
-        if kind == "kv":
-            return name.startswith(wanted)
-        return kind == "kv-tree" and (name.startswith(wanted) or wanted.startswith(name))
-    return wanted_kind == "kv" and kind == "kv-tree" and wanted.startswith(name)
 
 
 class Changes:

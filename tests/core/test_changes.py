@@ -6,11 +6,12 @@ import pytest
 
 from raftreg.core import reads
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.changes import ALL, Changes, Topic, covers
+from raftreg.core.changes import ALL, Changes, Topic
 from raftreg.core.commands import ConfigDelete, ConfigSet
 from raftreg.core.view.delta import CatalogDelta
 from raftreg.model import ConfigEntry, Node
 from tests.core.registry_rig import Registry
+from tests.core.topic_rule import covers
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from raftreg.core import levels, reads
 from raftreg.core.apply import Applied, apply
 from raftreg.core.catalog import frozen
 from raftreg.core.catalog.table import Catalog
-from raftreg.core.changes import ALL, Topic, covers
+from raftreg.core.changes import ALL, Topic
 from raftreg.core.commands import Command, RestoreChunk, decode, encode
 from raftreg.core.config.entry_history import body_of
 from raftreg.core.coordinates import operations as coordinates
@@ -32,6 +32,7 @@ from raftreg.core.view.delta import decode_deltas
 from raftreg.model import NodeCoordinate, Status
 from tests.core import strategies as world
 from tests.core.plain_model import PlainModel
+from tests.core.topic_rule import covers
 from tests.support.properties import examples
 from tests.support.views import encode_deltas
 

@@ -42,10 +42,6 @@ class Schedule:
         """Remove a key; nothing happens if it is unknown."""
         self._due_s.pop(key, None)
 
-    def due_s(self, key: str) -> float | None:
-        """Return the deadline of a key; None if it has none."""
-        return self._due_s.get(key)
-
     def pop_due(self, now_s: float) -> list[str]:
         """Remove and return the keys whose deadline is reached, earliest first."""
         keys = []

@@ -67,11 +67,6 @@ class RetryBudget:
         self._add(-_UNITS)
         return True
 
-    def balance(self, now_s: float) -> int:
-        """Return the number of retries that are possible now."""
-        self._turn(now_s)
-        return max(self._balance // _UNITS, 0)
-
     def _add(self, units: int) -> None:
         self._slots[self._slot % _SLOTS] += units
         self._balance += units

@@ -8,7 +8,7 @@ cluster's CA signed.
 import os
 import secrets
 import ssl
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -57,14 +57,12 @@ class Security:
         key_file: Path | None = None,
         tls: TlsPaths | None = None,
         datacenter: str = "dc1",
-        nonces: Callable[[int], bytes] = secrets.token_bytes,
     ) -> None:
         self.mode = mode
         self._keys = keys
         self._key_file = key_file
         self._tls = tls
         self._role_name = f"server.{datacenter}.raftreg"
-        self._nonces = nonces
         self._contexts: dict[Side, ssl.SSLContext] | None = None
         self.credentials = Credentials.of_keys(keys)
         self.reload()
@@ -75,26 +73,12 @@ class Security:
         return cls(Mode.PLAIN)
 
     @classmethod
-    def shared_key(
-        cls, key: bytes, *, nonces: Callable[[int], bytes] = secrets.token_bytes
-    ) -> "Security":
+    def shared_key_file(cls, path: Path) -> "Security":
         """Authenticate peers and frames by a secret that all servers hold; nothing is encrypted.
 
-        Args:
-            key: At least 16 random bytes.
-            nonces: Returns the given number of fresh random bytes.
-
-        Raises:
-            ConfigurationError: The key is too short.
-        """
-        return cls(Mode.SHARED_KEY, keys=[_checked(key, "shared key")], nonces=nonces)
-
-    @classmethod
-    def shared_key_file(cls, path: Path) -> "Security":
-        """Use the shared key in a file, and also that in `FILE.next` while this exists.
-
-        A key is any bytes, also several lines, so a second key needs a file of its own. A pipe can
-        be read only once: `reload` keeps its key.
+        The key in `FILE.next` is used, too, while that file exists. A key is any bytes, also
+        several lines, so a second key needs a file of its own. A pipe can be read only once:
+        `reload` keeps its key.
 
         Raises:
             ConfigurationError: A file can't be read, or its key is too short.
@@ -176,7 +160,7 @@ class Security:
             self_id=self_id,
             key=keys[0] if keys else None,
             other_keys=keys[1:],
-            nonce=self._nonces(NONCE_BYTES),
+            nonce=secrets.token_bytes(NONCE_BYTES),
         )
 
     def check_certificate(self, certificate: Mapping[str, Any] | None, node: str) -> None:

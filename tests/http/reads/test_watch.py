@@ -8,10 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.core.changes import Topic, covers
+from raftreg.core.changes import Topic
 from raftreg.errors import NotProposed
 from raftreg.http.error_responses import TooManyWatches
 from raftreg.http.reads.watch import WAKES_PER_TURN_MAX, WatchHub
+from tests.core.topic_rule import covers
 
 _keys = st.text(alphabet="ab/", max_size=4)
 _published = st.one_of(

@@ -44,7 +44,6 @@ def test_a_fifth_of_the_calls_may_be_repeated() -> None:
     budget = RetryBudget(BudgetSettings(ratio=0.2, per_second_min=0.0))
     for _ in range(1000):
         budget.deposit(5.0)
-    assert budget.balance(5.0) == 200
     assert sum(budget.withdraw(5.0) for _ in range(1000)) == 200
     assert budget.refused == 800
 
@@ -54,8 +53,8 @@ def test_what_was_earned_expires() -> None:
     budget = RetryBudget(BudgetSettings(ratio=1.0, per_second_min=0.0, window_s=10.0))
     for _ in range(100):
         budget.deposit(0.0)
-    assert budget.balance(9.9) == 100
-    assert budget.balance(10.0) == 0
+    assert all(budget.withdraw(9.9) for _ in range(99))
+    assert not budget.withdraw(10.0)
     assert not budget.withdraw(1e9)
 
 

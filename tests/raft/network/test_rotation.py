@@ -16,7 +16,14 @@ from structlog.testing import capture_logs
 from raftreg.errors import ConfigurationError
 from raftreg.raft.network.credentials import Credentials
 from raftreg.raft.network.security import Security
-from tests.raft.network.transport_rig import PATIENT, Node, RawConnection, connect, running
+from tests.raft.network.transport_rig import (
+    PATIENT,
+    Node,
+    RawConnection,
+    connect,
+    running,
+    shared_key,
+)
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -180,7 +187,7 @@ async def test_a_connection_that_awaits_its_replacement_ends_with_its_peer(tmp_p
 async def test_a_whole_file_is_one_key(tmp_path: Path, content: bytes) -> None:
     """Only white space at its ends does not count, as in version 0.2."""
     a = Keyed(tmp_path, "a", content)
-    b = Node("b", security=Security.shared_key(content.strip()))
+    b = Node("b", security=shared_key(content.strip()))
     async with running(a, b):
         await connect(a, b)
     assert set(a.security.credentials.accepts).isdisjoint(Credentials.of_keys([OLD, NEW]).accepts)
@@ -195,7 +202,7 @@ async def test_a_key_with_a_byte_order_mark_fits_both_of_its_readings(
     for key in (content.strip(), OLD):
         for names in ("ab", "ba"):  # each side dials once
             saved = Keyed(tmp_path, names[0], content)
-            other = Node(names[1], security=Security.shared_key(key))
+            other = Node(names[1], security=shared_key(key))
             async with running(saved, other):
                 await connect(saved, other)
     assert saved.security.credentials.uses == Credentials.of_keys([content.strip()]).uses

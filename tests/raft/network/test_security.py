@@ -18,6 +18,7 @@ from raftreg.raft.network.handshake import (
     Side,
 )
 from raftreg.raft.network.security import Security
+from tests.raft.network.transport_rig import shared_key
 
 _KEY = b"0123456789abcdef"
 _NONCES = {Side.DIALLER: b"d" * 32, Side.LISTENER: b"l" * 32}
@@ -225,15 +226,16 @@ def test_a_sealed_frame_says_its_length() -> None:
     assert struct.unpack(">I", frame[:4])[0] == len(frame) - 4 == 1 + 4 + 16
 
 
-def test_a_short_key_is_refused_with_advice() -> None:
+def test_a_short_key_is_refused_with_advice(tmp_path) -> None:
     """Fifteen bytes are too few, and the message says how to make a key."""
+    (tmp_path / "key").write_bytes(b"x" * 15)
     with pytest.raises(ConfigurationError, match=r"at least 16.*openssl rand"):
-        Security.shared_key(b"x" * 15)
+        Security.shared_key_file(tmp_path / "key")
 
 
 def test_the_key_is_in_no_repr() -> None:
     """Neither the settings nor a handshake show the key."""
-    security = Security.shared_key(_KEY)
+    security = shared_key(_KEY)
     shown = repr(security) + str(security) + repr(security.handshake(Side.DIALLER, "a"))
     assert _KEY.decode() not in shown
     assert repr(security) == "Security(mode=shared_key)"
@@ -241,7 +243,7 @@ def test_the_key_is_in_no_repr() -> None:
 
 def test_each_handshake_has_a_fresh_nonce() -> None:
     """Two greetings of the same server differ."""
-    security = Security.shared_key(_KEY)
+    security = shared_key(_KEY)
     first, second = (security.handshake(Side.DIALLER, "a").outgoing[0] for _ in range(2))
     assert first != second
 

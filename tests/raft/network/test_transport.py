@@ -25,13 +25,14 @@ from tests.raft.network.transport_rig import (
     hello_of,
     running,
     seal,
+    shared_key,
 )
 from tests.support.ports import free_port
 from tests.support.waiting import LIMIT_S, eventually
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 
-_SECURITIES = [Security.plain(), Security.shared_key(KEY)]
+_SECURITIES = [Security.plain(), shared_key(KEY)]
 
 
 @pytest.mark.parametrize("security", _SECURITIES, ids=repr)
@@ -49,7 +50,7 @@ async def test_messages_arrive_whole_and_in_order(security: Security) -> None:
 
 async def test_one_encoding_serves_several_peers() -> None:
     """A message encoded once is sent to each peer, sealed for its connection."""
-    nodes = [Node(name, security=Security.shared_key(KEY)) for name in "abc"]
+    nodes = [Node(name, security=shared_key(KEY)) for name in "abc"]
     async with running(*nodes):
         await connect(*nodes)
         body = encode_message({"type": "append", "term": 3})

@@ -13,7 +13,6 @@ from structlog.testing import capture_logs
 
 from raftreg.raft.network.handshake import OTHER_KEY, Side
 from raftreg.raft.network.peers import Address
-from raftreg.raft.network.security import Security
 from raftreg.raft.network.transport import TransportLimits
 from raftreg.raft.network.wire import Kind, encode_map, encode_message
 from tests.raft.network.transport_rig import (
@@ -25,6 +24,7 @@ from tests.raft.network.transport_rig import (
     hello_of,
     running,
     seal,
+    shared_key,
 )
 from tests.support.waiting import eventually
 
@@ -37,7 +37,7 @@ _PICKLED = b"\x80\x04\x95\x0f\x00\x00\x00\x00\x00\x00\x00}\x94\x8c\x04type\x94\x
 
 
 def _locked(name: str = "a", limits: TransportLimits = PATIENT) -> Node:
-    return Node(name, security=Security.shared_key(KEY), limits=limits)
+    return Node(name, security=shared_key(KEY), limits=limits)
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ async def test_a_claim_of_four_gibibytes_costs_no_memory() -> None:
 
 async def test_a_wrong_key_is_refused_by_both_sides() -> None:
     """Servers with different keys never hear a word of each other."""
-    a, b = _locked("a"), Node("b", security=Security.shared_key(b"not the same key"))
+    a, b = _locked("a"), Node("b", security=shared_key(b"not the same key"))
     with structlog.testing.capture_logs() as logged:
         async with running(a, b):
             a.transport.set_peers({"b": b.address})
@@ -110,14 +110,14 @@ async def test_a_connection_lost_in_the_handshake_is_no_wrong_key() -> None:
     async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         peer, handshake = (
             RawConnection(reader, writer),
-            Security.shared_key(KEY).handshake(Side.LISTENER, "b"),
+            shared_key(KEY).handshake(Side.LISTENER, "b"),
         )
         with contextlib.closing(writer), contextlib.suppress(EOFError, ConnectionError):
             handshake.receive(await peer.receive())
             peer.send(handshake.outgoing[0])
             await peer.receive()
 
-    a = Node("a", security=Security.shared_key(KEY))
+    a = Node("a", security=shared_key(KEY))
     with structlog.testing.capture_logs() as logged:
         async with await asyncio.start_server(hang_up, "127.0.0.1") as server, running(a):
             a.transport.set_peers({"b": Address(*server.sockets[0].getsockname())})

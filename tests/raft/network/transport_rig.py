@@ -232,3 +232,8 @@ def hello_of(name: str, **changed: Any) -> dict[str, Any]:
     """Return a valid hello with the given changes."""
     fields = {"name": name, "datacenter": "dc1", "host": "127.0.0.9", "port": 9, "version": 1}
     return {"id": name, **fields, **changed}
+
+
+def shared_key(key: bytes) -> Security:
+    """Return settings with a shared key that is in no file."""
+    return Security(Mode.SHARED_KEY, keys=[key])
