@@ -181,3 +181,16 @@ def test_ids_can_be_cut_short():
     assert find(rows, "abcd-1", "token") == rows[0]
     with pytest.raises(Exception, match="the ids of 2 tokens begin with abcd"):
         find(rows, "abcd", "token")
+
+
+async def test_a_role_is_changed_and_deleted(shell):
+    for name in ("one", "two"):
+        await shell.row("acl", "policy", "create", name, "--rules", "-", stdin='operator = "read"')
+    made = await shell.row("acl", "role", "create", "team", "--policy", "one")
+    await shell.row("acl", "role", "update", "team", "--name", "ops", "--policy", "two", "--add")
+    await shell.row("acl", "policy", "delete", "one")
+    role = await shell.row("acl", "role", "read", "ops")
+    assert (role["ID"], [each["Name"] for each in role["Policies"]]) == (made["ID"], ["two"])
+    assert made["ID"] in (await shell.run("acl", "role", "list")).out
+    await shell.row("acl", "role", "delete", "ops")
+    assert await shell.row("acl", "role", "list") == []
