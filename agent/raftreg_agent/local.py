@@ -25,11 +25,7 @@ from raftreg.config.processes import ProcessSettings
 from raftreg.config.tls import TlsSettings
 from raftreg.core.catalog.table import Catalog
 from raftreg.errors import ConfigurationError, NotProposed, RaftregError
-from raftreg.model import (
-    SERVER_SERVICE,
-    Node,
-    ServiceInstance,
-)
+from raftreg.model import SERVER_SERVICE, Node, ServiceInstance
 from raftreg.problems import Problems
 from raftreg.schema.catalog.checks import CheckKind
 from raftreg.schema.catalog.service_definition import ServiceDefinition
@@ -43,11 +39,7 @@ from raftreg_agent.checks.machine import CheckResult, Damping
 from raftreg_agent.checks.runners import Runner
 from raftreg_agent.checks.scheduler import CheckScheduler
 from raftreg_agent.cluster.server_tls import server_tls
-from raftreg_agent.coordinates import (
-    CoordinateKeeper,
-    HttpProber,
-    servers_of,
-)
+from raftreg_agent.coordinates import CoordinateKeeper, HttpProber, servers_of
 from raftreg_agent.expiry.lease import LeaseKeeper
 from raftreg_agent.mesh.certificates import MeshCertificates
 from raftreg_agent.mesh.reports import ReportForwarder

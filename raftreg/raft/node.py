@@ -34,12 +34,7 @@ from raftreg.raft.entries import (
     encode_batch,
     stamped,
 )
-from raftreg.raft.errors import (
-    CorruptSnapshot,
-    InvariantViolation,
-    NewerData,
-    ProtocolViolation,
-)
+from raftreg.raft.errors import CorruptSnapshot, InvariantViolation, NewerData, ProtocolViolation
 from raftreg.raft.hand_over import SLOW_SYNC_S, is_stall_shared, successors
 from raftreg.raft.messages import check_fields, first_request_id
 from raftreg.raft.metrics import NodeMetrics

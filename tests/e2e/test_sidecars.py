@@ -13,14 +13,7 @@ import pytest
 from raftreg_agent.process.ending import RESTART_SIGNAL
 from tests.e2e.api import Api
 from tests.e2e.cluster import Cluster, Member
-from tests.e2e.sidecars import (
-    ADMIN_PORT,
-    PROXY_PORT,
-    SERVICE_PORT,
-    UPSTREAM_PORT,
-    Hosts,
-    sidecars,
-)
+from tests.e2e.sidecars import ADMIN_PORT, PROXY_PORT, SERVICE_PORT, UPSTREAM_PORT, Hosts, sidecars
 from tests.support.waiting import eventually, until
 
 

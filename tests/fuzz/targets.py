@@ -34,11 +34,7 @@ from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import RaftregError
 from raftreg.http.fastpath.head import read_fields, read_line
 from raftreg.http.metrics.exposition import NoExposition, families, merged
-from raftreg.http.params import (
-    Query,
-    query_from,
-    read_options,
-)
+from raftreg.http.params import Query, query_from, read_options
 from raftreg.mesh.stats.call_statistics import CallStatistics
 from raftreg.mesh.stats.report import ReportBuffer, decode_report
 from raftreg.model import Node

@@ -8,11 +8,7 @@ from hypothesis import strategies as st
 
 from raftreg.durations import format_duration, parse_duration
 from raftreg.errors import InvalidRequest, RaftregError
-from raftreg.http.params import (
-    Consistency,
-    Query,
-    read_options,
-)
+from raftreg.http.params import Consistency, Query, read_options
 from raftreg.model import Status
 from raftreg.schema import json
 from raftreg.schema.catalog.checks import CheckKind, check_definition

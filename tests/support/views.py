@@ -7,10 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raftreg.core.state import State
-from raftreg.core.view.delta import (
-    CatalogDelta,
-    encode_row,
-)
+from raftreg.core.view.delta import CatalogDelta, encode_row
 from raftreg.schema.view_frames import content_frames, reset_frame
 
 

@@ -12,12 +12,7 @@ import psutil
 
 from raftreg.client.retry import base_url
 from raftreg.client.tls import ClientTls
-from raftreg.config import (
-    AgentSettings,
-    ServerSettings,
-    is_loopback,
-    reachable,
-)
+from raftreg.config import AgentSettings, ServerSettings, is_loopback, reachable
 from raftreg.errors import RaftregError, Unreachable
 from raftreg.model import SERVER_SERVICE
 from raftreg.schema.servers import HTTP_META

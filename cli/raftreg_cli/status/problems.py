@@ -12,13 +12,7 @@ from raftreg.quota import WARNING_SHARE
 from raftreg_cli.durations import age_text, duration_text
 from raftreg_cli.hidden_rows import OLD_S
 from raftreg_cli.status.host import NO_LEADER
-from raftreg_cli.status.observation import (
-    FailingCheck,
-    Member,
-    Observation,
-    fullest_store,
-    state,
-)
+from raftreg_cli.status.observation import FailingCheck, Member, Observation, fullest_store, state
 
 #: A sync or a round trip is slow from this time on.
 SLOW_S: Final = 0.4

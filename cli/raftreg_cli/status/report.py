@@ -9,11 +9,7 @@ import msgspec
 
 from raftreg.wording import counted
 from raftreg_cli.durations import duration_text
-from raftreg_cli.status.observation import (
-    Observation,
-    newest_backup,
-    state,
-)
+from raftreg_cli.status.observation import Observation, newest_backup, state
 from raftreg_cli.status.problems import (
     CLOCK_OFF_S,
     check_lines,

@@ -7,11 +7,7 @@ import msgspec
 from raftreg.core import levels
 from raftreg.core.commands import Command, KVOp, KVVerb, SessionCreate, SessionDestroy, Txn
 from raftreg.core.kv.writes import is_write
-from raftreg.core.migration.shared_keys import (
-    ENTRY,
-    MOVED,
-    SharedKeys,
-)
+from raftreg.core.migration.shared_keys import ENTRY, MOVED, SharedKeys
 from raftreg.core.results import Refused
 from raftreg.core.state import State
 

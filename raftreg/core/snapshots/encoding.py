@@ -14,15 +14,7 @@ import msgspec
 
 from raftreg.core.levels import FIRST, LIMITS
 from raftreg.core.limits.sizes import encoded_bytes, without_tags
-from raftreg.core.snapshots.layout import (
-    CHUNK_BYTES,
-    FORMAT,
-    FRAME,
-    MAGIC,
-    Header,
-    KVRow,
-    Table,
-)
+from raftreg.core.snapshots.layout import CHUNK_BYTES, FORMAT, FRAME, MAGIC, Header, KVRow, Table
 from raftreg.core.state import State
 from raftreg.model import Check, KVEntry
 

@@ -43,15 +43,11 @@ class SpanSender:
         endpoint = _endpoint(address)
         try:
             from opentelemetry import trace  # noqa: PLC0415  # optional: the extra `otel`
-            from opentelemetry.exporter.otlp.proto.http.trace_exporter import (  # noqa: PLC0415
-                OTLPSpanExporter,
-            )
+            from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter  # noqa: PLC0415
             from opentelemetry.sdk.resources import Resource  # noqa: PLC0415
             from opentelemetry.sdk.trace import ReadableSpan  # noqa: PLC0415
             from opentelemetry.sdk.trace.export import BatchSpanProcessor  # noqa: PLC0415
-            from opentelemetry.sdk.util.instrumentation import (  # noqa: PLC0415
-                InstrumentationScope,
-            )
+            from opentelemetry.sdk.util.instrumentation import InstrumentationScope  # noqa: PLC0415
         except ImportError as error:
             raise ConfigurationError(
                 f"traces to {address} need OpenTelemetry, which is not installed: "

@@ -45,11 +45,7 @@ from raftreg.http.reads.catalog_queries import (
 from raftreg.http.reads.delta_streams import wants_events
 from raftreg.http.reads.rendered import Body, RenderedCache
 from raftreg.http.reads.watch import NEEDS_CURRENT, WatchHub, block
-from raftreg.http.reply import (
-    Reply,
-    header,
-    wants_gzip,
-)
+from raftreg.http.reply import Reply, header, wants_gzip
 from raftreg.http.request_options import options_of, query_of
 from raftreg.schema.catalog.json import (
     CatalogNodeJson,

@@ -17,14 +17,7 @@ import msgspec
 import structlog
 
 from raftreg.decoding import MsgpackDecoder
-from raftreg.errors import (
-    InvalidRequest,
-    NoLeader,
-    NotFound,
-    NotProposed,
-    RaftregError,
-    Rejected,
-)
+from raftreg.errors import InvalidRequest, NoLeader, NotFound, NotProposed, RaftregError, Rejected
 from raftreg.raft.api import Server
 from raftreg.raft.cluster.membership import Configuration
 from raftreg.raft.cluster.state import Cluster

@@ -26,10 +26,7 @@ from raftreg.raft.cluster.membership import (
 )
 from raftreg.raft.dedup import Row
 from raftreg.raft.errors import CorruptLog, CorruptSnapshot
-from raftreg.raft.snapshots.chunks import (
-    LoadedSnapshot,
-    snapshot_chunks,
-)
+from raftreg.raft.snapshots.chunks import LoadedSnapshot, snapshot_chunks
 from raftreg.raft.snapshots.transfers import SnapshotTransfers
 from raftreg.raft.storage.disk import UNLIMITED, Space
 from raftreg.raft.storage.journal import DurableJournal

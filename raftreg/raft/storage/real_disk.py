@@ -15,14 +15,7 @@ from typing import Final, Self, TypeAlias, TypeVar
 
 from raftreg.durable import FILE_MODE, make_directory_durably, sync_data, sync_file
 from raftreg.raft.errors import DirectoryInUse, DiskFailure
-from raftreg.raft.storage.disk import (
-    LOCK_NAME,
-    UNLIMITED,
-    Done,
-    Handle,
-    check_name,
-    temporary_name,
-)
+from raftreg.raft.storage.disk import LOCK_NAME, UNLIMITED, Done, Handle, check_name, temporary_name
 
 CallSoon: TypeAlias = Callable[[Callable[[], None]], object]
 _T = TypeVar("_T")

@@ -14,12 +14,7 @@ import msgspec
 from raftreg.config import join_host_port
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
-from raftreg.schema.catalog.checks import (
-    CheckBody,
-    CheckDefinition,
-    CheckKind,
-    check_definition,
-)
+from raftreg.schema.catalog.checks import CheckBody, CheckDefinition, CheckKind, check_definition
 from raftreg.schema.catalog.proxies import (
     LOCAL_ADDRESS,
     SIDECAR_SUFFIX,

@@ -9,10 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import (
-    Any,
-    Final,
-)
+from typing import Any, Final
 
 import msgspec
 

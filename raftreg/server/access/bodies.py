@@ -28,12 +28,7 @@ from raftreg.durations import format_duration
 from raftreg.errors import InvalidRequest, NotFound
 from raftreg.schema.config.ignored_limits import in_fields, in_rules, refuse_ignored
 from raftreg.schema.fields import Fields, names
-from raftreg.server.access.json import (
-    LinkJson,
-    PolicyBody,
-    RoleBody,
-    TokenBody,
-)
+from raftreg.server.access.json import LinkJson, PolicyBody, RoleBody, TokenBody
 
 BODY_BYTES_MAX: Final = 512 * 1024
 LINKS_MAX: Final = 256

@@ -11,13 +11,7 @@ from typing import Final, NotRequired, TypedDict
 
 import msgspec
 
-from raftreg.core.access.records import (
-    AclPolicy,
-    AclRole,
-    AclToken,
-    Grants,
-    TemplatedPolicy,
-)
+from raftreg.core.access.records import AclPolicy, AclRole, AclToken, Grants, TemplatedPolicy
 from raftreg.core.access.table import AclTable
 from raftreg.durations import timestamp
 from raftreg.schema.fields import Duration

@@ -43,13 +43,7 @@ from raftreg.mesh.chaos.gates import (
 from raftreg.mesh.chaos.machine import Facts, step
 from raftreg.mesh.chaos.measure import WINDOW_S, ServiceCalls, Window, attempts, callers
 from raftreg.mesh.chaos.orders import ORDER_S_MAX, Order
-from raftreg.mesh.chaos.schedule import (
-    choose,
-    experiment_id,
-    in_hours,
-    is_due,
-    last_minute,
-)
+from raftreg.mesh.chaos.schedule import choose, experiment_id, in_hours, is_due, last_minute
 from raftreg.model import ConfigEntry
 from raftreg.raft.api import ReplicaAPI, Role
 from raftreg.server.chaos.observations import HOST_S_MAX, Observations, Place

@@ -12,11 +12,7 @@ from collections.abc import Iterable, Sequence
 from uuid import UUID
 
 from raftreg.core.events import Event
-from raftreg.core.patterns import (
-    check_pattern,
-    pattern_budget,
-    search,
-)
+from raftreg.core.patterns import check_pattern, pattern_budget, search
 from raftreg.errors import InvalidRequest
 from raftreg.model import ServiceInstance
 from raftreg.slices import Steps

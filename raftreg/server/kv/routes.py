@@ -21,14 +21,7 @@ from raftreg.errors import InvalidRequest, TooLarge
 from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, authorization_of
 from raftreg.http.error_responses import check_datacenter
 from raftreg.http.operation import BYTES, DATACENTER, Flag, Param, Unsigned, operation
-from raftreg.http.params import (
-    NO_QUERY,
-    Query,
-    ReadOptions,
-    parse_uint,
-    query_from,
-    read_options,
-)
+from raftreg.http.params import NO_QUERY, Query, ReadOptions, parse_uint, query_from, read_options
 from raftreg.http.reads.delta_streams import wants_events
 from raftreg.http.reads.deltas import DeltaQuery
 from raftreg.http.reads.discovery import read_head_fields

@@ -27,14 +27,7 @@ from raftreg.client.cluster import kv_op
 from raftreg.client.http import Response
 from raftreg.client.records import TxnOutcome, kv_entry
 from raftreg.core import reads as core_reads
-from raftreg.core.commands import (
-    KVOp,
-    KVVerb,
-    RequestClaim,
-    SessionCreate,
-    SessionDestroy,
-    Txn,
-)
+from raftreg.core.commands import KVOp, KVVerb, RequestClaim, SessionCreate, SessionDestroy, Txn
 from raftreg.core.kv.sorted_entries import Selection
 from raftreg.core.migration.owners import owners_index, shared_keys
 from raftreg.core.migration.shared_keys import ENTRY, KIND, MOVED, SharedKeys

@@ -10,13 +10,7 @@ from typing import Any, Final, NotRequired, TypedDict
 from raftreg.core.access.records import stored_secret
 from raftreg.durations import parse_duration
 from raftreg.errors import InvalidRequest
-from raftreg.model import (
-    PreparedQuery,
-    QueryFailover,
-    QueryService,
-    QueryTarget,
-    QueryTemplate,
-)
+from raftreg.model import PreparedQuery, QueryFailover, QueryService, QueryTarget, QueryTemplate
 from raftreg.schema.catalog.json import HealthEntryJson
 from raftreg.schema.fields import Fields, meta_of, name_of
 from raftreg.server.prepared_queries.templates import check_template

@@ -26,12 +26,7 @@ from raftreg.core.results import Outcome, Refused
 from raftreg.core.state import State
 from raftreg.errors import InvalidRequest, RaftregError
 from raftreg.mesh.chaos.gates import objective
-from raftreg.mesh.rollout.entries import (
-    StoredRollout,
-    change,
-    changed_kind,
-    stored_rollouts,
-)
+from raftreg.mesh.rollout.entries import StoredRollout, change, changed_kind, stored_rollouts
 from raftreg.mesh.rollout.forecast import unjudged_share
 from raftreg.mesh.rollout.legs import LegRow
 from raftreg.mesh.rollout.machine import Event, after, can_settle

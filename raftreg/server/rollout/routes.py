@@ -12,11 +12,7 @@ from aiohttp import web
 from raftreg.core import reads
 from raftreg.core.access.rights import Level, Resource
 from raftreg.core.config.entries import SERVICE_RESOLVER
-from raftreg.core.config.entries.rollout import (
-    ROLLOUT,
-    Rollout,
-    RolloutState,
-)
+from raftreg.core.config.entries.rollout import ROLLOUT, Rollout, RolloutState
 from raftreg.core.config.entry_history import Stamp
 from raftreg.core.reads import Found
 from raftreg.core.state import State

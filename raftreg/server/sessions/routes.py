@@ -23,12 +23,7 @@ from raftreg.server.access.permissions import require_by_state, unwritten_head
 from raftreg.server.catalog.spelling import as_stored
 from raftreg.server.expiry.renewals import Renewal
 from raftreg.server.handlers import Endpoints, ReadRequest
-from raftreg.server.sessions.json import (
-    SessionBody,
-    SessionJson,
-    session_json,
-    session_of,
-)
+from raftreg.server.sessions.json import SessionBody, SessionJson, session_json, session_of
 from raftreg.server.store import SessionQuery
 from raftreg.server.writes import write_head
 

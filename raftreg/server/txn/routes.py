@@ -5,16 +5,10 @@ from __future__ import annotations
 from aiohttp import web
 
 from raftreg.core import txn
-from raftreg.core.commands import (
-    Txn,
-)
+from raftreg.core.commands import Txn
 from raftreg.core.results import TxnItem, TxnResult
 from raftreg.errors import InvalidRequest
-from raftreg.http.access.permissions import (
-    BY_HANDLER,
-    UNCHECKED,
-    authorization_of,
-)
+from raftreg.http.access.permissions import BY_HANDLER, UNCHECKED, authorization_of
 from raftreg.http.operation import DATACENTER, Flag, Param, operation
 from raftreg.http.params import Consistency, ReadOptions
 from raftreg.http.reads.discovery import read_head_bytes
@@ -26,10 +20,7 @@ from raftreg.server.catalog.spelling import as_stored, respelled
 from raftreg.server.handlers import Endpoints
 from raftreg.server.kv.json import kv_json
 from raftreg.server.txn.json import TxnBody, TxnJson
-from raftreg.server.txn.operations import (
-    is_read_only,
-    operations_of,
-)
+from raftreg.server.txn.operations import is_read_only, operations_of
 from raftreg.server.txn.visible import OperationsDenied, VisibleTxn
 from raftreg.server.writes import write_head
 

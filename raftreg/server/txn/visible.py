@@ -12,10 +12,7 @@ from raftreg.core.kv.key_ranges import prefix_range
 from raftreg.core.results import TxnResult
 from raftreg.core.state import State
 from raftreg.core.txn import Operation
-from raftreg.http.access.permissions import (
-    Authorization,
-    PermissionDenied,
-)
+from raftreg.http.access.permissions import Authorization, PermissionDenied
 from raftreg.model import Node
 from raftreg.server.access.catalog_permissions import (
     CatalogOp,

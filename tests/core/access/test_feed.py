@@ -5,13 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from raftreg.core.access.feed import (
-    all_rows,
-    apply_delta,
-    decode_deltas,
-    encode_delta,
-    present_row,
-)
+from raftreg.core.access.feed import all_rows, apply_delta, decode_deltas, encode_delta, present_row
 from raftreg.core.access.records import (
     ANONYMOUS_ID,
     AclPolicy,

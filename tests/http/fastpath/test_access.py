@@ -16,14 +16,7 @@ from raftreg.core.access.commands import (
     AclTokenDelete,
     AclTokenSet,
 )
-from raftreg.core.access.records import (
-    AclPolicy,
-    AclSettings,
-    AclToken,
-    Grants,
-    Mode,
-    hash_secret,
-)
+from raftreg.core.access.records import AclPolicy, AclSettings, AclToken, Grants, Mode, hash_secret
 from raftreg.core.access.table import AclTable
 from raftreg.core.commands import Command
 from raftreg.http.access.authorizer import Authorizer

@@ -7,12 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.http.access.authorizer import NO_TOKEN, Token
-from raftreg.http.fastpath.head import (
-    FIELDS_MAX,
-    escape_target,
-    read_fields,
-    read_line,
-)
+from raftreg.http.fastpath.head import FIELDS_MAX, escape_target, read_fields, read_line
 
 
 def _block(*fields: bytes) -> bytes:

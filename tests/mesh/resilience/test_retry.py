@@ -18,14 +18,7 @@ from raftreg.core.config.entries.mesh_settings import (
 from raftreg.core.config.entries.settings import MeshConfigError
 from raftreg.core.config.routing_rules import RETRY_CONDITIONS
 from raftreg.mesh.resilience.budget import RetryBudget
-from raftreg.mesh.resilience.retry import (
-    Again,
-    GiveUp,
-    RetryPolicy,
-    Settled,
-    Stop,
-    Tries,
-)
+from raftreg.mesh.resilience.retry import Again, GiveUp, RetryPolicy, Settled, Stop, Tries
 from raftreg.mesh.resilience.retry_on import Repeatable
 from raftreg.mesh.types import Call, Failure, Outcome
 

@@ -10,13 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.errors import ConfigurationError
-from raftreg.raft.network.handshake import (
-    AuthenticationFailed,
-    Channel,
-    Handshake,
-    Mode,
-    Side,
-)
+from raftreg.raft.network.handshake import AuthenticationFailed, Channel, Handshake, Mode, Side
 from raftreg.raft.network.security import Security
 from tests.raft.network.transport_rig import shared_key
 

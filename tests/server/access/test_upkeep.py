@@ -13,12 +13,7 @@ from raftreg.config import AccessSettings
 from raftreg.config.acl import AclTokens
 from raftreg.core import levels
 from raftreg.core.access.commands import AclBootstrap, AclConfigure, AclTokenDelete
-from raftreg.core.access.records import (
-    AclToken,
-    Mode,
-    hash_secret,
-    stored_secret,
-)
+from raftreg.core.access.records import AclToken, Mode, hash_secret, stored_secret
 from raftreg.core.access.table import AclTable
 from raftreg.core.apply import apply
 from raftreg.core.commands import QuerySet

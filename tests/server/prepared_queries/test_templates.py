@@ -10,13 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.errors import InvalidRequest
-from raftreg.model import (
-    PreparedQuery,
-    QueryFailover,
-    QueryService,
-    QueryTarget,
-    QueryTemplate,
-)
+from raftreg.model import PreparedQuery, QueryFailover, QueryService, QueryTarget, QueryTemplate
 from raftreg.server.prepared_queries.templates import RENDERED_CHARS_MAX, check_template, render
 
 texts = st.text(max_size=30)
