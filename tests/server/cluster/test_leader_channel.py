@@ -35,6 +35,7 @@ async def test_requests_of_version_0_2_are_answered(api: Running) -> None:
     ask = api.replica.ask_leader
     renewed = msgspec.msgpack.decode(await ask(_encode({"nodes": [NODE], "sessions": ["s"]})))
     assert (renewed["nodes"], renewed["sessions"]) == ({"n1": "unknown"}, {"s": False})
+    assert renewed["twins"] == {}  # the released name of `clones`
     assert msgspec.msgpack.decode(await ask(b"\xa6status"))["role"] == "leader"
     refused = msgspec.msgpack.decode(await ask(b"external-ttl\n" + _encode(BEAT)))
     assert (refused["missing"], "Unknown check" in refused["error"]) == (True, True)
