@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from raftreg.dns.responder import Coalescer
+from raftreg.dns.coalescer import Coalescer
 
 
 class Action:

@@ -12,7 +12,7 @@ import structlog
 from raftreg.core.access.principals import Principal
 from raftreg.core.access.records import ANONYMOUS_SECRET, Mode
 from raftreg.core.access.rights import Level, Resource
-from raftreg.dns.responder import Coalescer
+from raftreg.dns.coalescer import Coalescer
 from raftreg.dns.visible_view import DnsRights, VisibleView
 from raftreg.errors import NoLeader, RaftregError
 from raftreg.http.access.authorizer import Authorizer, Token
