@@ -53,7 +53,7 @@ log = structlog.get_logger("raftreg_agent.lease")
 
 
 class _Answer(msgspec.Struct, frozen=True):
-    """Response to a renewal; see `raftreg.server.catalog.agent_routes`."""
+    """Response to a renewal; see `raftreg.server.expiry.routes`."""
 
     nodes: dict[str, Literal["ok", "sync", "unknown"]] = {}
     orders: object = None

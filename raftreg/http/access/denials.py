@@ -46,7 +46,7 @@ class Denial(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         accessor, description: The token.
-        source: Where the token came from, see `raftreg.http.access.permissions.Token`.
+        source: Where the token came from, see `raftreg.http.access.authorizer.Token`.
         resource, name, level, below: See `Missing`.
         times: Number of denials since the start of the process.
         last_ms: Time of the last one, in milliseconds since the Unix epoch.
